@@ -2,6 +2,7 @@
 //!
 //! gRPC, its JSON gateway and plain HTTP are all served through this.
 
+mod cork;
 pub(crate) mod deadline;
 pub(crate) mod fallback;
 mod opening;
@@ -9,6 +10,7 @@ mod ping_limit;
 mod rejections;
 mod socket;
 mod streams;
+mod wakeup;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -31,13 +33,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tracing::warn;
 
+use self::cork::Corked;
 pub(crate) use self::fallback::{PLAIN, not_found};
 use self::ping_limit::PingLimit;
 use self::rejections::Rejections;
 use self::socket::Accepted;
 pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
-pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection};
+pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection, spawn_neighbour};
 use crate::server::fd_limits::ConnectionLimit;
 use crate::server::task;
 
@@ -264,10 +267,12 @@ impl Connections {
         let (stream, first_request) = opening::watched(stream);
         let streams = Streams::default();
         let builder = builder(&self.tuning, streams.clone());
+        let stream = Corked::new(stream);
+        let connection = stream.clone().run(Box::pin(builder.serve_connection(TokioIo::new(stream), service)));
         tokio::select! {
             biased;
             // If the connection breaks, the client notices.
-            _ = streams.run(builder.serve_connection(TokioIo::new(stream), service)) => Ok(()),
+            () = streams.run(connection) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
                 Err(Rejected::new(&opening::overdue()))
             }
@@ -280,6 +285,8 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
     // Large enough that round trips do not slow down a connection with many streams, or a snapshot.
     const STREAM_WINDOW_BYTES: u32 = 4 << 20;
     const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+    /// A peer makes a system call for each frame.
+    const FRAME_BYTES_MAX: u32 = 256 << 10;
     /// Tokens and certificates of proxies make headers long. (Go's limit)
     const HEADER_BYTES_MAX: u32 = 1 << 20;
     const HEADERS_MAX: usize = 1000;
@@ -289,6 +296,7 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(tuning.streams_max)
         .max_header_list_size(HEADER_BYTES_MAX)
         // Clients give up many calls at once when their own deadline passes. That must not end the connection.

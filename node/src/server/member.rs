@@ -136,12 +136,18 @@ struct Shared<S> {
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
+/// The hub is not told of fewer bytes that a client took: that wakes the applier. A full stream goes on when half of
+/// [`watch::Config::stream_bytes_max`] is left, so that must be at least twice as much.
+pub(crate) const TAKEN_BYTES_MIN: u64 = 256 << 10;
+
 /// A client's watch stream: dropping it closes it.
 pub struct WatchStream<S: Send + Sync + 'static> {
     member: Member<S>,
     /// Its ID in the watch hub.
     pub id: StreamId,
     responses: mpsc::UnboundedReceiver<watch::Response>,
+    /// Bytes that the client has taken, and that the hub was not told of yet.
+    taken: u64,
 }
 
 impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
@@ -346,7 +352,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         let (sender, responses) = mpsc::unbounded_channel();
         self.shared.read_side.streams.lock().expect("no holder panics").insert(id, sender);
         self.shared.applier.send(applier::Input::Watch(watch::Input::Open(id)));
-        WatchStream { member: self.clone(), id, responses }
+        WatchStream { member: self.clone(), id, responses, taken: 0 }
     }
 
     /// Returns once every row below `floor` is deleted from disk. (etcd: compaction with physical)
@@ -416,8 +422,12 @@ impl<S: Send + Sync + 'static> WatchStream<S> {
     }
 
     /// So many bytes of responses were handed to the client.
-    pub fn taken(&self, bytes: u64) {
-        self.send(watch::Input::Taken(self.id, bytes));
+    pub fn taken(&mut self, bytes: u64) {
+        self.taken += bytes;
+        if self.taken >= TAKEN_BYTES_MIN {
+            let bytes = std::mem::take(&mut self.taken);
+            self.send(watch::Input::Taken(self.id, bytes));
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use tonic_prost::ProstCodec;
 
 use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, messages, wants_leader};
+use crate::server::listener::{leave_connection, spawn_neighbour};
 use crate::server::metrics::MethodMetrics;
 use crate::server::task;
 use crate::service::kv::RangeStream;
@@ -138,7 +139,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Opens a stream. The future that `serve` returns sends the replies, in a task of its own, until it ends or the
+    /// Opens a stream. The future that `serve` returns sends the replies, in the connection's task, until it ends or the
     /// stream is [interrupted](Server::interrupted). An error of either is sent last. Up to `ahead` replies may wait
     /// for the client.
     ///
@@ -155,7 +156,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     {
         let (sender, replies) = mpsc::channel(ahead);
         let served = serve(Arc::clone(&self), sender.clone());
-        task::spawn(async move {
+        spawn_neighbour(Box::pin(async move {
             let end = tokio::select! {
                 biased;
                 why = self.interrupted(wants_leader) => Err(why.into()),
@@ -164,7 +165,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             if let Err(status) = end {
                 let _ = sender.send(Err(status.into())).await; // The client may have gone.
             }
-        });
+        }));
         tonic::Response::new(ReceiverStream::new(replies))
     }
 
@@ -235,6 +236,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         replies: &Sender<pb::RangeStreamResponse>,
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
+        leave_connection().await;
         let mut snapshot = self.snapshot();
         let author = self.author(caller, &snapshot)?;
         loop {

@@ -1,4 +1,4 @@
-//! Watch streams. Each has a task between the client and the watch hub.
+//! Watch streams. Each has a loop between the client and the watch hub.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

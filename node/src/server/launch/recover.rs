@@ -167,7 +167,7 @@ fn applier_config(config: &Config, member: NodeId, seed: u64) -> applier::Config
         member,
         watch: watch::Config {
             progress_interval: config.progress_interval,
-            stream_bytes_max: 16 << 20,
+            stream_bytes_max: 64 * crate::server::member::TAKEN_BYTES_MIN,
             ring_bytes_max: 8 << 20,
             history_bytes_max: 1 << 20,
             seed,

@@ -13,6 +13,12 @@ use std::task::{Context, Poll, Waker};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::rt::Executor;
+use tokio::task::coop::unconstrained;
+
+use super::wakeup::Wakeup;
+
+/// A connection and its calls take turns so often before other tasks have theirs.
+const ROUNDS_MAX: usize = 4;
 
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -23,6 +29,17 @@ thread_local! {
     static LEAVES: Cell<bool> = const { Cell::new(false) };
     /// See [`after_neighbours`].
     static AFTERWARDS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
+    /// See [`spawn_neighbour`].
+    static SPAWNED: RefCell<Vec<Answer>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `future` in the task of the caller's connection, as long as that lasts; or in a task of its own, if the caller has one.
+pub(crate) fn spawn_neighbour(future: Answer) {
+    if CALLS.get() == 0 {
+        tokio::spawn(future);
+    } else {
+        SPAWNED.with_borrow_mut(|spawned| spawned.push(future));
+    }
 }
 
 /// Has `waker` woken once, when the calls that are ready together with the caller's have run. For callers that
@@ -69,32 +86,51 @@ impl Streams {
     /// Runs `connection`, which has these streams, until it ends.
     pub(super) async fn run<T>(self, connection: impl Future<Output = T>) -> T {
         let mut connection = pin!(connection);
-        let mut neighbours = FuturesUnordered::new();
-        poll_fn(|context| {
-            loop {
-                CALLS.set(neighbours.len());
-                // What they send leaves with the connection's next write.
-                while let Poll::Ready(Some(leaving)) = neighbours.poll_next_unpin(context) {
-                    if let Some(answer) = leaving {
-                        tokio::spawn(answer);
-                    }
-                }
-                CALLS.set(0);
-                if let Some(waker) = AFTERWARDS.with_borrow_mut(Vec::pop) {
-                    waker.wake();
-                    continue; // That may have answered some.
-                }
+        let (mut neighbours, wakeup) = (FuturesUnordered::new(), Arc::new(Wakeup::default()));
+        let waker = Waker::from(Arc::clone(&wakeup));
+        poll_fn(|task| {
+            let context = &mut Context::from_waker(&waker);
+            for _ in 0..ROUNDS_MAX {
+                poll_calls(&mut neighbours, &wakeup, context);
+                let mut begun = SPAWNED.take();
                 if let Poll::Ready(ended) = connection.as_mut().poll(context) {
                     return Poll::Ready(ended);
                 }
-                let begun = std::mem::take(&mut *self.0.lock().expect("no holder panics"));
-                if begun.is_empty() {
-                    return Poll::Pending;
+                begun.append(&mut self.0.lock().expect("no holder panics"));
+                if !begun.is_empty() {
+                    neighbours.extend(begun.into_iter().map(|answer| Neighbour(Some(answer))));
+                    waker.wake_by_ref();
                 }
-                neighbours.extend(begun.into_iter().map(|answer| Neighbour(Some(answer))));
+                if !wakeup.is_due() {
+                    break;
+                }
             }
+            wakeup.wait(task.waker());
+            Poll::Pending
         })
         .await
+    }
+}
+
+/// Polls every call that is ready, so that all they send leaves with the connection's next write.
+fn poll_calls(calls: &mut FuturesUnordered<Neighbour>, wakeup: &Wakeup, context: &mut Context<'_>) {
+    // The set stops after two calls that have woken themselves, which a call does when it sends.
+    for left in (0..=calls.len()).rev() {
+        wakeup.clear();
+        CALLS.set(calls.len());
+        // They leave the task's budget to the connection: without that none of them gets far.
+        while let Poll::Ready(Some(leaving)) = pin!(unconstrained(calls.next())).poll(context) {
+            if let Some(answer) = leaving {
+                tokio::spawn(answer);
+            }
+        }
+        CALLS.set(0);
+        if !wakeup.is_due() || left == 0 {
+            AFTERWARDS.take().into_iter().for_each(Waker::wake); // That may answer some.
+        }
+        if !wakeup.is_due() {
+            return;
+        }
     }
 }
 
@@ -173,6 +209,31 @@ mod tests {
         }
         streams.run(tokio::task::yield_now()).await;
         assert_eq!(*events.0.lock().unwrap(), "call call call woken");
+    }
+
+    #[tokio::test]
+    async fn all_calls_that_are_ready_run_before_the_connection_even_if_they_wake_themselves() {
+        let (streams, polled) = (Streams::default(), Arc::new(Mutex::new([false; 20])));
+        for number in 0..20 {
+            let polled = Arc::clone(&polled);
+            streams.execute(poll_fn(move |context| {
+                polled.lock().unwrap()[number] = true;
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }));
+        }
+        let connection = poll_fn(|_| match *polled.lock().unwrap() {
+            [false, ..] => Poll::Pending,
+            polled => Poll::Ready(polled),
+        });
+        assert_eq!(streams.run(connection).await, [true; 20]);
+    }
+
+    #[tokio::test]
+    async fn what_a_call_spawns_stays_in_its_connection() {
+        let (streams, (end, ended)) = (Streams::default(), oneshot::channel());
+        streams.execute(async { spawn_neighbour(Box::pin(async { end.send(CALLS.get()).unwrap() })) });
+        assert_eq!(streams.run(ended).await, Ok(1));
     }
 
     #[tokio::test]

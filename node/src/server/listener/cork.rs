@@ -1,0 +1,159 @@
+//! Sends what a connection writes during one poll in one system call. (like `TCP_CORK`, without the calls that it takes)
+//!
+//! h2 writes and flushes each frame of 256 bytes or more by itself: every answer with a value, and every event.
+
+use std::future::{Future, poll_fn};
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// So many bytes are sent without waiting for the end of the poll. No more are kept for a client that does not read.
+const BYTES_MAX: usize = 64 << 10;
+
+/// A stream that is flushed by [`Corked::run`], and not by its writer. Clones are the same stream.
+pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
+
+struct Buffered<S> {
+    stream: S,
+    unsent: Vec<u8>,
+}
+
+impl<S> Clone for Corked<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Corked<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self(Arc::new(Mutex::new(Buffered { stream, unsent: Vec::new() })))
+    }
+
+    /// Runs `writer`, and flushes whenever that waits or ends. Ends with it, or when the stream breaks.
+    pub(super) async fn run(self, writer: impl Future) {
+        let mut writer = pin!(writer);
+        poll_fn(|context| {
+            let ended = writer.as_mut().poll(context).map(drop);
+            match self.lock().poll_flush(context) {
+                Poll::Ready(Err(_)) => Poll::Ready(()),
+                // A writer that waits for room is woken by the stream, which has made that room since.
+                _ => ended,
+            }
+        })
+        .await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Buffered<S>> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Buffered<S> {
+    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.unsent))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                sent => drop(self.unsent.drain(..sent)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(context))?;
+        self.unsent = Vec::new(); // An idle connection has no buffer.
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.lock().stream).poll_read(context, into)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut buffered = self.lock();
+        if buffered.unsent.len() == BYTES_MAX {
+            ready!(buffered.poll_send(context))?;
+        }
+        let before = buffered.unsent.len();
+        for slice in slices {
+            let room = BYTES_MAX - buffered.unsent.len();
+            buffered.unsent.extend_from_slice(&slice[..slice.len().min(room)]);
+        }
+        Poll::Ready(Ok(buffered.unsent.len() - before))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut buffered = self.lock();
+        ready!(buffered.poll_flush(context))?;
+        Pin::new(&mut buffered.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, sink};
+    use tokio_util::io::InspectWriter;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_one_poll_writes_is_one_write() {
+        let mut writes = Vec::new();
+        let mut stream = Corked::new(InspectWriter::new(sink(), |bytes| writes.push(bytes.to_vec())));
+        let cork = stream.clone();
+        cork.run(async move {
+            for bytes in [b"a", b"b"] {
+                stream.write_all(bytes).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+            tokio::task::yield_now().await;
+            stream.write_all(b"c").await.unwrap();
+        })
+        .await;
+        assert_eq!(writes, [&b"ab"[..], b"c"]);
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_everything_and_little_is_kept_for_it() {
+        let bytes: Vec<u8> = (0..=250).cycle().take(3 * BYTES_MAX + 5000).collect();
+        let ((mut client, server), mut received) = (duplex(1000), Vec::new());
+        let mut stream = Corked::new(server);
+        let server = stream.clone().run(async {
+            stream.write_all(&bytes).await.unwrap();
+            assert!(stream.lock().unsent.len() <= BYTES_MAX);
+            stream.shutdown().await.unwrap();
+        });
+        tokio::join!(server, client.read_to_end(&mut received)).1.unwrap();
+        assert_eq!(received, bytes);
+    }
+
+    #[tokio::test]
+    async fn a_broken_stream_ends_its_writer() {
+        let mut stream = Corked::new(duplex(1).1);
+        stream.write_all(b"a").await.unwrap();
+        assert!(futures_util::FutureExt::now_or_never(stream.run(std::future::pending::<()>())).is_some());
+    }
+}
