@@ -168,6 +168,7 @@ mutants! {
     SkipCurrentRevision "W20" "a watcher that begins at the store's revision misses its events",
     IgnoreDeleteFilter "W21" "a watcher that wants no deletes gets them",
     CancelWatchAtFloor "W22" "a watcher that begins at exactly the compacted revision is canceled",
+    FallBehindAtLastEvent "W23" "a watcher without room for several revisions goes on with the last of them",
     SkipHashComparison "H01" "members do not compare their state hashes",
     KeepExclusionAlarm "H02" "the alarm that excluded a member stays on after the member is back",
     HashCompactionProgress "H03" "the state hash depends on how far a member has removed compacted rows",

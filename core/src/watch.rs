@@ -4,11 +4,12 @@
 //! revision after which a new watcher starts. Events that it no longer holds it requests by [`Output::ReadHistory`].
 //!
 //! A watcher is *synced* or *behind*. (etcd: synced and unsynced watchers) Synced watchers are in an index by key and
-//! range, and get each published revision at once: one response per revision, with that revision in its header. A
-//! watcher is behind because it starts in the past, its client does not read, or a snapshot jumped ahead. The hub then
-//! keeps only the next revision it needs, and queues nothing for it. Each step makes one pass, bounded in bytes, for up
-//! to 512 such watchers. The pass takes the newest events from memory or, if these do not reach back far enough, from
-//! one shared read of history. Watchers that a pass brings to the newest revision are synced again.
+//! range, and get each published revision at once. Small revisions that are published together share a response, whose
+//! header has the revision of its last event. A watcher is behind because it starts in the past, its client does not
+//! read, or a snapshot jumped ahead. The hub then keeps only the next revision it needs, and queues nothing for it.
+//! Each step makes one pass, bounded in bytes, for up to 512 such watchers. The pass takes the newest events from
+//! memory or, if these do not reach back far enough, from one shared read of history. Watchers that a pass brings to
+//! the newest revision are synced again.
 //!
 //! Memory is bounded by `ring_bytes_max`, one pass, and for each stream `stream_bytes_max` and one response. A stream
 //! is full when so many bytes were sent and not yet [`Input::Taken`]. Its watchers then fall behind, each at the first
@@ -47,6 +48,9 @@ use index::Index;
 use ring::{Ring, SharedEvents};
 use stream::Stream;
 use watcher::{Watcher, WatcherState};
+
+/// Published revisions share a response up to so many bytes. A larger one would keep the stream's other watchers waiting.
+const JOINED_BYTES_MAX: u64 = 64 << 10;
 
 /// What does not change while a hub runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -315,14 +319,22 @@ impl WatchHub {
         previous: &dyn Previous,
         out: &mut Vec<Output>,
     ) {
+        let joined_bytes_max = JOINED_BYTES_MAX.min(self.config.stream_bytes_max / 2);
+        let (mut joined, mut joined_bytes) = (Vec::new(), 0);
         for events in events {
             assert!(!events.events.is_empty(), "revision {} has no events", events.revision);
             assert!(events.revision > self.revision, "{} published after {}", events.revision, self.revision);
             let shared = Arc::new(SharedEvents::from(events));
-            self.deliver_published(&shared, previous, out);
+            let bytes = shared.bytes() + shared.previous_bytes();
+            if joined_bytes + bytes > joined_bytes_max {
+                self.deliver_published(&mut joined, previous, out);
+                joined_bytes = 0;
+            }
             self.revision = shared.revision;
-            self.ring.push(shared);
+            joined_bytes += bytes;
+            joined.push(shared);
         }
+        self.deliver_published(&mut joined, previous, out);
         assert!(revision >= self.revision, "store at {revision} published {}", self.revision);
         self.revision = revision;
     }

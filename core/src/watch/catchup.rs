@@ -31,23 +31,26 @@ pub(super) struct HistoryRead {
 }
 
 impl WatchHub {
-    /// Delivers one published revision to the synced watchers. Those whose stream is full fall behind at this revision.
+    /// Delivers published revisions to the synced watchers, and moves them to the ring. Watchers whose stream is full fall
+    /// behind at their first event.
     pub(super) fn deliver_published(
         &mut self,
-        shared: &Arc<SharedEvents>,
+        revisions: &mut Vec<Arc<SharedEvents>>,
         previous: &dyn Previous,
         out: &mut Vec<Output>,
     ) {
-        let revision = shared.revision;
-        for (id, events) in self.match_events(&self.index, core::slice::from_ref(shared), previous) {
+        for (id, events) in self.match_events(&self.index, revisions, previous) {
+            let [first, last] = [0, events.len() - 1].map(|at| events[at].event.kv.mod_revision);
             if self.streams[&id.0].is_full() {
                 reach!(WatcherFallsBehind);
-                self.set_state(id, WatcherState::Blocked, revision);
+                let next = if mutant::is_on(Mutant::FallBehindAtLastEvent) { last } else { first };
+                self.set_state(id, WatcherState::Blocked, next);
             } else {
-                self.deliver(id, revision, events, out);
-                self.watchers.get_mut(&id).expect("matched watchers exist").next = revision.next();
+                self.deliver(id, last, events, out);
+                self.watchers.get_mut(&id).expect("matched watchers exist").next = last.next();
             }
         }
+        revisions.drain(..).for_each(|shared| self.ring.push(shared));
     }
 
     /// Makes one bounded pass over the ring for watchers that are behind, and starts a history read if some need one.
@@ -245,29 +248,21 @@ impl WatchHub {
         revisions: &[Arc<SharedEvents>],
         previous: &dyn Previous,
     ) -> Vec<(WatcherId, Vec<Delivered>)> {
-        let mut found: Vec<(WatcherId, Delivered)> = Vec::new();
+        let mut found = BTreeMap::new();
         for shared in revisions {
             for event in &shared.events {
                 let mut looked_up: Option<Option<Arc<KeyValue>>> = None;
                 index.matches(&event.kv.key, &mut |id| {
-                    let watcher = &self.watchers[&id];
+                    let (watcher, events) = found.entry(id).or_insert_with(|| (&self.watchers[&id], Vec::new()));
                     if watcher.wants(event, shared.revision) {
                         let mut look_up =
                             || looked_up.get_or_insert_with(|| previous.previous(event).map(Arc::new)).clone();
                         let prev_kv = if watcher.prev_kv { look_up() } else { None };
-                        found.push((id, Delivered { event: Arc::clone(event), prev_kv }));
+                        events.push(Delivered { event: Arc::clone(event), prev_kv });
                     }
                 });
             }
         }
-        found.sort_by_key(|&(id, _)| id); // Stable: a watcher's events stay in order.
-        let mut collected: Vec<(WatcherId, Vec<Delivered>)> = Vec::new();
-        for (id, delivered) in found {
-            match collected.last_mut() {
-                Some((last, events)) if *last == id => events.push(delivered),
-                _ => collected.push((id, alloc::vec![delivered])),
-            }
-        }
-        collected
+        found.into_iter().map(|(id, (_, events))| (id, events)).filter(|(_, events)| !events.is_empty()).collect()
     }
 }

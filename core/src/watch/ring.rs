@@ -16,13 +16,21 @@ pub(super) struct SharedEvents {
 
 impl From<RevisionEvents> for SharedEvents {
     fn from(from: RevisionEvents) -> Self {
-        Self { revision: from.revision, events: from.events.into_iter().map(Arc::new).collect() }
+        // `collect` would keep the memory of the events, which is some sixty times what one pointer needs.
+        let mut events = Vec::with_capacity(from.events.len());
+        events.extend(from.events.into_iter().map(Arc::new));
+        Self { revision: from.revision, events }
     }
 }
 
 impl SharedEvents {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.events.iter().map(|event| event_bytes(event)).sum()
+    }
+
+    /// What the previous states add, for a watcher that wants them.
+    pub(super) fn previous_bytes(&self) -> u64 {
+        self.events.iter().map(|event| event.previous_cost()).sum()
     }
 }
 
@@ -83,7 +91,7 @@ impl Ring {
         for shared in self.revisions.range(first..) {
             bytes += shared.bytes();
             if previous {
-                bytes += shared.events.iter().map(|event| event.previous_cost()).sum::<u64>();
+                bytes += shared.previous_bytes();
             }
             taken.push(Arc::clone(shared));
             if bytes > bytes_max {
