@@ -216,6 +216,31 @@ fn many_keys_are_loaded_as_they_were() {
     }
 }
 
+#[test]
+fn revisions_of_long_keys_are_loaded_in_several_batches() {
+    let mut member = Member::new();
+    for n in 0..200_u8 {
+        member.put(&[b'z' - n % 3; 30_000], &n.to_string());
+    }
+    let loaded = Member { store: Store::load(NodeId(1), &member.rows).unwrap(), rows: member.rows.clone() };
+    loaded.store.check_deep(&loaded.rows);
+    for revision in 2..=201 {
+        let list = |of: &Member| of.list(&of.rows, SortTarget::Key, Some(Revision(revision)));
+        assert!(list(&loaded) == list(&member), "the keys at revision {revision}");
+    }
+}
+
+#[test]
+fn a_list_passes_few_large_rows() {
+    let mut member = Member::new();
+    for n in 0..20 * 8 {
+        member.put(&[b'a' + n % 20], &"v".repeat(10_000));
+    }
+    let rows = Counted::new(&member.rows);
+    assert_eq!(member.list(&rows, SortTarget::Key, None).len(), 20);
+    assert!(rows.scanned.get() < 20, "{} rows were scanned", rows.scanned.get());
+}
+
 /// Ten keys with history, a delete, a lease with keys, a member, a compaction half done.
 fn used_member() -> Member {
     let mut member = Member::new();

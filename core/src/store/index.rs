@@ -75,10 +75,10 @@ impl Newest {
         Meta { create: self.create, version: self.version, lease: (self.lease.0 != 0).then_some(self.lease) }
     }
 
-    /// `next` has no older ones yet.
-    fn push(&mut self, next: Self, replaced: &mut Replaced) {
+    /// `next` has no older ones yet. The index has no revision after `through`.
+    fn push(&mut self, next: Self, through: Revision, replaced: &mut Replaced) {
         assert!(self.last < next.last, "a key's revisions ascend: {:?}, {:?}", self.last, next.last);
-        replaced.push(&mut self.older, self.last.replaced(self.lease.0 != 0), next.last.main());
+        replaced.push(&mut self.older, self.last.replaced(self.lease.0 != 0), through);
         *self = Self { older: self.older, ..next };
     }
 
@@ -231,7 +231,7 @@ impl Index {
                 Some((_, old)) => Meta { create: old.create, version: old.version + 1, lease },
                 None => first,
             };
-            newest.push(Newest::new(rev, meta), &mut self.replaced);
+            newest.push(Newest::new(rev, meta), rev.main(), &mut self.replaced);
             (meta, previous)
         });
         added.unwrap_or_else(|| {
@@ -244,7 +244,7 @@ impl Index {
     pub(super) fn delete(&mut self, key: &[u8], rev: Rev) -> (Rev, Meta) {
         let removed = self.keys.modify(key, |newest| {
             let previous = newest.live().expect("only a key that exists is deleted");
-            newest.push(Newest::new(rev, Meta::TOMBSTONE), &mut self.replaced);
+            newest.push(Newest::new(rev, Meta::TOMBSTONE), rev.main(), &mut self.replaced);
             previous
         });
         removed.expect("only a key that exists is deleted")
@@ -257,9 +257,9 @@ impl Index {
         live
     }
 
-    /// Adds a revision as it was stored. Revisions of a key must come in order.
-    pub(super) fn restore(&mut self, key: &[u8], next: Newest) {
-        if self.keys.modify(key, |newest| newest.push(next, &mut self.replaced)).is_none() {
+    /// Adds a revision as it was stored. Revisions of a key must come in order. None so far is after `through`.
+    pub(super) fn restore(&mut self, key: &[u8], next: Newest, through: Revision) {
+        if self.keys.modify(key, |newest| newest.push(next, through, &mut self.replaced)).is_none() {
             self.keys.insert(key, next);
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! A store has millions of keys, and inserting one after the other takes microseconds each. So the oldest record of each
 //! key is loaded in bulk: first ranges of revisions are read and sorted, then ranges of keys are merged, each by itself,
-//! perhaps on several threads. After that the other records are added in order of their revisions.
+//! perhaps on several threads. After that the other records are added: in batches of consecutive revisions, and within a
+//! batch in order of their keys, so that each finds its place near that of the one before.
 
 use alloc::format;
 use alloc::string::String;
@@ -12,7 +13,7 @@ use core::ops::ControlFlow;
 use super::Store;
 use super::index::{Index, Meta, Newest};
 use super::revisions::Rev;
-use super::rows::{self, Put, Record};
+use super::rows::{self, Record};
 use crate::mutant::{self, Mutant};
 use crate::parallel::Parallel;
 use crate::rows::Rows;
@@ -25,6 +26,9 @@ type Place = (Revision, u32);
 /// So many records are sorted at once, or fewer if their keys have so many bytes.
 const CHUNK_RECORDS: usize = 1 << 15;
 const CHUNK_BYTES: usize = 1 << 21;
+
+/// So many chunks of records that are not the oldest of their keys are read and sorted at the same time.
+const CHUNKS_AT_ONCE: usize = 8;
 
 /// With more other records than this between two that are wanted, another scan is faster.
 const PASSED_MAX: usize = 64;
@@ -55,7 +59,7 @@ pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl 
     }
     store.view.index = Index::from_runs(keys);
     later.sort_unstable();
-    add_later(store, rows, &later)?;
+    add_later(store, rows, &later, parallel)?;
     for (lease, key) in store.view.leases.attachments() {
         if !store.view.leases.contains(lease) {
             return Err(format!("{key:?} is attached to lease {lease}, which does not exist"));
@@ -98,7 +102,7 @@ impl Range {
                 range.later.push(place);
                 return Ok(());
             }
-            if !may_begin(place.0, record.put, is_complete) {
+            if !may_begin(place.0, record.put.map(|put| put.meta), is_complete) {
                 return Err(contradiction(place, &record.key));
             }
             if !is_skipped(&record) {
@@ -141,13 +145,21 @@ impl Chunk {
         self.items.len() >= CHUNK_RECORDS || self.keys.len() >= CHUNK_BYTES
     }
 
+    fn sort(&mut self) {
+        let key = |(start, end, _): (u32, u32, u32)| &self.keys[start as usize..end as usize];
+        self.order.sort_unstable_by(|a, b| key(*a).cmp(key(*b)).then(a.2.cmp(&b.2)));
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&[u8], Newest)> {
+        self.order.iter().map(|&(start, end, at)| (&self.keys[start as usize..end as usize], self.items[at as usize]))
+    }
+
     /// The first record of each key; `later` gets the others. The chunk is empty afterwards.
     fn take_sorted(&mut self, later: &mut Vec<Place>) -> Run<Newest> {
-        let (keys, mut run) = (&self.keys, RunBuilder::default());
-        let key = |(start, end, _): (u32, u32, u32)| &keys[start as usize..end as usize];
-        self.order.sort_unstable_by(|a, b| key(*a).cmp(key(*b)).then(a.2.cmp(&b.2)));
-        for place in &self.order {
-            add_first(&mut run, key(*place), self.items[place.2 as usize], later);
+        let mut run = RunBuilder::default();
+        self.sort();
+        for (key, item) in self.iter() {
+            add_first(&mut run, key, item, later);
         }
         self.keys.clear();
         self.order.clear();
@@ -190,27 +202,52 @@ impl Part {
 }
 
 /// Adds the records at `later`, which is in order.
-fn add_later(store: &mut Store, rows: &dyn Rows, mut later: &[Place]) -> Result<(), String> {
+fn add_later(
+    store: &mut Store,
+    rows: &(dyn Rows + Sync),
+    later: &[Place],
+    parallel: &impl Parallel,
+) -> Result<(), String> {
     let floor = floor(store.view.floor);
-    while let Some(first) = later.first() {
+    for places in later.chunks(CHUNKS_AT_ONCE * CHUNK_RECORDS) {
+        for mut read in parallel.map(places.chunks(CHUNK_RECORDS).collect(), &|places| read_sorted(rows, places)) {
+            // A chunk of long keys is full before it has all its records.
+            loop {
+                let (chunk, rest) = read?;
+                let Some(through) = chunk.items.last().map(|item| item.last().main()) else { break };
+                chunk.iter().try_for_each(|(key, next)| add(store, key, next, through, floor))?;
+                read = read_sorted(rows, rest);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The first records at `later`, sorted by their keys, and the places of those that have no room.
+fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), String> {
+    let mut chunk = Chunk::default();
+    while let Some(first) = later.first().filter(|_| !chunk.is_full()) {
         let (mut passed, mut result) = (0, Ok(()));
         let left = later.len();
         rows::records_from(rows, *first, &mut |key, row| {
-            result = parse(key, row).and_then(|(place, record)| {
+            result = parse(key, row).map(|(place, record)| {
                 if later.first() != Some(&place) {
                     passed += 1;
-                    return Ok(());
+                    return;
                 }
                 (later, passed) = (&later[1..], 0);
-                add(store, place, &record, floor)
+                if !is_skipped(&record) {
+                    chunk.push(&record.key, newest(place, &record));
+                }
             });
-            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX;
+            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !chunk.is_full();
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         result?;
         assert!(later.len() < left, "a record that was just read is there");
     }
-    Ok(())
+    chunk.sort();
+    Ok((chunk, later))
 }
 
 /// Adds records to a store's index, in order of their revisions.
@@ -234,7 +271,10 @@ impl RecordLoader {
             check_order(self.last, (main, sub))?;
             self.last = (main, sub);
         }
-        add(store, (main, sub), record, self.floor)
+        if is_skipped(record) {
+            return Ok(());
+        }
+        add(store, &record.key, newest((main, sub), record), main, self.floor)
     }
 }
 
@@ -267,11 +307,11 @@ fn is_update(main: Revision, record: &Record, floor: Revision) -> bool {
 
 /// Whether a key may begin to exist with this record. `is_complete`: compaction has not reached this revision, so all
 /// changes before it are known.
-fn may_begin(main: Revision, put: Option<Put>, is_complete: bool) -> bool {
+fn may_begin(main: Revision, put: Option<Meta>, is_complete: bool) -> bool {
     match put {
-        Some(Put { meta, .. }) if is_complete => meta.create == main && meta.version == 1,
+        Some(meta) if is_complete => meta.create == main && meta.version == 1,
         // Every version is one change, so there are no more than revisions, and the next one is a number, too.
-        Some(Put { meta, .. }) => (1..=main.0).contains(&meta.version) && meta.create <= main,
+        Some(meta) => (1..=main.0).contains(&meta.version) && meta.create <= main,
         None => !is_complete,
     }
 }
@@ -291,25 +331,23 @@ fn is_skipped(record: &Record) -> bool {
     record.put.is_none() && mutant::is_on(Mutant::SkipTombstonesOnLoad)
 }
 
-/// Adds a record whose key has only older ones so far.
-fn add(store: &mut Store, place: Place, record: &Record, floor: Revision) -> Result<(), String> {
-    if is_skipped(record) {
-        return Ok(());
-    }
-    let (Record { key, put, .. }, next) = (record, newest(place, record));
+/// Adds a record whose key has only older ones so far. No record that was added is newer than `through`.
+fn add(store: &mut Store, key: &[u8], next: Newest, through: Revision, floor: Revision) -> Result<(), String> {
+    let place = (next.last().main(), next.last().sub());
+    let put = (!next.last().is_tombstone()).then(|| next.meta());
     let known = store.view.index.get(key);
     let before = known.and_then(|versions| versions.live());
     let is_known = known.is_some();
     let follows = known.is_none_or(|versions| versions.last() < next.last())
         && match (before, put) {
-            (Some((_, old)), Some(put)) => put.meta.create == old.create && put.meta.version == old.version + 1,
+            (Some((_, old)), Some(put)) => put.create == old.create && put.version == old.version + 1,
             (Some(_), None) => true,
-            (None, put) => may_begin(place.0, *put, is_known || place.0 > floor),
+            (None, put) => may_begin(place.0, put, is_known || place.0 > floor),
         };
     if !follows {
-        return Err(contradiction(place, key));
+        return Err(contradiction(place, &Blob::copy(key)));
     }
     store.view.leases.move_key(key, before.and_then(|(_, meta)| meta.lease), next.meta().lease);
-    store.view.index.restore(key, next);
+    store.view.index.restore(key, next, through);
     Ok(())
 }

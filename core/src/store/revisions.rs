@@ -1,4 +1,4 @@
-//! The replaced revisions of all keys in one persistent list, in the order in which they were replaced.
+//! The replaced revisions of all keys in one persistent list, about in the order in which they were replaced.
 //!
 //! A key only knows where its newest replaced revision is, and each leads to the one before it of the same key. So a put
 //! appends one element, however long the key's history is, and copying a key counts no references. Compaction frees the
@@ -107,7 +107,7 @@ struct Rest {
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    /// The revision that replaced the last one in here.
+    /// All in here were replaced at this revision or earlier.
     through: Revision,
     content: Content,
 }
@@ -131,7 +131,7 @@ impl Older {
 }
 
 impl Replaced {
-    /// Appends `rev`, which the revision `by` replaces, to a key's `older`.
+    /// Appends `rev` to a key's `older`. It, and all that were appended before, were replaced at `by` or earlier.
     pub(super) fn push(&mut self, older: &mut Older, rev: Rev, by: Revision) {
         let previous = if older.len == 0 { 0 } else { self.end.wrapping_sub(older.newest) };
         let far = if older.len < SHORT { 0 } else { previous };

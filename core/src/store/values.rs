@@ -26,6 +26,8 @@ const SCAN_MIN: usize = 16;
 /// With more other rows than this passed for each wanted one, single reads are faster. (measured with fjall: a read
 /// costs as much as 14 rows of a scan)
 const PASSED_MAX: usize = 8;
+/// A larger row counts as several: it is read from the disk, whether it is wanted or not.
+const ROW_BYTES: usize = 1024;
 
 impl<'a> Values<'a> {
     /// The values of a published state, which are all in `rows`.
@@ -90,7 +92,7 @@ impl<'a> Values<'a> {
         let (mut read, mut passed, mut next) = (0, 0, first.clone());
         self.rows.scan(&first, &last, &mut |key, value| {
             if *key < *next {
-                passed += 1;
+                passed += 1 + value.len() / ROW_BYTES;
                 return if passed > PASSED_MAX * (read + SCAN_MIN) {
                     ControlFlow::Break(())
                 } else {
