@@ -55,6 +55,8 @@ part=${BASH_REMATCH[1]} parts=${BASH_REMATCH[2]}
 cargo build --release --locked -p quorate-sim --features marks || exit 3
 sim=$target/release/quorate-sim
 jobs=${JOBS:-$(nproc)}
+# The next seed needs the same memory again: giving it back and having it cleared costs a tenth of the time.
+export MIMALLOC_PURGE_DELAY=-1
 
 # Identifies the code: the commit, and a hash of all changes since.
 code=$(git rev-parse --short=16 HEAD 2>/dev/null || echo none)

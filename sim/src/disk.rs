@@ -165,8 +165,10 @@ impl File {
                 image.extend(self.version(from, to, draw_version(rng)));
             }
         }
-        let lost = self.current.len().abs_diff(image.len())
-            + self.current.iter().zip(&image).filter(|(before, after)| before != after).count();
+        let pages = self.current.chunks(PAGE).zip(image.chunks(PAGE)).filter(|(before, after)| before != after);
+        let bytes =
+            pages.flat_map(|(before, after)| before.iter().zip(after)).filter(|(before, after)| before != after);
+        let lost = self.current.len().abs_diff(image.len()) + bytes.count();
         // The last write may be lost, and with it the proof that the bytes before it had been synced: `followed` is 0.
         *self = Self { current: image.clone(), durable: image, synced: self.synced, ..Self::default() };
         lost as u64

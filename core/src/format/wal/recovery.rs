@@ -155,7 +155,7 @@ impl Recovery {
             at += FRAME_BYTES + payload.len().next_multiple_of(8);
         }
         state.end = offset(at);
-        let has_tail = || bytes[at..].iter().any(|byte| *byte != 0);
+        let has_tail = || end_of_data(&bytes[at..]) > 0;
         reach!(TornTail if newest && has_tail());
         // Only for the newest segment: it looks at every offset after the end. The next segment's header covers the
         // others.
