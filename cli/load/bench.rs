@@ -136,7 +136,11 @@ pub(crate) fn key(number: u64) -> Bytes {
 
 /// Some value.
 pub(crate) fn value(rng: &mut Rng) -> Bytes {
-    (0..VALUE_BYTES).map(|_| b'a' + u8::try_from(rng.below(26)).unwrap_or(0)).collect()
+    let mut value = vec![0; VALUE_BYTES];
+    for letters in value.as_chunks_mut().0 {
+        *letters = rng.next_u64().to_le_bytes().map(|byte| b'a' + byte % 26);
+    }
+    value.into()
 }
 
 /// Writes keys 0 to `count`.

@@ -12,7 +12,7 @@ use quorate_cli::progress::Progress;
 use quorate_cli::terminal;
 use quorate_core::rng::Rng;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
 use crate::Setup;
@@ -33,8 +33,8 @@ const SERVER_FLAGS: [(&str, &str); 1] = [("quota-backend-bytes", "-1")];
 /// The flags of `quorate-load large`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-The same puts go on at an even rate while the store is empty, while it is full, and while history is compacted, members are \
-defragmented and a snapshot is read. Then all members are killed in the middle of them and start again. With three members or more, \
+The same puts go on at an even rate while the store is empty, while it is full, and while history is compacted, a snapshot \
+is read and members are defragmented. Then all members are killed in the middle of them and start again. With three members or more, \
 one more is killed, and gets a snapshot when it comes back.
 
 The data takes --objects times --object-bytes for each member, and half as much again for a while.")]
@@ -59,6 +59,9 @@ pub(crate) struct Flags {
     /// How long each measurement lasts, at least
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// How long a snapshot and a defragmentation are waited for
+    #[arg(long, default_value_t = PATIENCE.as_secs())]
+    seconds_max: u64,
 }
 
 /// `quorate-load large`.
@@ -98,16 +101,18 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     let compaction = async { Ok(client.compact(CompactionRequest { revision, physical: true }).await?) };
     let (measured, _) = puts.during(compaction).await?;
     measured.print("compaction", &cluster);
+    let (limit, mut bytes) = (Duration::from_secs(flags.seconds_max), 0);
+    let (measured, ()) = puts.during(within(limit, "snapshot", read_snapshot(&client, &mut bytes))).await?;
+    measured.print("snapshot", &cluster);
+    // The last step, since it goes on when nobody waits for it.
     let defragmentation = async {
         for &member in &everyone {
             cluster.client(&[member], PATIENCE)?.defragment(DefragmentRequest {}).await?;
         }
         Ok(())
     };
-    let (measured, ()) = puts.during(defragmentation).await?;
+    let (measured, ()) = puts.during(within(limit, "defragmentation", defragmentation)).await?;
     measured.print("defragmentation", &cluster);
-    let (measured, bytes) = puts.during(read_snapshot(&client)).await?;
-    measured.print("snapshot", &cluster);
 
     // The load goes on until then.
     puts.during(async { Ok(()) }).await?;
@@ -135,13 +140,21 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     Ok(())
 }
 
-/// Reads a snapshot as `quoratectl snapshot save` does. Returns its length.
-async fn read_snapshot(client: &Client) -> Result<u64, Failure> {
-    let (mut stream, mut bytes) = (client.snapshot_stream().await?, 0);
+/// Gives `step` up after `limit`, and says so.
+async fn within(limit: Duration, name: &str, step: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    timeout(limit, step).await.unwrap_or_else(|_| {
+        println!("the {name} has not ended after {} s", limit.as_secs());
+        Ok(())
+    })
+}
+
+/// Reads a snapshot as `quoratectl snapshot save` does, and counts its bytes.
+async fn read_snapshot(client: &Client, bytes: &mut u64) -> Result<(), Failure> {
+    let mut stream = client.snapshot_stream().await?;
     while let Some(piece) = stream.message().await? {
-        bytes += piece.blob.len() as u64;
+        *bytes += piece.blob.len() as u64;
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Whoever writes at an even rate, whatever the servers do.
