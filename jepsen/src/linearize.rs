@@ -4,8 +4,12 @@
 //! first split into partitions. In each partition a depth-first search looks for a linearization and remembers every
 //! configuration (the calls linearized so far, and the state) that it has reached. A read is linearized as soon as
 //! it can be, and the search never backtracks over it: linearizing it later gains nothing.
+//!
+//! Unanswered calls make the search exponential, since each may take effect at any later time. But none has to, so a
+//! configuration that has used fewer of them can do all that another one can. They are therefore tried last, never right before
+//! a call that overwrites them, and a configuration is not new if it was reached with a subset of them.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
@@ -173,8 +177,8 @@ struct Search<'c, S: Spec> {
     spec: &'c S,
     calls: &'c [Call<S::Op>],
     indices: &'c [usize],
-    /// In the order of time. Those of calls not yet linearized form a doubly linked list through `next` and `prev`,
-    /// whose head is entry 0.
+    /// Those of answered calls in the order of time, then those of the others. The former, as far as they are not linearized
+    /// yet, form a doubly linked list through `next` and `prev`, whose head is entry 0.
     entries: Vec<Entry>,
     next: Vec<usize>,
     prev: Vec<usize>,
@@ -186,9 +190,11 @@ struct Search<'c, S: Spec> {
     state: S::State,
     /// The partial linearization.
     order: Vec<Linearized<S::State>>,
-    /// Its calls as a bit set.
+    /// Its calls as bit sets: the answered ones, and the others.
     linearized: Vec<u64>,
-    reached: HashSet<Configuration<S::State>, BuildHasherDefault<Mix>>,
+    used: Vec<u64>,
+    /// For each configuration, one after the other, the sets of unanswered calls that it was reached with.
+    reached: HashMap<Configuration<S::State>, Vec<u64>, BuildHasherDefault<Mix>>,
     /// The entry to look at next.
     at: usize,
     /// The latest return at which the search was stuck, and how many calls were linearized then.
@@ -196,7 +202,7 @@ struct Search<'c, S: Spec> {
     longest: Option<Counterexample>,
 }
 
-/// The set of calls linearized so far, and the state they led to.
+/// The set of answered calls linearized so far, and the state they led to.
 #[derive(PartialEq, Eq, Hash)]
 struct Configuration<S>(Box<[u64]>, S);
 
@@ -212,14 +218,15 @@ impl<'c, S: Spec> Search<'c, S> {
         let time = |entry: &Entry| {
             let call = &calls[indices[entry.call]];
             let at = if entry.is_return { call.returned.unwrap_or(u64::MAX) } else { call.invoked };
-            (at, entry.is_return, entry.call)
+            (call.returned.is_none(), at, entry.is_return, entry.call)
         };
         entries[1..].sort_unstable_by_key(time);
         let mut returns = vec![0; indices.len()];
         for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.is_return) {
             returns[entry.call] = at;
         }
-        let n = entries.len();
+        let answered = returns.iter().filter(|at| **at != 0).count();
+        let n = 1 + 2 * answered;
         Self {
             spec,
             calls,
@@ -229,67 +236,113 @@ impl<'c, S: Spec> Search<'c, S> {
             longest: None,
             next: (1..=n).map(|i| if i == n { 0 } else { i }).collect(),
             prev: (0..n).map(|i| if i == 0 { n - 1 } else { i - 1 }).collect(),
-            left: returns.iter().filter(|at| **at != 0).count(),
+            left: answered,
             entries,
             returns,
             state: spec.initial(),
             order: Vec::new(),
             linearized: vec![0; indices.len().div_ceil(64)],
-            reached: HashSet::default(),
+            used: vec![0; (indices.len() - answered).div_ceil(64)],
+            reached: HashMap::default(),
         }
     }
 
     /// Continues the search for at most `steps` steps, which are counted down; whether a linearization was found.
     fn run(&mut self, steps: &mut u64) -> Result<bool, Failure> {
         while self.left > 0 {
-            let entry = self.entries[self.at];
-            if entry.is_return {
-                if (self.at, self.order.len()) > self.furthest {
-                    self.furthest = (self.at, self.order.len());
-                    self.longest = Some(self.counterexample(entry.call));
-                }
+            let Some(entry) = self.candidate() else {
                 match self.backtrack() {
-                    Some(undone) => self.at = self.next[undone],
+                    Some(undone) => self.at = self.after(undone),
                     None => return Err(self.longest.take().map_or(Failure::Undecided, Failure::NotLinearizable)),
                 }
                 continue;
-            }
+            };
             let Some(fewer) = steps.checked_sub(1) else { return Ok(false) };
             *steps = fewer;
-            self.at = if self.linearize(self.at, entry.call) { self.next[0] } else { self.next[self.at] };
+            self.at = if self.linearize(entry) { self.next[0] } else { self.after(entry) };
         }
         Ok(true)
     }
 
-    /// Appends `call` to the linearization, if its answer is right there and the configuration is new.
-    fn linearize(&mut self, entry: usize, call: usize) -> bool {
-        let before = match self.spec.step(&self.state, &self.calls[self.indices[call]].op) {
+    /// The first invocation from `at` on whose call may be linearized next: no call that is left has returned before it.
+    fn candidate(&mut self) -> Option<usize> {
+        let unanswered = self.next.len();
+        if self.at < unanswered && !self.entries[self.at].is_return {
+            return Some(self.at);
+        }
+        let mut first_return = if self.at < unanswered { self.at } else { self.next[0] };
+        while !self.entries[first_return].is_return {
+            first_return = self.next[first_return];
+        }
+        if (first_return, self.order.len()) > self.furthest {
+            self.furthest = (first_return, self.order.len());
+            self.longest = Some(self.counterexample(self.entries[first_return].call));
+        }
+        let is_used = |bit: usize| self.used[bit / 64] >> (bit % 64) & 1 == 1;
+        let entry = (self.at.max(unanswered)..self.entries.len()).find(|entry| !is_used(entry - unanswered))?;
+        (Some(self.call(entry).invoked) <= self.call(first_return).returned).then_some(entry)
+    }
+
+    /// The entry to look at after `entry`.
+    fn after(&self, entry: usize) -> usize {
+        self.next.get(entry).copied().unwrap_or(entry + 1)
+    }
+
+    fn call(&self, entry: usize) -> &'c Call<S::Op> {
+        &self.calls[self.indices[self.entries[entry].call]]
+    }
+
+    /// Appends the call of `entry` to the linearization, if its answer is right there and the configuration is new.
+    fn linearize(&mut self, entry: usize) -> bool {
+        let Call { op, returned, .. } = self.call(entry);
+        let before = match self.spec.step(&self.state, op) {
             Effect::Wrong if mutant::is_on(Mutant::TakeWrongForUnchanged) => None,
             Effect::Wrong => return false,
             // An unanswered call that changes nothing need not be linearized.
-            Effect::Same if self.returns[call] == 0 => return false,
-            Effect::To(state) if self.returns[call] == 0 && state == self.state => return false,
+            Effect::Same if returned.is_none() => return false,
+            Effect::To(state) if returned.is_none() && state == self.state => return false,
             Effect::Same => None,
+            Effect::To(state) if self.overwrites_unanswered(op, &state) => return false,
             Effect::To(state) => {
-                self.toggle(call);
-                let linearized = &self.linearized[..];
-                let linearized = if mutant::is_on(Mutant::MergeStatesOfDifferentCalls) { &[] } else { linearized };
-                let is_new = self.reached.insert(Configuration(linearized.into(), state.clone()));
-                self.toggle(call);
+                self.toggle(entry);
+                let is_new = self.reach(state.clone());
+                self.toggle(entry);
                 if !is_new {
                     return false;
                 }
                 Some(std::mem::replace(&mut self.state, state))
             }
         };
-        self.toggle(call);
-        self.lift(entry);
-        if self.returns[call] != 0 {
-            self.lift(self.returns[call]);
+        self.toggle(entry);
+        if returned.is_some() {
+            self.lift(entry);
+            self.lift(self.returns[self.entries[entry].call]);
             self.left -= 1;
         }
         self.order.push(Linearized { entry, before });
         true
+    }
+
+    /// Whether the last call is unanswered, and `op` leads to `state` without it, too.
+    fn overwrites_unanswered(&self, op: &S::Op, state: &S::State) -> bool {
+        let Some(Linearized { entry, before: Some(before) }) = self.order.last() else { return false };
+        self.call(*entry).returned.is_none() && matches!(self.spec.step(before, op), Effect::To(same) if same == *state)
+    }
+
+    /// Remembers that the linearized calls lead to `state`; whether that is new.
+    fn reach(&mut self, state: S::State) -> bool {
+        let linearized = if mutant::is_on(Mutant::MergeStatesOfDifferentCalls) { &[] } else { &self.linearized[..] };
+        let known = self.reached.len();
+        let sets = self.reached.entry(Configuration(linearized.into(), state)).or_default();
+        if self.used.is_empty() {
+            return self.reached.len() > known;
+        }
+        let is_subset = |set: &[u64]| set.iter().zip(&self.used).all(|(then, now)| then & !now == 0);
+        let is_new = !sets.rchunks(self.used.len()).any(is_subset);
+        if is_new {
+            sets.extend_from_slice(&self.used);
+        }
+        is_new
     }
 
     /// Undoes calls up to and including the latest one that changed the state; the entry of that one.
@@ -299,10 +352,10 @@ impl<'c, S: Spec> Search<'c, S> {
             let call = self.entries[entry].call;
             if self.returns[call] != 0 {
                 self.unlift(self.returns[call]);
+                self.unlift(entry);
                 self.left += 1;
             }
-            self.unlift(entry);
-            self.toggle(call);
+            self.toggle(entry);
             if let Some(before) = before {
                 self.state = before;
                 return Some(entry);
@@ -315,8 +368,13 @@ impl<'c, S: Spec> Search<'c, S> {
         Counterexample { longest, stuck: self.indices[stuck] }
     }
 
-    fn toggle(&mut self, call: usize) {
-        self.linearized[call / 64] ^= 1 << (call % 64);
+    /// Adds the call of `entry` to its bit set, or removes it.
+    fn toggle(&mut self, entry: usize) {
+        let (set, bit) = match entry.checked_sub(self.next.len()) {
+            Some(unanswered) => (&mut self.used, unanswered),
+            None => (&mut self.linearized, self.entries[entry].call),
+        };
+        set[bit / 64] ^= 1 << (bit % 64);
     }
 
     /// Removes `entry` from the list.

@@ -25,7 +25,7 @@ fn any_call() -> impl Strategy<Value = Call<Op>> {
         2 => (0..2_i64).prop_map(|value| Op::Read(Some(value))),
         1 => (0..2_i64, 0..2_i64, any::<bool>()).prop_map(|(from, to, held)| Op::Cas { from, to, held: Some(held) }),
     ];
-    (op, 0..12_u64, prop::option::weighted(0.75, 0..6_u64)).prop_map(|(op, invoked, took)| Call {
+    (op, 0..12_u64, prop::option::weighted(0.6, 0..6_u64)).prop_map(|(op, invoked, took)| Call {
         op,
         invoked,
         returned: took.map(|took| invoked + took),
