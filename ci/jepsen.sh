@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Inflicts faults on clusters of real servers while clients use them, and checks every answer. Five minutes; nothing may be
-# wrong, and all members must serve 20 s after each fault, also on a busy machine.
-#   ci/jepsen.sh [flags of quorate-jepsen run]     MINUTES=n: another time. QUORATE_BIN=path: another server.
+# Inflicts faults on clusters of real servers while clients use them, and checks every answer.
+#   ci/jepsen.sh [FLAGS]              five minutes of everything; all members must serve 20 s after each fault, also on a busy machine
+#   ci/jepsen.sh pairs [FLAGS]        every fault with every workload: four hours, of ten clusters together; 5 s after each fault
+#   ci/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three; 5 s after each
+# FLAGS are those of `quorate-jepsen run`. MINUTES=n: another time. QUORATE_BIN=path: another server.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,20 +15,58 @@ if [ "${QUORATE_CI:-}" = 1 ] && ! { command -v faketime && command -v ip && comm
   apt-get update -qq && apt-get install -y -qq faketime iproute2 nftables
 fi
 
-seconds=$((${MINUTES:-5} * 60))
+# run NAME [FLAGS]: one cluster, with a folder and a seed of its own.
+seed=${JEPSEN_SEED:-1}
 run() {
-  local members=$1 share=$2 dir=$target/jepsen-$1
-  shift 2
+  local dir=$target/jepsen-$1
   rm -rf "$dir"
-  "$target/release/quorate-jepsen" run --server "${QUORATE_BIN:-$target/release/quorate}" --nodes "$members" \
-    --time $((seconds * share / 10))s --recovery-max 20s --seed "${JEPSEN_SEED:-1}" --dir "$dir" "$@"
+  "$target/release/quorate-jepsen" run --server "${QUORATE_BIN:-$target/release/quorate}" --seed "$seed" --dir "$dir" "${@:2}"
 }
-# Network namespaces need rights that not every machine gives.
-network=proxies
-if { ip link add qj-try type bridge && ip link delete qj-try && nft list tables; } >/dev/null 2>&1; then
-  network=namespaces
-fi
-run 3 4 "$@"
-run 3 3 --network "$network" "$@"
-run 1 2 "$@"
-run 5 1 "$@"
+
+# start NAME [FLAGS]: likewise, beside others. Most of the time they wait for elections, so few cores are enough for all.
+jobs=() logs=()
+start() {
+  logs+=("$target/jepsen-$1.log")
+  run "$@" --recovery-max 5s >"${logs[-1]}" 2>&1 &
+  jobs+=($!) seed=$((seed + 1))
+}
+
+# Waits for all that were started, and prints their verdicts and a table of their faults.
+finish() {
+  local status=0 job
+  for job in "${jobs[@]}"; do wait "$job" || status=1; done
+  grep -hv '^ *[0-9.]* \.\. \|served again' "${logs[@]}"
+  printf '\n| fault | clusters | times | all members serve again within |\n|---|---|---|---|\n'
+  awk '/served again/ { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
+    END { for (fault in runs) printf "| %s | %d | %d | %.1f s |\n", fault, runs[fault], times[fault], slowest[fault] }' "${logs[@]}" | sort
+  return "$status"
+}
+
+case ${1:-} in
+  pairs)
+    for workload in register list set queue lock election watch lease bank kubernetes; do
+      start "$workload" --workload "$workload" --time $((${MINUTES:-240} * 6))s --clients 8 --rate 50 "${@:2}"
+    done
+    finish
+    ;;
+  power-cuts)
+    cuts=(--time 4h --pause 300ms --clients 10 --rate 300)
+    start cuts-1 --nodes 1 --nemesis power-cut-all --faults 1000 "${cuts[@]}" "${@:2}"
+    start cuts-3-one --nemesis power-cut --faults 500 "${cuts[@]}" "${@:2}"
+    start cuts-3-all --nemesis power-cut-all --faults 500 "${cuts[@]}" "${@:2}"
+    finish
+    ;;
+  *)
+    # Network namespaces need rights that not every machine gives.
+    network=proxies
+    if { ip link add qj-try type bridge && ip link delete qj-try && nft list tables; } >/dev/null 2>&1; then
+      network=namespaces
+    fi
+    # share MEMBERS TENTHS [FLAGS]
+    share() { run "$1" --nodes "$1" --time $((${MINUTES:-5} * 6 * $2))s --recovery-max 20s "${@:3}"; }
+    share 3 4 "$@"
+    share 3 3 --network "$network" "$@"
+    share 1 2 "$@"
+    share 5 1 "$@"
+    ;;
+esac

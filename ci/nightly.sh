@@ -33,7 +33,9 @@ part cargo run --release --locked -p quorate-sim --features mutants -- mutants -
 part documented_example
 part env CHECK_PERF=1 QUORATE_CI=1 ci/etcdctl.sh
 part env KILL9_SEED="$day" ci/kill9.sh
-part env QUORATE_CI=1 MINUTES=60 JEPSEN_SEED="$day" ci/jepsen.sh
+part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh
+part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh pairs
+part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh power-cuts
 part env QUORATE_CI=1 ci/differential.sh "$((day * 1000))..$((day * 1000 + 100))" 5000
 part cargo test --locked -p quorate-jepsen --features mutants --test mutants
 part env QUORATE_CI=1 ci/monitoring.sh

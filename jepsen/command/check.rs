@@ -71,6 +71,9 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
     let mut verdict = Verdict::default();
     for (line, number) in lines.zip(2..) {
         let line = line?;
+        if line.trim().is_empty() {
+            continue;
+        }
         let entry = Entry::parse(&line).with_context(|| format!("line {number} is damaged: {line}"))?;
         if let Some(anomaly) = verdict.add(&entry).with_context(|| format!("line {number}"))? {
             return Ok(Some(anomaly));

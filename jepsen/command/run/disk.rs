@@ -115,8 +115,11 @@ impl Filesystem for Files {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.store().node(ino.0) {
-            Some(node) => reply.attr(&TTL, &attributes(ino.0, node)),
+        let store = self.store();
+        match store.node(ino.0) {
+            Some(node) => {
+                reply.attr(&TTL, &FileAttr { nlink: store.is_named(ino.0).into(), ..attributes(ino.0, node) })
+            }
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -242,10 +245,7 @@ impl Filesystem for Files {
         reply: ReplyData,
     ) {
         match self.store().file(ino.0) {
-            Some(data) => {
-                let from = offset(from).min(data.bytes.len());
-                reply.data(&data.bytes[from..(from + size as usize).min(data.bytes.len())]);
-            }
+            Some(data) => reply.data(&data.bytes.read(offset(from), size as usize)),
             None => reply.error(Errno::EBADF),
         }
     }

@@ -31,7 +31,7 @@ pub(crate) enum Fault {
     OneWay,
     /// Cut the leader off, again and again, for less than an election takes
     Flapping,
-    /// Everything that a member sends arrives late
+    /// Everything that a member sends arrives late. Needs --network proxies
     Slow,
     /// Restart the members one after the other, as an upgrade does
     RollingRestart,

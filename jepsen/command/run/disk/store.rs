@@ -25,14 +25,48 @@ pub(super) enum Node {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Data {
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: Content,
     /// As of the last sync.
-    durable: Vec<u8>,
+    durable: Content,
     /// The sectors that have changed since then.
     changed: BTreeSet<usize>,
     pub(super) modified: Option<SystemTime>,
     /// Open files that have no name any more stay.
     open: usize,
+}
+
+/// Bytes whose last zeros take no memory: servers allocate their logs in advance.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Content {
+    written: Vec<u8>,
+    length: usize,
+}
+
+impl Content {
+    pub(super) fn len(&self) -> usize {
+        self.length
+    }
+
+    /// At most `count` bytes from `offset` on.
+    pub(super) fn read(&self, offset: usize, count: usize) -> Vec<u8> {
+        let count = count.min(self.length.saturating_sub(offset));
+        let written = self.written.get(offset..).unwrap_or_default();
+        let mut bytes = written[..count.min(written.len())].to_vec();
+        bytes.resize(count, 0);
+        bytes
+    }
+
+    fn write(&mut self, offset: usize, bytes: &[u8]) {
+        let end = offset + bytes.len();
+        self.written.resize(end.max(self.written.len()), 0);
+        self.written[offset..end].copy_from_slice(bytes);
+        self.length = self.length.max(end);
+    }
+
+    fn resize(&mut self, length: usize) {
+        self.written.truncate(length);
+        self.length = length;
+    }
 }
 
 #[derive(Debug)]
@@ -138,6 +172,12 @@ impl Store {
         }
     }
 
+    /// Whether a file or folder has a name.
+    pub(super) fn is_named(&self, number: u64) -> bool {
+        let names = |node: &Node| matches!(node, Node::Folder(names) if names.values().any(|named| *named == number));
+        number == ROOT || self.nodes.values().any(names)
+    }
+
     /// Drops files that have no name and are not open.
     fn forget_unnamed(&mut self) {
         let named: BTreeSet<u64> = self.folders().into_values().flat_map(Names::into_values).chain([ROOT]).collect();
@@ -166,17 +206,13 @@ impl Store {
 
 impl Data {
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
-        if self.bytes.len() < offset + bytes.len() {
-            self.resize(offset + bytes.len());
-        }
-        self.bytes[offset..offset + bytes.len()].copy_from_slice(bytes);
+        self.bytes.write(offset, bytes);
         self.touch(offset, offset + bytes.len());
     }
 
     pub(super) fn resize(&mut self, length: usize) {
-        let before = self.bytes.len();
-        self.bytes.resize(length, 0);
-        self.touch(before.min(length), before.max(length));
+        self.touch(length, self.bytes.written.len());
+        self.bytes.resize(length);
     }
 
     fn touch(&mut self, from: usize, to: usize) {
@@ -190,7 +226,7 @@ impl Data {
         if is_lost {
             return;
         }
-        self.durable.resize(self.bytes.len(), 0);
+        self.durable.resize(self.bytes.len());
         for sector in changed {
             self.keep(sector);
         }
@@ -198,15 +234,15 @@ impl Data {
 
     /// Copies a sector to the disk.
     fn keep(&mut self, sector: usize) {
-        let length = self.durable.len().min(self.bytes.len());
-        let range = (sector * SECTOR).min(length)..((sector + 1) * SECTOR).min(length);
-        self.durable[range.clone()].copy_from_slice(&self.bytes[range]);
+        if sector * SECTOR < self.bytes.len() {
+            self.durable.write(sector * SECTOR, &self.bytes.read(sector * SECTOR, SECTOR));
+        }
     }
 
     fn cut_power(&mut self, rng: &mut Rng) {
         let changed = std::mem::take(&mut self.changed);
-        if !changed.is_empty() && rng.below(2) == 0 {
-            self.durable.resize(self.bytes.len(), 0);
+        if (!changed.is_empty() || self.durable.len() != self.bytes.len()) && rng.below(2) == 0 {
+            self.durable.resize(self.bytes.len());
             // Some of it had been written already; one in three cuts leaves nothing.
             let odds = rng.below(3);
             for sector in changed {
@@ -227,7 +263,7 @@ mod tests {
     fn content(store: &Store, name: &str) -> Option<Vec<u8>> {
         let number = store.names(ROOT)?.get(OsStr::new(name))?;
         match store.node(*number)? {
-            Node::File(data) => Some(data.bytes.clone()),
+            Node::File(data) => Some(data.bytes.read(0, usize::MAX)),
             Node::Folder(_) => None,
         }
     }
@@ -253,6 +289,19 @@ mod tests {
     }
 
     #[test]
+    fn what_was_cut_off_or_never_written_reads_as_zeros() {
+        let mut data = Data::default();
+        data.write(1, &[7; 1000]);
+        data.sync(false);
+        data.resize(2);
+        data.resize(1 << 40);
+        data.sync(false);
+        data.cut_power(&mut Rng::new(1));
+        assert_eq!(data.bytes.read(0, 2000), [&[0, 7][..], &[0; 1998]].concat());
+        assert_eq!(data.bytes.read((1 << 40) - 1, 2), [0]);
+    }
+
+    #[test]
     fn what_a_failed_sync_should_have_written_is_lost() {
         let mut store = Store::new();
         let number = store.add(ROOT, OsStr::new("a"), Node::File(Data::default())).expect("the root is there");
@@ -272,7 +321,7 @@ mod tests {
         store.opened(number);
         assert!(store.remove(ROOT, OsStr::new("a")));
         store.sync(ROOT);
-        assert!(store.node(number).is_some());
+        assert!(store.node(number).is_some() && !store.is_named(number));
         store.closed(number);
         store.sync(ROOT);
         assert!(store.node(number).is_none());
