@@ -361,9 +361,9 @@ impl World {
             // All that a pass loads is bounded, except for the last revision, which brought it above the bound.
             let but_the_last = got.iter().filter(|event| event.kv.mod_revision < last);
             let bytes: u64 = but_the_last.map(|event| cost(event, watch.create.prev_kv)).sum();
-            assert!(bytes <= self.config.history_bytes_max, "a pass of {bytes} bytes and more");
-            let live = response.revision == Some(last) && got[0].kv.mod_revision == last;
-            assert!(live || response.revision == Some(newest), "header of {response:?} at {newest}");
+            let is_pass = response.revision == Some(newest) && bytes <= self.config.history_bytes_max;
+            let is_live = response.revision == Some(last) && bytes <= self.config.stream_bytes_max / 2;
+            assert!(is_pass || is_live, "{response:?} of {bytes} bytes and more at {newest}");
             assert_eq!(response.fragment, watch.create.fragment);
             for delivered in &response.events {
                 let previous = self.history.previous(&delivered.event).filter(|_| watch.create.prev_kv);
