@@ -35,8 +35,8 @@ struct OpenFile {
 
 /// The first write to reserved blocks is followed by zeros up to a multiple of this many bytes. A file system notes in
 /// its journal when reserved blocks are first written to; without the zeros the sync of every append would wait for
-/// that journal as well: on ext4 that takes 166 us instead of 97. More zeros at once would hold up the append that writes them.
-const ZEROS: usize = 128 << 10;
+/// that journal as well: on ext4 that takes 166 us instead of 97.
+const ZEROS: usize = 1 << 20;
 
 impl FileDisk {
     /// The folder `folder`, which is created if it does not exist; then its name is durable on return.

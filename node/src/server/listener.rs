@@ -285,8 +285,6 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
     // Large enough that round trips do not slow down a connection with many streams, or a snapshot.
     const STREAM_WINDOW_BYTES: u32 = 4 << 20;
     const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-    /// A peer makes a system call for each frame.
-    const FRAME_BYTES_MAX: u32 = 256 << 10;
     /// Tokens and certificates of proxies make headers long. (Go's limit)
     const HEADER_BYTES_MAX: u32 = 1 << 20;
     const HEADERS_MAX: usize = 1000;
@@ -296,7 +294,6 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(tuning.streams_max)
         .max_header_list_size(HEADER_BYTES_MAX)
         // Clients give up many calls at once when their own deadline passes. That must not end the connection.
