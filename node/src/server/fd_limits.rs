@@ -24,6 +24,8 @@ const LIMIT_MAX: usize = 1 << 24;
 pub struct Budget {
     /// Tables of one generation of the applied state.
     pub tables: usize,
+    /// Tables that stay open after they were removed, until their space is freed. None if the limit is low.
+    pub removed_tables: usize,
     /// Connections of clients, on all client listeners together.
     pub clients: usize,
     /// Connections on each other listener: for peers, and for metrics.
@@ -46,11 +48,12 @@ impl Budget {
     fn of(limit: usize) -> Self {
         let limit = limit.min(LIMIT_MAX);
         let tables = (limit / 4).clamp(10, TABLES_MAX);
-        let connections = limit.saturating_sub(RESERVED + GENERATIONS * tables).max(limit / 4);
+        let removed_tables = if limit >= 8 * TABLES_MAX { TABLES_MAX } else { 0 };
+        let connections = limit.saturating_sub(RESERVED + GENERATIONS * tables + removed_tables).max(limit / 4);
         // Usually there are two other listeners: each has an eighth.
         let others = (connections / 8).max(CONNECTIONS_MIN);
         let clients = (connections - connections / 4).max(CONNECTIONS_MIN);
-        Self { tables, clients, others }
+        Self { tables, removed_tables, clients, others }
     }
 }
 
@@ -80,17 +83,17 @@ mod tests {
 
     #[test]
     fn connections_leave_enough_for_the_log_and_the_state() {
-        assert_eq!(Budget::of(1024), Budget { tables: 256, clients: 272, others: 45 });
-        for limit in [256, 512, 1024, 4096, 65_536, 1 << 20, usize::MAX] {
-            let Budget { tables, clients, others } = Budget::of(limit);
+        assert_eq!(Budget::of(1024), Budget { tables: 256, removed_tables: 0, clients: 272, others: 45 });
+        for limit in [256, 512, 1024, 4096, 7200, 65_536, 1 << 20, usize::MAX] {
+            let Budget { tables, removed_tables, clients, others } = Budget::of(limit);
             let left = limit - clients - 2 * others;
             assert!(left >= RESERVED.min(limit / 2), "{limit}: {left} left");
             assert!(
-                limit < 1024 || left >= RESERVED + GENERATIONS * tables,
+                limit < 1024 || left >= RESERVED + GENERATIONS * tables + removed_tables,
                 "{limit}: {left} left for {tables} tables"
             );
         }
         // Even the lowest limit leaves connections.
-        assert_eq!(Budget::of(64), Budget { tables: 16, clients: 32, others: 32 });
+        assert_eq!(Budget::of(64), Budget { tables: 16, removed_tables: 0, clients: 32, others: 32 });
     }
 }

@@ -96,6 +96,16 @@ pub(crate) fn free_gradually(file: File, mut pause: impl FnMut()) {
     }
 }
 
+/// Has those of `files` that have no name any more [freed gradually](free_gradually) by another thread.
+pub(crate) fn free_in_background(mut files: Vec<File>) {
+    const PAUSE: Duration = Duration::from_millis(10);
+    files.retain(|file| file.metadata().is_ok_and(|it| it.nlink() == 0));
+    if !files.is_empty() {
+        let free = || files.into_iter().for_each(|file| free_gradually(file, || thread::sleep(PAUSE)));
+        let _ = thread::Builder::new().name("quorate-free".to_owned()).spawn(free); // or they are closed here
+    }
+}
+
 impl Disk for FileDisk {
     fn list(&mut self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
@@ -162,17 +172,13 @@ impl Disk for FileDisk {
     }
 
     fn sync_dir(&mut self) -> io::Result<()> {
-        const PAUSE: Duration = Duration::from_millis(10);
         let unlinked = std::mem::take(&mut self.unlinked);
         if !self.syncs {
             return Ok(());
         }
         sync_dir(&self.folder)?;
         // Not before: a power cut could bring them back, cut short.
-        if !unlinked.is_empty() {
-            let free = || unlinked.into_iter().for_each(|file| free_gradually(file, || thread::sleep(PAUSE)));
-            let _ = thread::Builder::new().name("quorate-free".to_owned()).spawn(free); // or they are closed here
-        }
+        free_in_background(unlinked);
         Ok(())
     }
 

@@ -32,7 +32,7 @@ use quorate_core::{Blob, Generation, LogIndex, NodeId};
 
 use self::damage::failed;
 use self::memtable::Memtable;
-use self::open::{clean, open, sync_tree};
+use self::open::{clean, open, remove, sync_tree};
 use self::tables::LAST;
 use self::tree::{Tree, View, Workers};
 use crate::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
@@ -155,7 +155,7 @@ impl Backends for FjallBackends {
         let path = self.folder.join(format!("{generation}.filling"));
         for old in [&target, &path] {
             if old.is_dir() {
-                fs::remove_dir_all(old).map_err(failed)?;
+                remove(old).map_err(failed)?;
             }
         }
         let tree = open(&path, self.options)?;
@@ -171,7 +171,7 @@ impl Backends for FjallBackends {
             let tree = self.open.iter().find(|(other, _)| path == self.path(*other)).and_then(|(_, it)| it.upgrade());
             match tree {
                 Some(tree) => tree.folder.doomed.store(true, Ordering::Relaxed),
-                None => fs::remove_dir_all(&path).map_err(failed)?,
+                None => remove(&path).map_err(failed)?,
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ use super::tables::{Run, Tables};
 use super::tree::Tree;
 use super::{BackendError, Options};
 use crate::server::fd_limits;
-use crate::server::file_disk::sync_dir;
+use crate::server::file_disk::{free_in_background, sync_dir};
 
 const KEYSPACE: &str = "rows";
 
@@ -31,14 +31,31 @@ impl Drop for Folder {
     fn drop(&mut self) {
         if *self.doomed.get_mut() {
             // What stays is removed by the next `retain`.
-            let _ = fs::remove_dir_all(&self.path);
+            let _ = remove(&self.path);
         }
     }
+}
+
+/// Removes a generation that nobody reads, now or after a power cut.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let tables = hold_tables(path);
+    fs::remove_dir_all(path)?;
+    free_in_background(tables);
+    Ok(())
+}
+
+/// Opens the tables of a generation, as far as that works. Removing an open file takes no time; freeing its space may take a
+/// second for each gigabyte.
+fn hold_tables(path: &Path) -> Vec<File> {
+    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let tables = entries(path.join("keyspaces")).flat_map(|keyspace| entries(keyspace.join("tables")));
+    tables.flat_map(|table| File::options().write(true).open(table)).take(fd_limits::budget().removed_tables).collect()
 }
 
 /// Opens the database at `path`, or creates one. fjall itself is needed for that alone: it knows which tables there are,
 /// and removes files that belong to none. After that the tables are ours.
 pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> {
+    let found = hold_tables(path); // An interrupted merge leaves gigabytes.
     let database = Database::builder(path)
         // It would write out and merge as it likes.
         .worker_threads_unchecked(0)
@@ -50,6 +67,7 @@ pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> 
     let keyspace = database
         .keyspace(KEYSPACE, || KeyspaceCreateOptions::default().manual_journal_persist(true))
         .map_err(failed)?;
+    free_in_background(found);
     let (config, version) = (keyspace.tree.tree_config(), keyspace.tree.current_version());
     let run = |tables: &[Table]| tables.iter().cloned().map(Arc::new).collect::<Run>();
     let tables = Tables::found(version.iter_levels().map(|runs| runs.iter().map(|it| run(it)).collect()).collect());

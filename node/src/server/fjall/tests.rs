@@ -49,6 +49,27 @@ fn write_out(backend: &mut FjallBackend, applied: u64, state: &mut u64) -> Resul
     Ok(())
 }
 
+#[test]
+fn a_start_frees_what_an_interrupted_merge_left_and_nothing_else() {
+    const BYTES: u64 = 9 << 20;
+    let folder = tempfile::tempdir().unwrap();
+    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
+    let mut filling = backends.fill(Generation(1)).unwrap();
+    filling.row(b"a", &vec![7; BYTES as usize]).unwrap();
+    filling.finish().unwrap();
+    let path = folder.path().join("1/keyspaces/1/tables/99");
+    let left = File::create(&path).unwrap();
+    left.set_len(BYTES).unwrap();
+
+    let backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
+    assert!(!path.exists());
+    if crate::server::fd_limits::budget().removed_tables > 0 {
+        let mut waits = (0..60_000).map(|_| std::thread::sleep(WAIT));
+        assert!(waits.any(|()| left.metadata().unwrap().len() < BYTES), "it is cut in pieces");
+    }
+    backend.verify()().unwrap();
+}
+
 /// A lease that is granted and revoked in one batch, or the other way round.
 #[test]
 fn the_last_write_of_a_row_in_a_batch_counts() {
