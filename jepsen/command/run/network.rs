@@ -2,6 +2,7 @@
 
 mod namespaces;
 mod proxies;
+mod sockets;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -5,8 +5,6 @@
 //! up the connection. The proxy knows a connection's sender by the process that owns its socket.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Addresses, Links};
+use super::{Addresses, Links, sockets};
 use crate::ports::free_port;
 
 /// The proxies of all members. Dropping them ends them.
@@ -86,21 +84,10 @@ impl State {
 
     /// The member that has connected port `from` to port `to`.
     fn sender(&self, from: u16, to: u16) -> Option<usize> {
-        let table = fs::read_to_string("/proc/net/tcp").ok()?;
-        let ends = [from, to].map(|port| format!("0100007F:{port:04X}"));
-        let inode = table.lines().find_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            (fields.get(1..3)? == ends).then(|| fields.get(9).copied())?
-        })?;
-        let socket = format!("socket:[{inode}]");
+        let inode = sockets::inode(from, to)?;
         let processes = self.processes.lock().expect("no holder panics").clone();
-        processes.into_iter().find(|(_, process)| owns(*process, Path::new(&socket))).map(|(member, _)| member)
+        processes.into_iter().find(|(_, process)| sockets::owns(*process, inode)).map(|(member, _)| member)
     }
-}
-
-fn owns(process: u32, file: &Path) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
-    files.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == file))
 }
 
 /// Copies bytes in one direction until the connection ends.

@@ -1,0 +1,63 @@
+//! Which process has a connection on loopback.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+
+/// The inode of the socket that has connected port `from` to port `to`.
+pub(super) fn inode(from: u16, to: u16) -> Option<u32> {
+    ask_kernel(from, to).or_else(|| read_table(from, to))
+}
+
+/// Whether `process` has the socket with this inode.
+pub(super) fn owns(process: u32, inode: u32) -> bool {
+    let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
+    let socket = format!("socket:[{inode}]");
+    files.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&socket)))
+}
+
+/// See sock_diag(7). Not every kernel has it.
+fn ask_kernel(from: u16, to: u16) -> Option<u32> {
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
+    const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();
+    const TCP_OVER_IPV4_IN_ANY_STATE: [u8; 8] = [2, 6, 0, 0, !0, !0, !0, !0];
+    const LOOPBACK: [u8; 16] = (0x7f00_0001_u128 << 96).to_be_bytes();
+    const INODE_OFFSET: usize = 84;
+    let header = [&72_u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &NLM_F_REQUEST, &[0; 8]].concat();
+    // On any interface, and with any cookie.
+    let id = [&from.to_be_bytes()[..], &to.to_be_bytes(), &LOOPBACK, &LOOPBACK, &[0; 4], &[!0; 8]].concat();
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok()?;
+    rustix::io::write(&kernel, &[&header[..], &TCP_OVER_IPV4_IN_ANY_STATE, &id].concat()).ok()?;
+    let mut answer = [0; INODE_OFFSET + 4];
+    rustix::io::read(&kernel, &mut answer).ok()?;
+    answer.last_chunk().copied().filter(|_| answer[4..6] == SOCK_DIAG_BY_FAMILY).map(u32::from_ne_bytes)
+}
+
+/// This takes 10 ms or more: the kernel goes through all sockets that there could be.
+fn read_table(from: u16, to: u16) -> Option<u32> {
+    let ends = [from, to].map(|port| format!("0100007F:{port:04X}"));
+    fs::read_to_string("/proc/net/tcp").ok()?.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        fields.get(9).filter(|_| fields[1..3] == ends)?.parse().ok()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_connection_leads_to_its_socket_and_process() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let [from, to] = [stream.local_addr(), stream.peer_addr()].map(|address| address.unwrap().port());
+        let found = inode(from, to).unwrap();
+        assert_eq!(u64::from(found), rustix::fs::fstat(&stream).unwrap().st_ino);
+        assert!(owns(std::process::id(), found) && !owns(std::os::unix::process::parent_id(), found));
+        assert_eq!(inode(from, 1), None);
+    }
+}
