@@ -55,7 +55,7 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<bool> {
 
 /// What is wrong with a history, if anything is.
 fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
-    let mut lines = BufReader::new(File::open(file)?).lines();
+    let mut lines = BufReader::new(File::open(file)?).lines().map(|line| line.map(|line| line.trim_end().to_owned()));
     let first = lines.next().context("the file is empty")??;
     let first = first.trim_start_matches('\u{feff}');
     if first != TITLE {
@@ -71,7 +71,7 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
     let mut verdict = Verdict::default();
     for (line, number) in lines.zip(2..) {
         let line = line?;
-        if line.trim().is_empty() {
+        if line.is_empty() {
             continue;
         }
         let entry = Entry::parse(&line).with_context(|| format!("line {number} is damaged: {line}"))?;

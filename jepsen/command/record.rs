@@ -66,7 +66,7 @@ impl Entry {
         let bytes = |text: &str| BASE64.decode(text).ok().map(Bytes::from);
         let event = match kind {
             "invoke" => {
-                let (path, request) = rest.split_once(' ')?;
+                let (path, request) = rest.split_once(' ').unwrap_or((rest, ""));
                 Event::Invoke { client: number.parse().ok()?, path: path.to_owned(), request: bytes(request)? }
             }
             "answer" => Event::Answer { operation: operation()?, reply: bytes(rest)? },
@@ -91,6 +91,7 @@ mod tests {
         let bytes = Bytes::from_static(&[0, 255, 10]);
         let events = [
             Event::Invoke { client: 3, path: "/etcdserverpb.KV/Put".into(), request: bytes.clone() },
+            Event::Invoke { client: 3, path: "/etcdserverpb.KV/Range".into(), request: Bytes::new() },
             Event::Answer { operation: 0, reply: Bytes::new() },
             Event::Refuse { operation: 1, message: "etcdserver: too many requests".into() },
             Event::Fail { operation: 2 },
@@ -101,7 +102,7 @@ mod tests {
         ];
         for (at, event) in (0..).zip(events) {
             let entry = Entry { at, event };
-            assert_eq!(Entry::parse(&entry.to_string()), Some(entry));
+            assert_eq!(Entry::parse(entry.to_string().trim_end()), Some(entry));
         }
         for line in ["", "1", "1 answer", "1 answer x ", "x lose 1", "1 notify 2 ~"] {
             assert_eq!(Entry::parse(line), None, "{line}");

@@ -143,6 +143,9 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         writer.pause = flags.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(flags.clients.into()) / rate);
         writers.spawn(workload.run(writer));
     }
+    if watchers.is_empty() {
+        watchers.spawn(workload::watch::observe(client(u64::from(flags.clients) + 1)));
+    }
     let (mut operator, mut episodes, progress) = (client(0), Vec::new(), progress(flags.time));
     let test = async {
         inflict(flags, &faults, &mut cluster, &mut operator, &mut episodes, &progress).await?;

@@ -18,19 +18,30 @@ use crate::record::Event;
 const SECONDS_MAX: u64 = 8;
 /// How far it goes back at most.
 const REVISIONS_BACK: i64 = 100;
+/// Between two streams.
+const PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(mut client: Client) {
     // The first revision that was not delivered yet; 0 before the first response.
     let mut next = 0;
     while !watch(&mut client, &mut next).await {
         client.disconnect();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(PAUSE).await;
         if next > REVISIONS_BACK && client.draw(3) == 0 {
             let oldest = next - i64::try_from(client.draw(REVISIONS_BACK.unsigned_abs())).expect("small");
             if client.execute(Op::Compact(Revision(oldest))).await.is_ok() {
                 next = oldest;
             }
         }
+    }
+}
+
+/// Watches from the beginning, and compacts nothing. Without a watcher the checker has to guess which lease expired when.
+pub(crate) async fn observe(mut client: Client) {
+    let mut next = 1;
+    while !watch(&mut client, &mut next).await {
+        client.disconnect();
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
