@@ -216,13 +216,14 @@ impl<D: Disk> Wal<D> {
         // synced again.
         let name = file_name(found.sequence);
         disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
-        disk.sync(&name)?;
-
+        // Its unused space goes before another segment follows: no later start would come back for it.
         let (next, previous_end) = (found.sequence + 1, found.end);
         let previous_end = if mutant::is_on(Mutant::UnderstatePreviousEnd) { found.proven } else { previous_end };
+        disk.truncate(&name, previous_end.into())?;
+        disk.sync(&name)?;
+
         let (checkpoint, layout) = (found.checkpoint, found.layout);
         let mut wal = Self::begin(disk, options, &file_name(next), next, previous_end, checkpoint, layout)?;
-        wal.disk.truncate(&name, previous_end.into())?;
         for sequence in stale {
             wal.disk.remove(&file_name(*sequence))?;
         }

@@ -3,6 +3,7 @@
 //! One program, since compiling and linking takes longer than most tests. `--test all seeds::` runs those of one file.
 
 mod cli;
+mod crash_loop;
 mod determinism;
 mod discarded_log;
 mod flat;
