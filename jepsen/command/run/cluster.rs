@@ -185,7 +185,11 @@ impl Cluster {
     /// Starts a member again if it has ended by itself: some faults are a reason to.
     pub(crate) fn restart_if_ended(&mut self, number: usize) -> anyhow::Result<()> {
         let Some(child) = &mut self.member(number).child else { return Ok(()) };
-        if child.try_wait()?.is_some() { self.spawn(number) } else { Ok(()) }
+        if child.try_wait()?.is_some() {
+            self.kill(number);
+            self.spawn(number)?;
+        }
+        Ok(())
     }
 
     /// Gives a member a new certificate, and waits until it uses that.
@@ -214,6 +218,12 @@ impl Cluster {
         if let Some(mut child) = self.member(number).child.take() {
             let _ = child.kill();
             let _ = child.wait();
+            if self.tools.faketime.is_some() {
+                // libfaketime removes its shared memory only when a process exits in order.
+                for name in ["faketime_shm", "sem.faketime_sem"] {
+                    let _ = fs::remove_file(format!("/dev/shm/{name}_{}", child.id()));
+                }
+            }
         }
     }
 
