@@ -27,7 +27,9 @@ run() {
 jobs=() logs=()
 start() {
   logs+=("$target/jepsen-$1.log")
-  run "$@" --recovery-max 5s >"${logs[-1]}" 2>&1 &
+  # By default so light a load would never write a table, cut the log, or need a snapshot to catch up.
+  [[ " $* " == *' -- '* ]] || set -- "$@" -- --snapshot-count 200 --snapshot-catchup-entries 50
+  run "$1" --recovery-max 5s "${@:2}" >"${logs[-1]}" 2>&1 &
   jobs+=($!) seed=$((seed + 1))
 }
 
