@@ -647,7 +647,7 @@ impl Raft {
                 return;
             }
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Commit { .. } | Body::TimeoutNow
-                if !self.knows_leader(from, message.incarnation, out) =>
+                if !self.knows_leader(from, &message, out) =>
             {
                 return;
             }

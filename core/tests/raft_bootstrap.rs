@@ -381,6 +381,36 @@ fn a_member_from_before_a_restore_does_not_follow_the_restored_cluster() {
     }
 }
 
+/// Regression: the member stopped, and told the operator to remove its data.
+#[test]
+fn a_removed_leader_that_never_knew_a_member_is_not_taken_for_another_cluster() {
+    let mut world = World::default();
+    (1..=3).for_each(|id| world.start(new_disk(id, id << 50, &[1, 2, 3], RecoveryState::Bootstrapping, false)));
+    world.run(5000 * MILLI);
+    let old = world.raft(1).status().leader.expect("one was elected");
+    let suspended = world.members.remove(&old).expect("a member");
+    world.run(5000 * MILLI);
+
+    world.start(new_disk(4, 4 << 50, &[1, 2, 3, 4], RecoveryState::Recovering, false));
+    let voters: BTreeSet<NodeId> = world.members.keys().copied().collect();
+    for id in voters.clone() {
+        let target = TargetMembership { voters: voters.clone(), ..TargetMembership::default() };
+        world.step(id, Input::SetMembership(target));
+    }
+    world.run(5000 * MILLI);
+    let leader = world.raft(4).status().leader;
+    assert_eq!(world.recovery_state(4), RecoveryState::Normal);
+    assert!(world.raft(4).status().config.members().all(|(id, _)| id != old));
+
+    let (term, incarnation) = (suspended.0.status().term, suspended.1.identity.incarnation);
+    let body = Body::Heartbeat { round: 1, commit: LogIndex(0) };
+    world.messages.push_back((old, NodeId(4), Message { term, incarnation, is_normal: true, body }));
+    world.members.insert(old, suspended);
+    world.deliver(|_, _| false);
+    assert_eq!(world.strangers, BTreeSet::new());
+    assert_eq!(world.raft(4).status().leader, leader);
+}
+
 /// A former bug: the leader repeated its append as fast as the network carried it.
 #[test]
 fn a_member_with_an_old_copy_of_its_disk_is_not_flooded() {

@@ -11,9 +11,13 @@
 //! ([`Body::BootstrapQuery`]), and follows nobody before it has the answer.
 //!
 //! **Why a leader of its own cluster names it.** Let the member's log name another incarnation of the leader, or none.
-//! The leader counts, so a committed configuration names it. That is not in the member's log, so all of the member's
+//! The leader counts, so a committed configuration names it. If that is not in the member's log, all of the member's
 //! committed entries are before it, and the leader has them. One of them names the member, because it is Normal. If a
 //! later one names another incarnation in its place, its disk has been replaced, and another one has come back.
+//!
+//! If it is in the member's log, the leader has been replaced or removed since. An incarnation that was replaced answers
+//! no more. A removed one may, without ever having heard of the member. But then it lacks an entry that the member knows
+//! to be committed, so its term is lower than the member's. Such a leader is not followed, and its answer proves nothing.
 //!
 //! Members that have bootstrapped without hearing each other have no such entries. They give each other the same name,
 //! one that no disk has, and nothing is committed yet.
@@ -36,11 +40,14 @@ pub(super) struct LeaderCheck {
     known: Option<Incarnation>,
     /// The leader that was asked.
     asked: Option<Incarnation>,
+    /// That leader is no member according to the log, and its term is over.
+    may_be_removed: bool,
 }
 
 impl Raft {
-    /// Whether the leader `from`, with `incarnation`, is known to be of this member's cluster. If not, it is asked.
-    pub(super) fn knows_leader(&mut self, from: NodeId, incarnation: Incarnation, out: &mut Vec<Output>) -> bool {
+    /// Whether the leader `from`, who sent `message`, is known to be of this member's cluster. If not, it is asked.
+    pub(super) fn knows_leader(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) -> bool {
+        let incarnation = message.incarnation;
         // Any other member has promised nothing yet, and takes what log it is given.
         if self.leader_check.known == Some(incarnation) || self.recovery_state() != RecoveryState::Normal {
             return true;
@@ -51,6 +58,8 @@ impl Raft {
             return true;
         }
         self.leader_check.asked = Some(incarnation);
+        self.leader_check.may_be_removed =
+            message.term < self.term && self.log.config().members().all(|(member, _)| member != from);
         self.send(from, Body::BootstrapQuery, out);
         false
     }
@@ -69,7 +78,7 @@ impl Raft {
         if is_older_build || has_begun_apart || message.term == name(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
-        } else {
+        } else if !self.leader_check.may_be_removed {
             reach!(OtherClusterFound);
             out.push(Output::OtherCluster { leader: from });
         }
