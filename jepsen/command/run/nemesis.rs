@@ -241,7 +241,9 @@ impl Fault {
                 cluster.disk(victim)?.set_full(true);
                 sleep(a_while).await;
                 cluster.disk(victim)?.set_full(false);
-                sleep(Duration::from_millis(500)).await; // It may be about to end.
+                // It may be about to end, at its next write if a flush has failed.
+                let _ = cluster.probe(victim).await;
+                sleep(Duration::from_millis(500)).await;
                 cluster.restart_if_ended(victim)?;
                 Ok(format!("m{victim} with a full disk"))
             }

@@ -226,6 +226,8 @@ impl Backend for FjallBackend {
 
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
         assert!(applied >= self.applied, "applied {applied} after {}", self.applied);
+        // The next flush may be days away: the member would end for a disk that has long had room again.
+        self.tree.check()?;
         if writes.is_empty() {
             return Ok(());
         }

@@ -49,6 +49,17 @@ fn write_out(backend: &mut FjallBackend, applied: u64, state: &mut u64) -> Resul
     Ok(())
 }
 
+/// Regression: it showed only when the next memtable was full.
+#[test]
+fn a_flush_that_has_failed_fails_the_next_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
+    let mut backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
+    fs::remove_dir_all(folder.path().join("1/keyspaces/1/tables")).unwrap();
+    write_out(&mut backend, 1, &mut 1).unwrap_err();
+    backend.commit(LogIndex(2), &[RowWrite { key: Blob::from("a"), value: None }]).unwrap_err();
+}
+
 #[test]
 fn a_start_frees_what_an_interrupted_merge_left_and_nothing_else() {
     const BYTES: u64 = 9 << 20;
