@@ -213,13 +213,13 @@ impl Cluster {
         Ok(fs::write(self.clock_file(number), format!("{change}\n"))?)
     }
 
-    /// Kills a member with SIGKILL.
+    /// Kills a member with SIGKILL, unless it has ended, and cleans up after its process.
     pub(crate) fn kill(&mut self, number: usize) {
         if let Some(mut child) = self.member(number).child.take() {
             let _ = child.kill();
             let _ = child.wait();
             if self.tools.faketime.is_some() {
-                // libfaketime removes its shared memory only when a process exits in order.
+                // libfaketime leaves its shared memory behind.
                 for name in ["faketime_shm", "sem.faketime_sem"] {
                     let _ = fs::remove_file(format!("/dev/shm/{name}_{}", child.id()));
                 }
@@ -233,7 +233,7 @@ impl Cluster {
         let began = Instant::now();
         while let Some(child) = &mut self.member(number).child {
             if child.try_wait()?.is_some() {
-                self.member(number).child = None;
+                self.kill(number);
             } else if began.elapsed() > Duration::from_secs(30) {
                 bail!("m{number} does not end 30 s after SIGTERM");
             } else {
