@@ -63,6 +63,8 @@ struct File {
     synced: usize,
     /// The value of `synced` when something was last written behind it: a loss of bytes before this can be proven.
     followed: usize,
+    /// The frames up to here are in the [`DurableLog`]. A start writes the last ones again.
+    logged: usize,
 }
 
 impl File {
@@ -170,7 +172,8 @@ impl File {
             pages.flat_map(|(before, after)| before.iter().zip(after)).filter(|(before, after)| before != after);
         let lost = self.current.len().abs_diff(image.len()) + bytes.count();
         // The last write may be lost, and with it the proof that the bytes before it had been synced: `followed` is 0.
-        *self = Self { current: image.clone(), durable: image, synced: self.synced, ..Self::default() };
+        let Self { synced, logged, .. } = *self;
+        *self = Self { current: image.clone(), durable: image, synced, logged, ..Self::default() };
         lost as u64
     }
 
@@ -476,7 +479,7 @@ impl Disk for SimDisk {
         let state = &mut *self.0.borrow_mut();
         state.digest.text(name);
         state.begin_change()?;
-        let error = state.take_error(DiskOperation::Sync);
+        let (error, log) = (state.take_error(DiskOperation::Sync), state.log.clone());
         let file = state.file(name)?;
         match error {
             Some(mut rng) => {
@@ -487,8 +490,9 @@ impl Disk for SimDisk {
                 let written = if wal::sequence(name).is_some() { file.pending.clone() } else { Vec::new() };
                 file.sync();
                 for change in &written {
-                    if let Change::Write { bytes, .. } = change {
-                        state.log.add_frames(bytes);
+                    if let Change::Write { offset, bytes } = change {
+                        let from = file.logged.max(*offset);
+                        file.logged = from + log.add_frames(bytes.get(from - offset..).unwrap_or_default());
                     }
                 }
                 Ok(())
@@ -511,7 +515,7 @@ impl Disk for SimDisk {
         state.begin_change()?;
         let renamed = state.file(from)?;
         // A recycled file still holds bytes of its former use.
-        (renamed.synced, renamed.followed) = (0, 0);
+        (renamed.synced, renamed.followed, renamed.logged) = (0, 0, 0);
         let file = state.names[from];
         state.digest.text(from).text(to);
         if wal::sequence(to) == Some(1) {

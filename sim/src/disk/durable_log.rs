@@ -40,18 +40,20 @@ impl DurableLog {
         held.is_some_and(|held| term.is_none_or(|term| term == *held))
     }
 
-    /// These frames of the log were synced. What follows an incomplete one was never part of it.
-    pub(super) fn add_frames(&self, mut bytes: &[u8]) {
-        let entries = &mut *self.0.borrow_mut();
-        while let Some((header, rest)) = bytes.split_at_checked(FRAME_BYTES) {
+    /// These frames of the log were synced. What follows an incomplete one was never part of it. Returns where the
+    /// complete ones end.
+    pub(super) fn add_frames(&self, bytes: &[u8]) -> usize {
+        let (entries, mut end) = (&mut *self.0.borrow_mut(), 0);
+        while let Some((header, rest)) = bytes.get(end..).and_then(|frame| frame.split_at_checked(FRAME_BYTES)) {
             let len = u32::from_le_bytes(header[..4].try_into().expect("four bytes")) as usize;
-            let Some(payload) = rest.get(..len) else { return };
+            let Some(payload) = rest.get(..len) else { break };
             if len > 0 {
-                let Ok(record) = codec::decode(Bytes::copy_from_slice(payload)) else { return };
+                let Ok(record) = codec::decode(Bytes::copy_from_slice(payload)) else { break };
                 entries.add(&record);
             }
-            bytes = rest.get(len.next_multiple_of(8)..).unwrap_or_default();
+            end += FRAME_BYTES + len.next_multiple_of(8);
         }
+        end
     }
 
     /// The log has entries up to `last`, all of this term.
@@ -69,7 +71,6 @@ impl Entries {
 
     fn add(&mut self, record: &Record) {
         match record {
-            // After a restart the end of the log is written again.
             Record::Entry(entry) if entry.index <= self.start => {}
             Record::Entry(entry) => {
                 let before = usize::try_from(entry.index.0 - self.start.0 - 1).expect("a log in memory");
@@ -126,5 +127,12 @@ mod tests {
         wal.append(&[Record::Compact { index: LogIndex(1), term: Term(1), config }]).unwrap();
         wal.sync().unwrap();
         assert!(log.holds(LogIndex(1), Some(Term(7))) && log.last() == LogIndex(2));
+        // A start writes the last batch again, whose first entry would not fit any more.
+        wal.append(&[entry(3, 2), entry(4, 2)]).unwrap();
+        wal.sync().unwrap();
+        wal.append(&[entry(5, 2), entry(3, 3)]).unwrap();
+        wal.sync().unwrap();
+        Wal::open(disk, options).unwrap();
+        assert!(log.holds(LogIndex(3), Some(Term(3))) && log.last() == LogIndex(3));
     }
 }

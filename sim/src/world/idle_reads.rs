@@ -102,6 +102,16 @@ impl World {
         Ok(())
     }
 
+    /// A chunk of a snapshot is sent. The member that was asked for a read may need it, or the quorum may: a snapshot takes
+    /// as long as it has chunks, so the time counts from the last one.
+    pub(super) fn extend_idle_read(&mut self, now: Nanos) {
+        if let Step::Reading(_, since) = &mut self.idle_restarts.step
+            && !self.final_phase.is_late(now)
+        {
+            *since = now;
+        }
+    }
+
     /// The member has answered.
     pub(super) fn idle_read_answered(&mut self) {
         self.idle_restarts.step = Step::Settling { last: LogIndex(0), since: 0 };
