@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft;
-use quorate_core::replica::{Config, Request, Response};
+use quorate_core::replica::{Config, Input, PeerMessage, Request, Response, SnapshotChunk, SnapshotId};
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, KeyRange, Member as Info, PutRequest, RequestOp, TxnRequest,
 };
 use quorate_core::rows::RowWrite;
-use quorate_core::{Blob, NodeId};
+use quorate_core::{Blob, Incarnation, NodeId};
 
 use crate::support::{self, Cluster, MILLI, put};
 
@@ -71,6 +71,32 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     cluster.ask(leader, put("one", "more"));
     cluster.run(1000 * MILLI);
     assert!(log(&cluster, leader) < 20, "what was kept for the follower is not kept any more");
+}
+
+/// Regression: the leader repeated one chunk for 16 s.
+#[test]
+fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
+    let (mut cluster, leader, lagging) = left_behind();
+    cluster.snapshot_delay = 20 * MILLI;
+    cluster.run(700 * MILLI);
+    assert_eq!(cluster.members[&lagging].restored, 0, "it is under way");
+    // A late first chunk of another snapshot makes it forget them, as a restart does.
+    let status = cluster.members[&leader].replica.raft().status();
+    let chunk = SnapshotChunk {
+        snapshot: SnapshotId { member: leader, boot_id: Incarnation(99), number: 1 },
+        term: status.term,
+        sequence: 0,
+        index: status.commit,
+        index_term: status.term,
+        config: status.config.clone(),
+        rows: Vec::new(),
+        last: false,
+    };
+    cluster.step(lagging, Input::Receive { from: leader, message: PeerMessage::Snapshot(chunk) });
+    cluster.run(1000 * MILLI);
+    assert_eq!(cluster.members[&lagging].restored, 0, "the first one would have arrived by now");
+    cluster.run(2000 * MILLI);
+    assert_eq!(cluster.members[&lagging].restored, 1);
 }
 
 /// How many entries a member's log has.

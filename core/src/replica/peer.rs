@@ -71,7 +71,7 @@ pub enum PeerMessage {
     SnapshotAck {
         /// Which snapshot.
         snapshot: SnapshotId,
-        /// The stored chunk.
+        /// The stored chunk, or `u64::MAX` if the receiver needs a snapshot from its beginning.
         sequence: u64,
         /// The receiver has this state, durably: that of the snapshot, or a newer one.
         installed: Option<LogIndex>,

@@ -24,6 +24,10 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const _: () =
     assert!(RECEIVE_TIMEOUT.as_secs() > RESEND_INTERVAL.as_secs() * RESENDS_MAX as u64, "a sender gives up first");
 
+/// Acknowledged in place of a chunk by a receiver that lacks the earlier ones: it has restarted, for example. No chunk has
+/// this number, so older builds ignore it.
+const START_OVER: u64 = u64::MAX;
+
 /// A snapshot being sent to one follower.
 #[derive(Debug)]
 pub(super) struct SnapshotSender {
@@ -138,6 +142,9 @@ impl Replica {
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
         }
+        if sequence == START_OVER {
+            return self.give_up_snapshot(from, out);
+        }
         let is_acknowledged = sender.chunk.as_ref().is_some_and(|chunk| chunk.sequence == sequence);
         if !is_acknowledged {
             return;
@@ -212,8 +219,13 @@ impl Replica {
             let is_storing = self.receiver.as_ref().is_some_and(|receiver| receiver.storing.is_some());
             let is_installing = self.receiver.as_ref().is_some_and(|receiver| receiver.is_complete);
             let is_installing = is_installing && !mutant::is_on(Mutant::OverlapSnapshots);
-            if chunk.sequence != 0 || is_storing || is_installing {
+            if is_storing || is_installing {
                 return;
+            }
+            if chunk.sequence != 0 {
+                let message =
+                    PeerMessage::SnapshotAck { snapshot: chunk.snapshot, sequence: START_OVER, installed: None };
+                return out.push(Output::Send { to: from, message });
             }
             reach!(SnapshotReplaced if self.receiver.is_some());
             self.receiver = Some(SnapshotReceiver {
