@@ -394,7 +394,7 @@ fn a_removed_leader_that_never_knew_a_member_is_not_taken_for_another_cluster() 
     world.start(new_disk(4, 4 << 50, &[1, 2, 3, 4], RecoveryState::Recovering, false));
     let voters: BTreeSet<NodeId> = world.members.keys().copied().collect();
     for id in voters.clone() {
-        let target = TargetMembership { voters: voters.clone(), ..TargetMembership::default() };
+        let target = TargetMembership { voters: voters.clone(), removed: [old].into(), ..TargetMembership::default() };
         world.step(id, Input::SetMembership(target));
     }
     world.run(5000 * MILLI);
