@@ -340,8 +340,9 @@ impl World {
         let members = self.probe_targets();
         for (number, controller) in self.controllers.iter().enumerate() {
             let watch = controller.informer.as_ref().map(|informer| &informer.watch);
-            let lacks_progress =
-                |watch: &&WatchConnection| watch.connected && watch.watcher.lacks_progress(now, self.newest_revision);
+            let lacks_progress = |watch: &&WatchConnection| {
+                watch.connected && watch.watcher.lacks_progress(now, self.settled_revision())
+            };
             if watch.filter(|watch| members.contains(&watch.member)).filter(lacks_progress).is_some() {
                 return Err(Violation::new(
                     "progress",

@@ -227,7 +227,7 @@ impl World {
     /// Nothing has changed for a while: external watches must have received progress notifications.
     pub(super) fn check_external_progress(&self, now: Nanos) -> Verdict {
         let mut open = self.external.iter().flat_map(ExternalClients::open);
-        match open.find(|watch| watch.connected && watch.watcher.lacks_progress(now, self.newest_revision)) {
+        match open.find(|watch| watch.connected && watch.watcher.lacks_progress(now, self.settled_revision())) {
             None => Ok(()),
             Some(watch) => {
                 let text = format!(

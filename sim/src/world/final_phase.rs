@@ -413,12 +413,17 @@ impl World {
         Ok(())
     }
 
+    /// A revision that the store had before the wait for watchers began. Leases that expire may have made newer ones just now.
+    pub(super) fn settled_revision(&self) -> Revision {
+        self.final_phase.last_read.unwrap_or(self.newest_revision)
+    }
+
     /// Nothing has changed for a while: watchers that asked for progress notifications must have received one.
     fn check_watch_progress(&self, now: Nanos) -> Verdict {
         let members = self.probe_targets();
         for (number, client) in self.watch_clients.iter().enumerate().filter(|(_, it)| members.contains(&it.member)) {
             if let Some(watcher) =
-                client.watchers.iter().find(|watcher| watcher.lacks_progress(now, self.newest_revision))
+                client.watchers.iter().find(|watcher| watcher.lacks_progress(now, self.settled_revision()))
             {
                 let text = format!("client {number} has received no progress notification for {:?}", watcher.options);
                 return Err(Violation::new("progress", text));

@@ -118,11 +118,11 @@ impl World {
     }
 
     /// An election timeout, and what slow disks and appliers may add. The leader may have compacted its log meanwhile, and
-    /// send a snapshot.
+    /// send a snapshot. The read may also wait behind an earlier one whose request was lost, until that is sent again.
     fn idle_read_time_max(&self) -> Nanos {
         let latencies = &self.setup.latencies;
         let slowest = 10 * (latencies.turn + latencies.sync + latencies.apply + latencies.client) + latencies.restore;
-        self.setup.knobs.election + slowest + 20 * MILLI
+        self.setup.knobs.election.max(self.setup.knobs.read_retry) + slowest + 20 * MILLI
     }
 
     /// Whether the member follows the present leader and has applied everything that it knows to be committed.
