@@ -64,7 +64,8 @@ pub struct Config {
     pub boot_id: Incarnation,
     /// A request times out after this; its outcome is unknown then. (etcd: 5 s + 2 election timeouts)
     pub request_timeout: Duration,
-    /// A read index request is sent again if it is not answered for so long. (etcd: 500 ms)
+    /// A read index request is sent again if it is not answered for so long, and within half an election timeout:
+    /// later reads wait behind it. (etcd: 500 ms)
     pub read_retry: Duration,
     /// Committed entries that may wait to be applied before new proposals are refused. (etcd: 5000)
     pub apply_lag_max: u64,
@@ -331,13 +332,14 @@ impl Replica {
     /// A member as it starts: from its log, and the last applied index, leases and members of its applied state.
     #[must_use]
     pub fn new(
-        config: Config,
+        mut config: Config,
         recovered: Recovered,
         applied: LogIndex,
         leases: &[LeaseRecord],
         members: Arc<Members>,
         now: Instant,
     ) -> Self {
+        config.read_retry = config.read_retry.min(config.raft.election_timeout / 2);
         let member = recovered.identity.member;
         let raft = Raft::new(config.raft.clone(), recovered, applied, now);
         let status = raft.status().clone();

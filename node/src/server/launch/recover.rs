@@ -195,7 +195,7 @@ fn replica_config(config: &Config, seed: u64, boot_id: u64) -> replica::Config {
         },
         boot_id: Incarnation(boot_id),
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
-        read_retry: Duration::from_millis(500).min(config.election_timeout / 2),
+        read_retry: Duration::from_millis(500),
         apply_lag_max: 5000,
         held_max: 10_000,
         lease_checkpoint: Duration::from_secs(300),
