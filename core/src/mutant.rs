@@ -169,6 +169,7 @@ mutants! {
     IgnoreDeleteFilter "W21" "a watcher that wants no deletes gets them",
     CancelWatchAtFloor "W22" "a watcher that begins at exactly the compacted revision is canceled",
     FallBehindAtLastEvent "W23" "a watcher without room for several revisions goes on with the last of them",
+    SplitUnasked "W24" "a large response is split although its watcher did not ask for fragments",
     SkipHashComparison "H01" "members do not compare their state hashes",
     KeepExclusionAlarm "H02" "the alarm that excluded a member stays on after the member is back",
     HashCompactionProgress "H03" "the state hash depends on how far a member has removed compacted rows",

@@ -18,7 +18,15 @@ pub struct Limits {
 }
 
 /// How much larger gRPC messages may be than [`Limits::request_bytes_max`]. (etcd: grpcOverheadBytes)
-pub const GRPC_OVERHEAD_BYTES: u64 = 512 * 1024;
+const GRPC_OVERHEAD_BYTES: u64 = 512 * 1024;
+
+impl Limits {
+    /// The largest gRPC message that is received. Watch responses of this size are sent in fragments.
+    #[must_use]
+    pub fn message_bytes_max(self) -> u64 {
+        self.request_bytes_max + GRPC_OVERHEAD_BYTES
+    }
+}
 
 impl Default for Limits {
     fn default() -> Self {

@@ -43,6 +43,9 @@ struct GenerationState {
 /// So many memtables can be in memory at once. Then a commit waits until one is on disk.
 const MEMTABLES_MAX: u64 = 5;
 
+/// Rows between two bounds of [`Rows::divide`].
+const ROWS_PER_PART: usize = 100;
+
 impl GenerationState {
     fn durable(&self) -> u64 {
         *self.batches.first_key_value().expect("the last durable batch is kept").0
@@ -396,6 +399,13 @@ impl Rows for SimSnapshot {
                 return;
             }
         }
+    }
+
+    /// Small parts, so that a small state is loaded in the way of a large one.
+    fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
+        let rows = lock(&self.rows);
+        let keys = rows.rows.range::<[u8], _>((Bound::Excluded(from), Bound::Excluded(to))).map(|(key, _)| key);
+        keys.skip(ROWS_PER_PART).step_by(ROWS_PER_PART).cloned().collect()
     }
 }
 

@@ -22,6 +22,8 @@
 //! | `reload` | a member's rows load as the state that it has | `check/reload.rs` |
 //! | `compaction` | automatic compaction keeps the configured history, and never lowers the compacted revision | `check/reference.rs` |
 //! | `history` | responses are strictly serializable; all members create the same revisions, each once | `world/actions.rs`, `world/incremental_check.rs` |
+//! | `validation` | invalid requests are refused, and only those are refused as invalid | `check/validation.rs` |
+//! | `header` | an answer names the cluster, its member and the term | `check/header.rs` |
 //! | `audit` | requests are authorized by users and roles and limited by quota and alarms; hashes agree | `check/audit.rs` |
 //! | `space` | the NOSPACE alarm is raised only if there is no space | `check/space.rs` |
 //! | `lease` | a lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked | `check/lease.rs`, `check/lease/time_to_live.rs`, `check/reference.rs` |
@@ -45,6 +47,7 @@ pub mod audit;
 mod blindness;
 pub mod cache;
 pub mod consensus;
+pub mod header;
 pub mod leadership;
 pub mod lease;
 pub mod level;
@@ -55,6 +58,7 @@ pub mod reference;
 pub mod reload;
 pub mod sequence;
 pub mod space;
+pub mod validation;
 pub mod watch;
 
 /// A broken promise.

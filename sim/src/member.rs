@@ -258,10 +258,9 @@ impl Process {
         let mut storage = SimStorage { disk, backends };
         let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
         let responder = Responder { cluster: CLUSTER, member };
-        let limits = Limits::default();
         let settings = Settings {
             responder,
-            limits,
+            limits: Limits::default(),
             quota_bytes: policies.quota_bytes,
             initial_cluster: Vec::new(),
             strict_reconfig_check: start.churn.is_none_or(|churn| churn.strict),
@@ -287,8 +286,7 @@ impl Process {
             applier_effects: applier::Effects { changes: Some(Vec::new()), ..applier::Effects::default() },
             status,
             settings,
-            // The smallest limit there is. Responses are still too short for it: none is split.
-            encoder: Encoder::new(responder, Limits { request_bytes_max: 0, ..limits }),
+            encoder: Encoder::new(responder, knobs.fragment_bytes),
             calls: BTreeMap::new(),
             requests: 0,
             streams: BTreeMap::new(),
@@ -388,6 +386,11 @@ impl Process {
     /// Changes the next value that is put, on its way to the applied state.
     pub fn tamper(&mut self) {
         self.tampers = true;
+    }
+
+    /// Hands the leadership to the best follower, as a server does before it stops.
+    pub fn step_down(&mut self) {
+        self.events.push(driver::Event::Input(replica::Input::StepDown));
     }
 
     /// A scrub has found that its applied state on disk is damaged.
@@ -618,8 +621,8 @@ fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
         boot_id: Incarnation(rng.next_u64()),
         request_timeout: Duration::from_nanos(5_000_000_000 + 2 * knobs.election),
         read_retry: Duration::from_nanos(knobs.read_retry),
-        apply_lag_max: 5_000,
-        held_max: 1_000,
+        apply_lag_max: knobs.apply_lag_max,
+        held_max: knobs.held_max,
         lease_checkpoint: Duration::from_nanos(knobs.lease_checkpoint),
         auto_compaction: policies.auto_compaction,
         publish: Some(published),

@@ -217,7 +217,7 @@ pub enum Fault {
         /// How long new leaders are cut off.
         span: Nanos,
     },
-    /// The leader is asked to transfer leadership to `member`.
+    /// The leader is asked to transfer leadership to `member`. If that is the leader, it chooses a successor itself.
     Transfer {
         /// The transfer target.
         member: usize,

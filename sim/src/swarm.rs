@@ -118,6 +118,8 @@ pub struct Knobs {
     pub lease_checkpoint: Nanos,
     /// Bytes of unread responses from which on a watch stream counts as slow.
     pub stream_bytes_max: u64,
+    /// Bytes from which on a watch response is sent in fragments.
+    pub fragment_bytes: u64,
     /// Bytes of recent events in memory.
     pub ring_bytes_max: u64,
     /// Bytes of one read of history.
@@ -128,6 +130,10 @@ pub struct Knobs {
     pub flush_batches: u64,
     /// An unanswered read index request is sent again after this.
     pub read_retry: Nanos,
+    /// Committed entries that may wait to be applied before proposals are refused.
+    pub apply_lag_max: u64,
+    /// Proposals that may wait for a leader before more are refused.
+    pub held_max: usize,
     /// How much the applier does at once.
     pub slices: Slices,
     /// All members start within this time.
@@ -304,7 +310,7 @@ impl Setup {
             classes,
             late_start,
             has_former_data: late_start.is_some() && stream(seed, Stream::LateStart, 2).chance(1, 2),
-            knobs: draw::knobs(rng, election),
+            knobs: draw::knobs(rng, seed, election),
             policies,
             latencies: Latencies {
                 turn: pick(rng, &[(3, 10), (1, 100)]) * MICRO,

@@ -9,6 +9,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 
+use crate::check::validation::TXN_OPS_MAX;
 use crate::swarm::{self, Mix};
 use crate::world::reseed::reseeded;
 
@@ -51,13 +52,15 @@ pub struct Generator {
     mix: Mix,
     client: usize,
     written: u64,
+    /// The key and the value of the last put: compares that name them often hold.
+    last_put: (Blob, Blob),
 }
 
 impl Generator {
     /// Operations of `client` over `keys` keys.
     #[must_use]
     pub fn new(rng: Rng, client: usize, keys: u64, mix: Mix) -> Self {
-        Self { rng, keys, mix, client, written: 0 }
+        Self { rng, keys, mix, client, written: 0, last_put: ("k000".into(), Blob::EMPTY) }
     }
 
     /// Replaces the random stream.
@@ -79,12 +82,15 @@ impl Generator {
             (range.serializable, range.revision) = (false, None);
             return Op::Range(range);
         }
+        if self.rng.chance(1, 200) {
+            return self.borderline(known);
+        }
         let Mix { puts, ranges, deletes, txns, compactions, .. } = self.mix;
         match swarm::pick(&mut self.rng, &[(puts, 0), (ranges, 1), (deletes, 2), (txns, 3), (compactions, 4)]) {
             0 => Op::Put(self.put(known)),
             1 => Op::Range(self.range(known)),
             2 => Op::DeleteRange(self.delete()),
-            3 => Op::Txn(self.txn(known, 1)),
+            3 => Op::Txn(self.txn(known, 2)),
             _ => Op::Compact(self.compaction(known)),
         }
     }
@@ -95,10 +101,16 @@ impl Generator {
         if self.only_reads() || number >= self.mix.leases { 99 } else { number % 18 }
     }
 
-    /// A key that clients share.
+    /// A key that clients share. Every third begins with the one before it, and goes on with bytes that encodings and
+    /// comparisons of prefixes stumble over.
     pub fn key(&mut self) -> Blob {
+        const SUFFIXES: [&[u8]; 5] = [b"\0", b"\xff", b"\0\xff\0", b"/a/key/that/is/longer/than/the/others", b"\x01"];
         let key = self.rng.below(self.keys);
-        Blob::from(format!("k{key:03}").into_bytes())
+        if key % 3 < 2 {
+            return Blob::from(format!("k{key:03}").into_bytes());
+        }
+        let suffix = SUFFIXES[usize::try_from(key / 3).expect("few keys") % SUFFIXES.len()];
+        Blob::from([format!("k{:03}", key - 1).as_bytes(), suffix].concat())
     }
 
     /// Some of the shared keys.
@@ -137,9 +149,36 @@ impl Generator {
         match self.rng.below(20) {
             0 => (put.ignore_value, put.value) = (true, Blob::EMPTY),
             1 => (put.ignore_lease, put.lease) = (true, None),
+            2 if self.rng.chance(1, 3) => put.value = Blob::EMPTY,
+            // The same value again is a change like any other.
+            2 => (put.key, put.value) = self.last_put.clone(),
             _ => {}
         }
+        self.last_put = (put.key.clone(), put.value.clone());
         put
+    }
+
+    /// A request that is invalid, or almost.
+    fn borderline(&mut self, known: Known) -> Op {
+        let (put, no_key) = (self.put(known), KeyRange::Key(Blob::EMPTY));
+        let op = match self.rng.below(6) {
+            0 => RequestOp::Put(PutRequest { key: Blob::EMPTY, ..put }),
+            1 => RequestOp::Put(PutRequest { ignore_value: true, ..put }),
+            2 => RequestOp::Put(PutRequest { ignore_lease: true, lease: known.lease, ..put }),
+            3 => RequestOp::Range(RangeRequest::new(no_key)),
+            4 => RequestOp::DeleteRange(DeleteRangeRequest { range: no_key, prev_kv: false }),
+            _ => {
+                let compare = vec![self.compare(known); TXN_OPS_MAX - 1 + pick(&mut self.rng, 3)];
+                RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
+            }
+        };
+        match op {
+            op if self.rng.chance(1, 3) => Op::Txn(TxnRequest { success: vec![op], ..TxnRequest::default() }),
+            RequestOp::Put(put) => Op::Put(put),
+            RequestOp::Range(range) => Op::Range(range),
+            RequestOp::DeleteRange(delete) => Op::DeleteRange(delete),
+            RequestOp::Txn(txn) => Op::Txn(txn),
+        }
     }
 
     fn delete(&mut self) -> DeleteRangeRequest {
@@ -166,14 +205,14 @@ impl Generator {
         }
         if rng.chance(1, 4) {
             range.sort_order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][pick(rng, 3)];
-            // No two keys have the same create revision or the same key. Otherwise the order of ties, which etcd leaves
-            // open, would matter.
-            range.sort_target = [SortTarget::Key, SortTarget::Mod, SortTarget::Value][pick(rng, 3)];
+            let targets =
+                [SortTarget::Key, SortTarget::Mod, SortTarget::Value, SortTarget::Create, SortTarget::Version];
+            range.sort_target = targets[pick(rng, targets.len())];
         }
         if rng.chance(1, 4) {
             range.revision = Some(self.revision(known));
         }
-        if self.rng.chance(1, 10) {
+        while self.rng.chance(1, 8) {
             let bound = self.revision(known);
             match self.rng.below(4) {
                 0 => range.min_mod_revision = bound,
@@ -186,12 +225,20 @@ impl Generator {
     }
 
     fn compare(&mut self, known: Known) -> Compare {
-        let range = if self.rng.chance(9, 10) { KeyRange::Key(self.key()) } else { self.keys() };
-        let target = match self.rng.below(5) {
+        let range = match self.rng.below(10) {
+            0 => self.keys(),
+            1..4 => KeyRange::Key(self.last_put.0.clone()),
+            _ => KeyRange::Key(self.key()),
+        };
+        let target = match self.rng.below(7) {
             0 => CompareTarget::Version(i64::try_from(self.rng.below(4)).expect("small")),
             1 => CompareTarget::Create(self.revision(known)),
             2 => CompareTarget::Mod(self.revision(known)),
             3 => CompareTarget::Value(Blob::from(format!("{}.", self.rng.below(10)).into_bytes())),
+            4 => CompareTarget::Value(self.last_put.1.clone()),
+            // Whether the key exists.
+            5 if self.rng.chance(1, 2) => CompareTarget::Create(Revision(0)),
+            5 => CompareTarget::Mod(Revision(0)),
             _ => CompareTarget::Lease(known.lease.map_or(0, |lease| lease.0)),
         };
         let result = match self.rng.below(4) {
@@ -213,23 +260,20 @@ impl Generator {
         }
     }
 
-    /// Operations that do not write the same key twice: the store would refuse such a txn.
+    /// The store refuses a txn that may write a key twice. So mostly nothing is written after a delete or a nested txn.
     fn branch(&mut self, known: Known, nesting: u32, reads_only: bool) -> Vec<RequestOp> {
         let mut branch = Vec::new();
-        let mut writes = false;
+        let mut has_written = false;
         for _ in 0..self.rng.below(4) {
+            has_written &= self.rng.chance(2, 3);
             branch.push(match self.rng.below(10) {
-                0..4 if !reads_only && !writes => {
-                    let mut put = self.put(known);
-                    put.ignore_lease = false;
-                    RequestOp::Put(put)
-                }
-                4 | 5 if !reads_only && !writes => {
-                    writes = true;
+                0..4 if !reads_only && !has_written => RequestOp::Put(self.put(known)),
+                4 | 5 if !reads_only && !has_written => {
+                    has_written = true;
                     RequestOp::DeleteRange(self.delete())
                 }
-                6 if !reads_only && nesting > 0 && !writes => {
-                    writes = true;
+                6 if !reads_only && nesting > 0 && !has_written => {
+                    has_written = true;
                     RequestOp::Txn(self.txn(known, nesting - 1))
                 }
                 _ => {

@@ -49,7 +49,6 @@ use crate::service::call::{Event, MethodCall, Step};
 use crate::service::subject::Subject;
 use crate::service::{MemberStatus, Method, ServerState, Settings};
 use crate::status::{Code, Status};
-use crate::wire::GRPC_OVERHEAD_BYTES;
 
 /// What all handlers share.
 pub struct Server<S> {
@@ -303,7 +302,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     pub(crate) fn message_bytes_max(&self) -> usize {
-        usize::try_from(self.settings.limits.request_bytes_max + GRPC_OVERHEAD_BYTES).unwrap_or(usize::MAX)
+        usize::try_from(self.settings.limits.message_bytes_max()).unwrap_or(usize::MAX)
     }
 
     /// Refuses a call that wants a leader when there is none. (etcd: metadata `hasleader`)

@@ -14,7 +14,7 @@ use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
 use crate::status::Status;
-use crate::wire::{GRPC_OVERHEAD_BYTES, Limits, Responder, response};
+use crate::wire::{Responder, response};
 
 /// The watch ID of a response to the whole stream. (etcd)
 const WHOLE_STREAM: i64 = -1;
@@ -148,10 +148,9 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder for one member.
+    /// An encoder for one member, which splits responses of `fragment_bytes` or more for clients that accept that.
     #[must_use]
-    pub fn new(responder: Responder, limits: Limits) -> Self {
-        let fragment_bytes = limits.request_bytes_max + GRPC_OVERHEAD_BYTES;
+    pub fn new(responder: Responder, fragment_bytes: u64) -> Self {
         Self { responder, fragment_bytes, shared: BTreeMap::new() }
     }
 
@@ -172,7 +171,8 @@ impl Encoder {
             fragment: false,
             events: response.events.iter().map(|event| self.encoded(event)).collect(),
         };
-        if response.fragment { fragments(whole, self.fragment_bytes) } else { vec![whole] }
+        let may_split = response.fragment || mutant::is_on(Mutant::SplitUnasked);
+        if may_split { fragments(whole, self.fragment_bytes) } else { vec![whole] }
     }
 
     fn encoded(&mut self, delivered: &Delivered) -> Bytes {

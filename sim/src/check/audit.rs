@@ -1,6 +1,7 @@
 //! `audit`: authorization, the quota, and responses that the sequential model does not cover.
 //! - A request is answered only if some state of users and roles during the call allowed it, and denied only if some
 //!   state did not.
+//! - A login fails only with a wrong password, and a session that is in use does not expire.
 //! - Responses about users, roles, alarms and leases are what the log says.
 //! - A put is refused with "database space exceeded" if its member was beyond the quota, by a state that was not
 //!   behind, or if the NOSPACE alarm was on, and only then.
@@ -40,6 +41,8 @@ struct Call {
     arrival: Option<Arrival>,
     /// When it arrived, its session had been idle on that member for longer than the session TTL.
     is_session_expired: bool,
+    /// How often its member had lost all sessions when it arrived.
+    session_losses: u64,
 }
 
 /// The state of the member at which a request arrives.
@@ -91,6 +94,10 @@ pub struct Audit {
     /// When each session was last used or opened on a member, by the member's clock. Only sessions that the member's
     /// state has.
     last_use: BTreeMap<(usize, Token), Instant>,
+    /// A session was certainly used on a member at this time or later, since the member last lost its sessions.
+    proven_use: BTreeMap<(usize, Token), Instant>,
+    /// How often each member has lost all sessions, by a start or a snapshot.
+    session_losses: BTreeMap<usize, u64>,
     /// How many sessions each member has opened since it started.
     opened: BTreeMap<usize, usize>,
     calls: BTreeMap<(usize, u64), Call>,
@@ -126,6 +133,13 @@ impl Audit {
     pub fn observe_start(&mut self, member: usize) {
         self.last_use.retain(|(other, _), _| *other != member);
         self.opened.remove(&member);
+        self.observe_restore(member);
+    }
+
+    /// A member has replaced its state, and with it ended all its sessions.
+    pub fn observe_restore(&mut self, member: usize) {
+        self.proven_use.retain(|(other, _), _| *other != member);
+        *self.session_losses.entry(member).or_default() += 1;
     }
 
     /// A member has checked a token. That does not start the TTL of a session that the member has not opened yet.
@@ -153,7 +167,8 @@ impl Audit {
     ) {
         if self.is_on {
             let (request, token) = (request.clone(), token.cloned());
-            let call_state = Call { sent: now, request, token, arrival: None, is_session_expired: false };
+            let call_state =
+                Call { sent: now, request, token, arrival: None, is_session_expired: false, session_losses: 0 };
             self.calls.insert((client, call), call_state);
         }
     }
@@ -162,6 +177,7 @@ impl Audit {
     pub fn observe_arrival(&mut self, client: usize, call: u64, member: usize, arrival: Arrival) {
         let Some(call) = self.calls.get_mut(&(client, call)) else { return };
         call.arrival = Some(arrival);
+        call.session_losses = *self.session_losses.entry(member).or_default();
         if let Some(token) = &call.token
             && let Some(last_use) = self.last_use.get_mut(&(member, Token::clone(token)))
         {
@@ -179,7 +195,7 @@ impl Audit {
         }
     }
 
-    /// `member`, which has applied everything up to `applied`, answers a call.
+    /// `member`, which has applied everything up to `applied`, answers a call at `time` by its clock.
     ///
     /// # Errors
     /// The answer is wrong.
@@ -187,7 +203,7 @@ impl Audit {
         &mut self,
         reference: &Reference,
         (client, number): (usize, u64),
-        (member, applied): (usize, LogIndex),
+        (member, applied, time): (usize, LogIndex, Instant),
         answer: &Result<Bytes, Status>,
     ) -> Verdict {
         let Some(call) = self.calls.remove(&(client, number)) else { return Ok(()) };
@@ -199,6 +215,7 @@ impl Audit {
             Ok(bytes) => window.check_answer(bytes).and_then(|()| self.check_hash(&call, member, bytes)),
             Err(status) => window.check_denial(status),
         };
+        let verdict = verdict.and_then(|()| self.check_session(&window, member, time, answer));
         verdict.and_then(|()| self.check_space(&window, answer)).map_err(|what| {
             let Arrival { committed, applied: local, .. } = arrival;
             let text = format!(
@@ -268,6 +285,35 @@ impl Audit {
         let is_same = hash == reply.hash;
         let is_same = is_same || mutant::is_on(Mutant::AcceptHashMismatch);
         if is_same { Ok(()) } else { Err(format!("its hash is {:08x}, member {first}'s was {hash:08x}", reply.hash)) }
+    }
+
+    /// A session that is open by the log is accepted for its TTL after a call that has needed it.
+    fn check_session(
+        &mut self,
+        window: &Window<'_>,
+        member: usize,
+        time: Instant,
+        answer: &Result<Bytes, Status>,
+    ) -> Result<(), String> {
+        let Some(token) = &window.call.token else { return Ok(()) };
+        let key = (member, Token::clone(token));
+        if self.session_losses.get(&member) != Some(&window.call.session_losses) {
+            return Ok(());
+        }
+        match answer {
+            Ok(_) if window.needs_session() => {
+                let used = self.proven_use.entry(key).or_insert(window.arrival.time);
+                *used = window.arrival.time.max(*used);
+            }
+            Err(status) if *status == Error::InvalidAuthToken.into() && window.session_at(token, window.applied) => {
+                let idle = self.proven_use.get(&key).map(|used| time.since(*used));
+                if let Some(idle) = idle.filter(|idle| *idle < self.session_ttl) {
+                    return Err(format!("its session was used {idle:?} ago"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     fn check_space(&self, window: &Window<'_>, answer: &Result<Bytes, Status>) -> Result<(), String> {
@@ -372,7 +418,7 @@ mod tests {
     }
 
     fn is_answered(audit: &mut Audit, reference: &Reference, call: u64) -> Verdict {
-        audit.check_answer(reference, (0, call), (0, LogIndex(4)), &Ok(Bytes::new()))
+        audit.check_answer(reference, (0, call), (0, LogIndex(4), at(0)), &Ok(Bytes::new()))
     }
 
     #[test]
@@ -385,6 +431,22 @@ mod tests {
         assert_eq!(is_answered(&mut audit, &reference, 2), Ok(()), "used 9 s ago");
         arrives(&mut audit, 3, 4, at(28));
         assert!(is_answered(&mut audit, &reference, 3).is_err(), "used 10 s ago");
+    }
+
+    #[test]
+    fn a_session_in_use_is_accepted_until_its_member_installs_a_snapshot() {
+        let (reference, mut audit) = (log(), Audit::new(true, None, Duration::from_secs(10)));
+        audit.observe_published(&reference, 0, LogIndex(4), at(0));
+        arrives(&mut audit, 1, 4, at(9));
+        assert_eq!(is_answered(&mut audit, &reference, 1), Ok(()));
+        let may_refuse = |audit: &mut Audit, time| {
+            arrives(audit, 2, 4, time);
+            audit.check_answer(&reference, (0, 2), (0, LogIndex(4), time), &Err(Error::InvalidAuthToken.into())).is_ok()
+        };
+        assert!(!may_refuse(&mut audit, at(18)), "used 9 s ago");
+        assert!(may_refuse(&mut audit, at(19)));
+        audit.observe_restore(0);
+        assert!(may_refuse(&mut audit, at(18)));
     }
 
     /// The request waits for a read index, and by then the member has opened the session.

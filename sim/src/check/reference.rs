@@ -32,12 +32,16 @@ mod rows;
 /// The result of a command.
 type Result = std::result::Result<Outcome, Error>;
 
+/// Password hashes by user; `None` for a user without a password.
+type Passwords = BTreeMap<String, Option<String>>;
+
 /// The state after an entry.
 #[derive(Clone, Debug)]
 struct State {
     revision: Revision,
     compacted: Revision,
     monitor: Arc<Monitor>,
+    passwords: Arc<Passwords>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
 }
@@ -72,8 +76,7 @@ pub struct Reference {
     tracks_leases: bool,
     model: Model,
     monitor: Monitor,
-    /// Password hashes by user; `None` for a user without a password.
-    passwords: BTreeMap<String, Option<String>>,
+    passwords: Arc<Passwords>,
     /// The changes of users and roles, without passwords, each with its entry.
     auth_changes: Vec<(LogIndex, AuthCommand)>,
     /// By token.
@@ -117,6 +120,7 @@ impl Reference {
             revision: Revision(1),
             compacted: Revision(-1),
             monitor: Arc::default(),
+            passwords: Arc::default(),
             alarms: Arc::default(),
             leases: Arc::default(),
         };
@@ -125,7 +129,7 @@ impl Reference {
             tracks_leases,
             model: Model::default(),
             monitor: Monitor::default(),
-            passwords: BTreeMap::new(),
+            passwords: Arc::default(),
             auth_changes: Vec::new(),
             sessions: BTreeMap::new(),
             tokens: Vec::new(),
@@ -165,6 +169,12 @@ impl Reference {
     #[must_use]
     pub fn monitor(&self, at: LogIndex) -> &Monitor {
         &self.state(at).monitor
+    }
+
+    /// The hash of a user's password after the entry.
+    #[must_use]
+    pub fn password_hash(&self, user: &str, at: LogIndex) -> Option<&String> {
+        self.state(at).passwords.get(user)?.as_ref()
     }
 
     /// The logical bytes of the states that members have published, from one entry through another.
@@ -319,14 +329,14 @@ impl Reference {
                 return Ok(Outcome::SessionOpened(at));
             }
             AuthCommand::UserAdd { name, password, no_password } => {
-                self.passwords.insert(name.clone(), password.clone().filter(|_| !no_password));
+                Arc::make_mut(&mut self.passwords).insert(name.clone(), password.clone().filter(|_| !no_password));
             }
             AuthCommand::UserDelete(name) => {
-                self.passwords.remove(name);
+                Arc::make_mut(&mut self.passwords).remove(name);
                 self.close(at, |session| session.user == *name);
             }
             AuthCommand::UserChangePassword { name, password } => {
-                if let Some(known @ Some(_)) = self.passwords.get_mut(name) {
+                if let Some(known @ Some(_)) = Arc::make_mut(&mut self.passwords).get_mut(name) {
                     known.clone_from(password);
                 }
                 self.close(at, |session| session.user == *name);
@@ -372,6 +382,7 @@ impl Reference {
             revision: self.model.revision(),
             compacted: self.model.compacted(),
             monitor,
+            passwords: Arc::clone(&self.passwords),
             alarms: Arc::clone(&self.alarms),
             leases: Arc::clone(&self.leases),
         });

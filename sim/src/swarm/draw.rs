@@ -140,7 +140,8 @@ pub(super) fn mix(seed: u64) -> Mix {
     }
 }
 
-pub(super) fn knobs(rng: &mut Rng, election: Nanos) -> Knobs {
+pub(super) fn knobs(rng: &mut Rng, seed: u64, election: Nanos) -> Knobs {
+    let limits = &mut stream(seed, Stream::Setup, 1);
     Knobs {
         heartbeat: election / 10,
         election,
@@ -151,11 +152,14 @@ pub(super) fn knobs(rng: &mut Rng, election: Nanos) -> Knobs {
         segment_bytes: pick(rng, &[(1, 8 << 10), (2, 64 << 10), (1, 1 << 20)]),
         lease_checkpoint: pick(rng, &[(1, 1), (1, 4), (2, 300)]) * SECOND,
         stream_bytes_max: pick(rng, &[(1, 200), (1, 4_000), (2, 1 << 20)]),
+        fragment_bytes: pick(limits, &[(1, 100), (1, 2_000), (2, 2 << 20)]),
         ring_bytes_max: pick(rng, &[(1, 0), (1, 2_000), (2, 1 << 20)]),
         history_bytes_max: pick(rng, &[(1, 1), (1, 2_000), (2, 1 << 20)]),
         apply_inputs_max: pick(rng, &[(1, 1), (1, 4), (2, 1_000)]),
         flush_batches: pick(rng, &[(1, 1), (2, 20), (1, 500)]),
         read_retry: pick(rng, &[(1, 20), (1, 100), (2, 500)]) * MILLI,
+        apply_lag_max: pick(limits, &[(1, 30), (4, 5_000)]),
+        held_max: pick(limits, &[(1, 3), (4, 1_000)]),
         slices: Slices {
             chunk_bytes: pick(rng, &[(1, 500), (2, 4_000), (1, 1 << 20)]),
             batch_entries: pick(rng, &[(1, 1), (1, 5), (2, 2_048)]),

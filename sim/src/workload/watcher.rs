@@ -102,6 +102,8 @@ pub struct Watcher {
     live: bool,
     /// When it last received a message for itself alone.
     pub(super) last_message_at: Nanos,
+    /// It asks for large responses in fragments.
+    takes_fragments: bool,
     /// Events of an incomplete response.
     partial: Vec<mvccpb::Event>,
 }
@@ -302,7 +304,7 @@ impl WatchClient {
             prev_kv: generator.chance(1, 2),
             progress_notify: generator.chance(1, 3),
         };
-        Watcher { next, ..Watcher::of(options, Vec::new()) }
+        Watcher { next, takes_fragments: generator.chance(2, 3), ..Watcher::of(options, Vec::new()) }
     }
 
     /// The stream has ended.
@@ -420,7 +422,7 @@ impl Watcher {
             filters: filters.iter().filter(|(on, _)| *on).map(|(_, filter)| *filter).collect(),
             prev_kv: options.prev_kv,
             watch_id: 0,
-            fragment: true,
+            fragment: self.takes_fragments,
         }
     }
 
@@ -445,7 +447,7 @@ impl Watcher {
             progress_notify: create.progress_notify,
         };
         let next = (create.start_revision != 0).then_some(Revision(create.start_revision));
-        Ok(Self { next, ..Self::of(options, Vec::new()) })
+        Ok(Self { next, takes_fragments: create.fragment, ..Self::of(options, Vec::new()) })
     }
 
     /// Whether it has been created on the present stream, and was not canceled.
@@ -477,6 +479,7 @@ impl Watcher {
             is_unwanted: false,
             live: false,
             last_message_at: 0,
+            takes_fragments: true,
             partial: Vec::new(),
         }
     }
@@ -501,6 +504,12 @@ impl Watcher {
         }
         if !self.live {
             return Err(format!("a message before the answer to the create: {response:?}"));
+        }
+        if response.fragment && !self.takes_fragments {
+            return Err(format!("a fragment, although none were asked for: {response:?}"));
+        }
+        if response.events.is_empty() && !self.partial.is_empty() {
+            return Err(format!("a message instead of the next fragment: {response:?}"));
         }
         if response.canceled {
             if response.compact_revision == 0 && self.is_unwanted {

@@ -16,7 +16,7 @@ use super::World;
 use super::event::{Event, queue};
 use crate::call::CallError;
 use crate::check::lease::Requester;
-use crate::check::{Verdict, Violation};
+use crate::check::{Verdict, Violation, header};
 use crate::member::{Actions, CallId, Committed, Process, Subscription};
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
@@ -177,6 +177,10 @@ impl World {
             self.send_answer(now, call, Err(CallError::Broken));
             return Ok(());
         }
+        if let (Ok(bytes), Some(process)) = (&answer, &self.machines[member].process) {
+            let raft = process.replica().raft();
+            header::check(raft.identity().member, raft.status().term, bytes)?;
+        }
         self.check_answer(now, member, call, &answer)?;
         self.send_answer(now, call, answer.map_err(CallError::Status));
         Ok(())
@@ -212,8 +216,10 @@ impl World {
             replica::Input::Restored { index, hash, .. } => {
                 self.trace.event(now, Kind::Backend, member, hash, &[], || format!("restored {index}"));
                 self.totals.snapshot_installs += 1;
+                self.audit.observe_restore(member);
                 self.check_installed_snapshot(member, index, hash)?;
             }
+            replica::Input::SnapshotWritten { .. } => self.extend_idle_read(now),
             _ => {}
         }
         Ok(())

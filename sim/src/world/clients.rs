@@ -11,7 +11,7 @@ use super::World;
 use super::event::{Event, queue};
 use super::script::{describe_answer, encode_creates};
 use crate::call::{Answer, CallError, Rpc};
-use crate::check::{Verdict, Violation};
+use crate::check::{Verdict, Violation, validation};
 use crate::member::{CallId, Process, Subscription};
 use crate::script::{ActionKind, ClientAction, TokenChoice};
 use crate::swarm::{Setup, Stream};
@@ -293,6 +293,7 @@ impl World {
     ) -> Result<bool, Violation> {
         match answer {
             Some(Ok(bytes)) => {
+                validation::check(op, None)?;
                 let response = wire::decode(op, bytes);
                 self.newest_revision = self.newest_revision.max(response.revision());
                 self.totals.answered += 1;
@@ -301,7 +302,10 @@ impl World {
             }
             Some(Err(CallError::Refused)) => self.history.fail(id, now),
             Some(Err(CallError::Status(status))) => match wire::error(&status) {
-                Some(error) => self.history.answer(id, now, Err(error)),
+                Some(error) => {
+                    validation::check(op, Some(&error))?;
+                    self.history.answer(id, now, Err(error));
+                }
                 None => self.record_unknown(id),
             },
             Some(Err(CallError::Broken)) | None => self.record_unknown(id),

@@ -102,8 +102,8 @@ impl World {
         Ok(())
     }
 
-    /// A chunk of a snapshot is sent. The member that was asked for a read may need it, or the quorum may: a snapshot takes
-    /// as long as it has chunks, so the time counts from the last one.
+    /// A member has stored entries or a chunk of a snapshot that it lacked. The read may need that member, which takes as
+    /// long as there is something left to store. So the time counts from the last such step.
     pub(super) fn extend_idle_read(&mut self, now: Nanos) {
         if let Step::Reading(_, since) = &mut self.idle_restarts.step
             && !self.final_phase.is_late(now)
@@ -118,11 +118,11 @@ impl World {
     }
 
     /// An election timeout, and what slow disks and appliers may add. The leader may have compacted its log meanwhile, and
-    /// send a snapshot. The read may also wait behind an earlier one whose request was lost, until that is sent again.
+    /// send a snapshot.
     fn idle_read_time_max(&self) -> Nanos {
         let latencies = &self.setup.latencies;
         let slowest = 10 * (latencies.turn + latencies.sync + latencies.apply + latencies.client) + latencies.restore;
-        self.setup.knobs.election.max(self.setup.knobs.read_retry) + slowest + 20 * MILLI
+        self.setup.knobs.election + slowest + 20 * MILLI
     }
 
     /// Whether the member follows the present leader and has applied everything that it knows to be committed.

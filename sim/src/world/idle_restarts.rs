@@ -25,7 +25,7 @@ pub(super) enum Step {
     Connecting(usize, Nanos),
     /// Until it follows the leader.
     Connected(usize),
-    /// It was asked for a read at this time, or there has been a leader, and no chunk of a snapshot, since then.
+    /// It was asked for a read at this time, or there has been a leader, and no member that catches up, since then.
     Reading(usize, Nanos),
 }
 

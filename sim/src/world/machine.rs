@@ -366,11 +366,14 @@ impl World {
         }
         machine.next_sync = None;
         let Some(process) = &mut machine.process else { return };
-        let mark = machine.rng.chance(1, 50);
+        let (mark, held) = (machine.rng.chance(1, 50), machine.disk.durable_log().last());
         if let Err(error) = process.synced(mark) {
             return self.disk_failed(now, member, &error);
         }
         let digest = machine.disk.digest();
+        if machine.disk.durable_log().last() > held {
+            self.extend_idle_read(now);
+        }
         self.trace.event(now, Kind::Disk, member, digest, &[], || "synced".into());
         self.schedule_turns(now, member);
     }

@@ -200,7 +200,11 @@ impl World {
                     && let Some(to) = self.machines[member].id
                     && let Some(process) = &mut self.machines[leader].process
                 {
-                    process.ask(Request::Transfer(to));
+                    if member == leader {
+                        process.step_down();
+                    } else {
+                        process.ask(Request::Transfer(to));
+                    }
                     self.schedule_turns(now, leader);
                 }
             }

@@ -304,7 +304,8 @@ impl World {
         let (Some(reference), Some(process)) = (&self.reference, &self.machines[member].process) else { return Ok(()) };
         let applied = process.published().applied;
         self.space.observe_answer(now, (call.client, call.call), applied, answer);
-        self.audit.check_answer(reference, (call.client, call.call), (member, applied), answer)
+        let time = self.machines[member].clock.read(now);
+        self.audit.check_answer(reference, (call.client, call.call), (member, applied, time), answer)
     }
 
     /// Checks whether a member was right to allow or refuse a watch.

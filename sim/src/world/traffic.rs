@@ -65,9 +65,6 @@ impl World {
             self.leases.observe_renewal_reply(now, from, &requester);
         }
         let (Some(sender), Some(to)) = (self.machines[from].id, self.machine_of(receiver)) else { return };
-        if bulk {
-            self.extend_idle_read(now);
-        }
         let lane = if bulk { Lane::Snapshot } else { Lane::Frames };
         let sent = self.network.send(now, from, to, lane, bytes.len());
         let logs = self.trace.has_log();

@@ -83,7 +83,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         metrics: &MethodMetrics,
     ) -> Status {
         let mut stream = self.member.watch();
-        let mut encoder = Encoder::new(self.settings.responder, self.settings.limits);
+        let mut encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
         let mut outbox: VecDeque<WatchReply> = VecDeque::new();
         let mut outbox_bytes = 0;
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };

@@ -1,6 +1,7 @@
 use quorate_core::{ClusterId, LeaseId, NodeId};
 
 use super::*;
+use crate::wire::Limits;
 
 const RESPONDER: Responder = Responder { cluster: ClusterId(7), member: NodeId(8) };
 
@@ -35,7 +36,7 @@ fn response(events: Vec<Delivered>) -> Response {
 
 #[test]
 fn a_reply_is_encoded_as_a_watch_response() {
-    let mut encoder = Encoder::new(RESPONDER, Limits::default());
+    let mut encoder = Encoder::new(RESPONDER, u64::MAX);
     let mut given = response(vec![delivered("a", 3, true), delivered("b", 0, false)]);
     given.canceled = true;
     given.created = true;
@@ -63,14 +64,14 @@ fn a_reply_is_encoded_as_a_watch_response() {
 
 #[test]
 fn a_response_for_the_whole_stream_has_watch_id_minus_one() {
-    let mut encoder = Encoder::new(RESPONDER, Limits::default());
+    let mut encoder = Encoder::new(RESPONDER, u64::MAX);
     let reply = encoder.replies(Term(1), Response { watch: None, revision: None, ..response(vec![]) }).remove(0);
     assert_eq!((reply.watch_id, reply.header.unwrap().revision), (-1, 0));
 }
 
 #[test]
 fn watchers_of_one_event_share_its_bytes_within_a_batch() {
-    let mut encoder = Encoder::new(RESPONDER, Limits::default());
+    let mut encoder = Encoder::new(RESPONDER, u64::MAX);
     let event = delivered("a", 100, false);
     let with_previous = Delivered { prev_kv: Some(Arc::new(kv("a", vec![]))), ..event.clone() };
     let mut send =
@@ -85,8 +86,8 @@ fn watchers_of_one_event_share_its_bytes_within_a_batch() {
 #[test]
 fn a_large_response_is_split_only_if_the_client_accepts_fragments() {
     let limits = Limits { request_bytes_max: 1000, ..Limits::default() };
-    let mut encoder = Encoder::new(RESPONDER, limits);
-    let limit = usize::try_from(1000 + GRPC_OVERHEAD_BYTES).unwrap();
+    let mut encoder = Encoder::new(RESPONDER, limits.message_bytes_max());
+    let limit = 1000 + 512 * 1024;
     let big =
         || vec![delivered("a", limit / 2, false), delivered("b", limit / 3, false), delivered("c", limit / 3, false)];
     assert_eq!(encoder.replies(Term(1), Response { fragment: false, ..response(big()) }).len(), 1);
@@ -138,7 +139,7 @@ fn sentinels_of_create_requests_are_decoded() {
 
 #[test]
 fn events_for_a_watcher_that_is_behind_share_a_message() {
-    let mut encoder = Encoder::new(RESPONDER, Limits::default());
+    let mut encoder = Encoder::new(RESPONDER, u64::MAX);
     let mut reply = |watch: i64, revision: i64, bytes: usize, change: fn(&mut Response)| {
         let mut given = response(vec![delivered("a", bytes, false)]);
         (given.watch, given.revision) = (Some(WatchId(watch)), Some(Revision(revision)));

@@ -40,12 +40,15 @@ impl Window<'_> {
         self.reference.states(LogIndex(from), self.applied)
     }
 
+    /// Whether the member cannot answer without looking up the caller's session.
+    pub(super) fn needs_session(&self) -> bool {
+        let is_auth_on = |at| self.reference.monitor(at).enabled;
+        !is_open_to_all(&self.call.request) && self.states(self.arrival.applied.0).all(is_auth_on)
+    }
+
     pub(super) fn check_answer(&self, bytes: &Bytes) -> Result<(), String> {
         let now = self.applied;
-        let is_auth_on = |at| self.reference.monitor(at).enabled;
-        let needs_session =
-            || !is_open_to_all(&self.call.request) && self.states(self.arrival.applied.0).all(is_auth_on);
-        if self.call.is_session_expired && needs_session() {
+        if self.call.is_session_expired && self.needs_session() {
             return Err("its session had expired".into());
         }
         match &self.call.request {
@@ -149,6 +152,13 @@ impl Window<'_> {
             let text = || format!("users changed only {changed} times meanwhile: it had to be tried again");
             return if changed >= RETRIES { Ok(()) } else { Err(text()) };
         }
+        if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request
+            && *status == Error::AuthFailed.into()
+        {
+            let hash = hash_password(password);
+            let is_wrong = |at| self.reference.password_hash(name, at) != Some(&hash);
+            return self.any_from(self.since(), is_wrong).map_err(|_| "the password was right".into());
+        }
         let denials = [Error::PermissionDenied, Error::UserEmpty];
         let Some(error) = denials.into_iter().find(|error| *status == error.clone().into()) else { return Ok(()) };
         // A serializable read, or a request that the member answers by itself, may also be denied by an older state.
@@ -184,7 +194,7 @@ impl Window<'_> {
         })
     }
 
-    fn session_at(&self, token: &Token, at: LogIndex) -> bool {
+    pub(super) fn session_at(&self, token: &Token, at: LogIndex) -> bool {
         self.reference.session(token).is_some_and(|session| session.is_open(at))
     }
 

@@ -1,0 +1,155 @@
+//! `validation`: a request that etcd's API calls invalid is never carried out, and no other one is refused as invalid.
+//!
+//! The rules are stated here once more, as simply as possible, for the request that the client sent.
+
+use quorate_core::error::Error;
+use quorate_core::request::{KeyRange, PutRequest, RequestOp, TxnRequest};
+use quorate_jepsen::history::Op;
+
+use super::{Verdict, Violation};
+use crate::wire;
+
+/// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
+pub const TXN_OPS_MAX: usize = 128;
+
+/// A smaller request is not too large. (etcd: `--max-request-bytes`, less what the log adds)
+const REQUEST_BYTES_MAX: usize = (3 << 19) - 64;
+
+/// Checks that `op` was rightly carried out (`refusal` is `None`), or not refused for a defect that it lacks.
+///
+/// # Errors
+/// It was not.
+pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
+    let fail = |text: String| Err(Violation::new("validation", text));
+    let mut defects = Vec::new();
+    match op {
+        Op::Put(put) => of_put(put, &mut defects),
+        Op::Range(range) => of_keys(&range.range, &mut defects),
+        Op::DeleteRange(delete) => of_keys(&delete.range, &mut defects),
+        Op::Txn(txn) => of_txn(txn, TXN_OPS_MAX, &mut defects),
+        Op::Compact(_) | Op::LeaseGrant { .. } | Op::LeaseRevoke(_) => {}
+    }
+    let is_right = match refusal {
+        None => defects.is_empty(),
+        Some(Error::RequestTooLarge) => wire::encode(op).1.len() > REQUEST_BYTES_MAX,
+        Some(
+            error @ (Error::EmptyKey
+            | Error::ValueProvided
+            | Error::LeaseProvided
+            | Error::TooManyOps
+            | Error::DuplicateKey
+            | Error::InvalidSortOption),
+        ) => defects.contains(error),
+        Some(_) => true,
+    };
+    match refusal {
+        _ if is_right => Ok(()),
+        None => fail(format!("{op:?} was carried out in spite of {defects:?}")),
+        Some(error) => fail(format!("{op:?} was refused with {error:?}; its defects are {defects:?}")),
+    }
+}
+
+fn of_keys(range: &KeyRange, defects: &mut Vec<Error>) {
+    if wire::key_range(range).0.is_empty() {
+        defects.push(Error::EmptyKey);
+    }
+}
+
+fn of_put(put: &PutRequest, defects: &mut Vec<Error>) {
+    let rules = [
+        (put.key.is_empty(), Error::EmptyKey),
+        (put.ignore_value && !put.value.is_empty(), Error::ValueProvided),
+        (put.ignore_lease && put.lease.is_some_and(|lease| lease.0 != 0), Error::LeaseProvided),
+    ];
+    defects.extend(rules.into_iter().filter_map(|(is_broken, error)| is_broken.then_some(error)));
+}
+
+fn of_txn(txn: &TxnRequest, ops_max: usize, defects: &mut Vec<Error>) {
+    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    if longest > ops_max {
+        defects.push(Error::TooManyOps);
+    }
+    txn.compare.iter().for_each(|compare| of_keys(&compare.range, defects));
+    for branch in [&txn.success, &txn.failure] {
+        for (at, op) in branch.iter().enumerate() {
+            match op {
+                RequestOp::Put(put) => of_put(put, defects),
+                RequestOp::Range(range) => of_keys(&range.range, defects),
+                RequestOp::DeleteRange(delete) => of_keys(&delete.range, defects),
+                RequestOp::Txn(nested) => of_txn(nested, ops_max.saturating_sub(longest), defects),
+            }
+            if branch[..at].iter().any(|earlier| overlap(earlier, op)) {
+                defects.push(Error::DuplicateKey);
+            }
+        }
+    }
+}
+
+/// Whether one of the two may put a key that the other one may put or delete.
+fn overlap(one: &RequestOp, two: &RequestOp) -> bool {
+    match (one, two) {
+        (RequestOp::Txn(txn), other) | (other, RequestOp::Txn(txn)) => {
+            txn.success.iter().chain(&txn.failure).any(|op| overlap(op, other))
+        }
+        (RequestOp::Put(one), RequestOp::Put(two)) => one.key == two.key,
+        (RequestOp::Put(put), RequestOp::DeleteRange(delete))
+        | (RequestOp::DeleteRange(delete), RequestOp::Put(put)) => match &delete.range {
+            KeyRange::Key(key) => put.key == *key,
+            KeyRange::From(start) => put.key >= *start,
+            KeyRange::Bounded { start, end } => (start..end).contains(&&put.key),
+        },
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::request::DeleteRangeRequest;
+
+    use super::*;
+
+    fn put(key: &'static str) -> RequestOp {
+        let (key, value) = (key.into(), "value".into());
+        RequestOp::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+    }
+
+    fn delete(start: &'static str, end: &'static str) -> RequestOp {
+        let range = KeyRange::Bounded { start: start.into(), end: end.into() };
+        RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv: false })
+    }
+
+    fn txn(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
+        TxnRequest { compare: Vec::new(), success, failure }
+    }
+
+    /// Whether such a txn may be carried out, and whether it may be refused with `error`.
+    fn verdicts(success: Vec<RequestOp>, error: &Error) -> (bool, bool) {
+        let op = Op::Txn(txn(success, Vec::new()));
+        (check(&op, None).is_ok(), check(&op, Some(error)).is_ok())
+    }
+
+    #[test]
+    fn a_txn_must_be_refused_exactly_if_it_may_write_a_key_twice() {
+        let either = || RequestOp::Txn(txn(vec![put("b")], vec![delete("a", "c")]));
+        for valid in [vec![delete("a", "b"), put("b")], vec![either(), put("c")], vec![delete("a", "c"); 2]] {
+            assert_eq!(verdicts(valid, &Error::DuplicateKey), (true, false));
+        }
+        for invalid in [vec![put("a"), delete("a", "b")], vec![either(), put("a")], vec![put("b"), either()]] {
+            assert_eq!(verdicts(invalid, &Error::DuplicateKey), (false, true));
+        }
+    }
+
+    #[test]
+    fn a_nested_txn_has_what_the_lists_around_it_leave() {
+        let nested = |ops| vec![RequestOp::Txn(txn(vec![delete("a", "b"); ops], Vec::new()))];
+        assert_eq!(verdicts(nested(TXN_OPS_MAX - 1), &Error::TooManyOps), (true, false));
+        assert_eq!(verdicts(nested(TXN_OPS_MAX), &Error::TooManyOps), (false, true));
+    }
+
+    #[test]
+    fn a_refusal_must_name_a_defect_of_the_request() {
+        assert_eq!(verdicts(vec![put("")], &Error::EmptyKey), (false, true));
+        assert_eq!(verdicts(vec![put("")], &Error::ValueProvided), (false, false));
+        assert_eq!(verdicts(vec![put("a")], &Error::RequestTooLarge), (true, false));
+    }
+}
