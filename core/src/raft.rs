@@ -427,6 +427,7 @@ impl Raft {
         let received = if is_of_leader { log.last() } else { commit };
         let is_first = start_index == LogIndex(0) || (start_index, start_term) == RESTORED_LOG_START;
         let knows_bootstrap = identity.recovery_state == RecoveryState::Normal && is_first;
+        let knows_bootstrap = knows_bootstrap && !mutant::is_on(Mutant::ForgetBootstrapPeers);
         let bootstrap_peers =
             if knows_bootstrap { log.config_at(start_index).1.voters.clone() } else { BTreeMap::new() };
         let status = Status {
@@ -663,6 +664,8 @@ impl Raft {
         let is_current = message.term == self.term;
         let is_current =
             is_current || (mutant::is_on(Mutant::CountStaleVotes) && matches!(message.body, Body::VoteReply { .. }));
+        let is_current = is_current
+            || (mutant::is_on(Mutant::CountAckOfFormerTerm) && matches!(message.body, Body::Accepted { .. }));
         match message.body {
             Body::PreVoteReply { campaign, granted } => {
                 self.on_pre_vote_reply(from, message.incarnation, campaign, granted, out);
@@ -692,7 +695,7 @@ impl Raft {
         assert!(term > self.term, "term {term} after {}", self.term);
         self.term = term;
         self.vote = None;
-        self.received = self.commit;
+        self.received = if mutant::is_on(Mutant::KeepReceivedInNewTerm) { self.received } else { self.commit };
         self.is_vote_new = true;
         self.vote_write = self.next_write;
     }
@@ -710,6 +713,7 @@ impl Raft {
     fn persist_records(&mut self, out: &mut Vec<Output>) {
         // Only of what is durable by now: a crash may tear off the entries behind it in this very write.
         let commit = self.commit.min(self.log.durable()).max(self.written_commit);
+        let commit = if mutant::is_on(Mutant::WriteCommitBeforeEntries) { self.commit } else { commit };
         let is_commit_new = !self.records.is_empty() && commit > self.written_commit;
         if self.is_vote_new || is_commit_new {
             let hard_state = HardState { term: self.term, vote: self.vote, commit };

@@ -590,6 +590,7 @@ impl Replica {
                 raft::Output::Persist { write, records } => out.push(Output::Persist { write, records }),
                 raft::Output::Commit { entries } => out.push(Output::Apply { entries }),
                 raft::Output::Restore { index, generation } => out.push(Output::Restore { index, generation }),
+                raft::Output::DiscardSnapshot { .. } if mutant::is_on(Mutant::KeepDiscardedSnapshot) => {}
                 raft::Output::DiscardSnapshot { .. } => self.abandon_snapshot(out),
                 raft::Output::ReadReady { read, index } => self.read_ready(read, index, out),
                 raft::Output::ReadLost { read } => self.read_lost(read, out),
@@ -647,7 +648,7 @@ impl Replica {
         for change in &applied.leases {
             self.lease_changed(change, out);
         }
-        if self.leads() && applied.term == self.status.term {
+        if self.leads() && (applied.term == self.status.term || mutant::is_on(Mutant::StartLeaseTimersEarly)) {
             self.leases.promote(self.now);
         }
         self.membership.entry_applied(applied.term);
@@ -666,7 +667,9 @@ impl Replica {
     fn restored(&mut self, index: LogIndex, leases: &[LeaseRecord], members: Arc<Members>, out: &mut Vec<Output>) {
         assert!(index >= self.applied, "restored {index} after {}", self.applied);
         self.applied = index;
-        self.leases.restore(leases);
+        if !mutant::is_on(Mutant::KeepLeaseTimersOnRestore) {
+            self.leases.restore(leases);
+        }
         let members =
             if mutant::is_on(Mutant::IgnoreRestoredMembers) { self.membership.records.clone() } else { members };
         self.members_changed(members, out);

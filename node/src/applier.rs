@@ -488,7 +488,7 @@ impl<B: Backends> Applier<B> {
         (self.incoming, self.is_state_lost) = (None, false);
         let backend = self.backends.open(generation, &store::applied_index)?;
         self.backend = backend;
-        self.generation = generation;
+        self.generation = if mutant::is_on(Mutant::KeepGenerationOnRestore) { self.generation } else { generation };
         let Config { member, feature_level_max, .. } = self.config;
         let loaded = Store::load_as(member, feature_level_max, &self.backend.snapshot(), &self.backends.readers());
         self.store = loaded?;

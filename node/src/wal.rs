@@ -215,7 +215,9 @@ impl<D: Disk> Wal<D> {
         // may take pages for clean that are not on disk. So everything that is not proven to be durable is written and
         // synced again.
         let name = file_name(found.sequence);
-        disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
+        if !mutant::is_on(Mutant::TrustCachedLogTail) {
+            disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
+        }
         // Its unused space goes before another segment follows: no later start would come back for it.
         let (next, previous_end) = (found.sequence + 1, found.end);
         let previous_end = if mutant::is_on(Mutant::UnderstatePreviousEnd) { found.proven } else { previous_end };
@@ -360,7 +362,9 @@ impl<D: Disk> Wal<D> {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        self.sync()?;
+        if !mutant::is_on(Mutant::RotateWithoutSync) {
+            self.sync()?;
+        }
         let (sequence, previous_end) = (self.segment.sequence() + 1, self.segment.end());
         let (options, mut checkpoint, mut has_reserve) = (self.options, self.checkpoint.clone(), self.has_reserve);
         if mutant::is_on(Mutant::DropVoteOnRotate) {

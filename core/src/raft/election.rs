@@ -69,6 +69,7 @@ impl Raft {
         let config = self.log.config();
         let is_voter =
             names_us(config) || (self.log.config_index() > self.commit && names_us(&self.log.config_at(self.commit).1));
+        let is_voter = if mutant::is_on(Mutant::RetireBeforeRemovalCommits) { names_us(config) } else { is_voter };
         let is_voter =
             is_voter || (mutant::is_on(Mutant::LetLearnersCampaign) && config.learners.contains_key(&self.id()));
         is_voter && self.recovery_state() == RecoveryState::Normal

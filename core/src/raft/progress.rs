@@ -227,7 +227,7 @@ impl Progress {
     /// not. If appends that were sent before that heartbeat are missing, they are sent again.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
         if let ProgressState::Probe { waiting } = &mut self.state {
-            *waiting = false;
+            *waiting &= mutant::is_on(Mutant::WaitForLostProbe);
         }
         let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round) else { return };
         self.mark = None;
@@ -259,7 +259,7 @@ impl Progress {
 
     /// Sending a snapshot has ended. The follower has installed it up to `index`, or not at all.
     pub(super) fn snapshot_ended(&mut self, index: Option<LogIndex>) {
-        self.is_sending_snapshot = false;
+        self.is_sending_snapshot &= index.is_none() && mutant::is_on(Mutant::KeepSendingFailedSnapshot);
         reach!(SnapshotFailed if index.is_none());
         if index.is_none() || self.kept_after.is_some_and(|kept| kept <= self.matched) {
             self.kept_after = None;

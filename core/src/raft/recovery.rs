@@ -395,7 +395,8 @@ impl Raft {
         {
             return;
         }
-        let (index, config) = self.log.config_at(self.commit);
+        let at = if mutant::is_on(Mutant::CountBeforeReadmissionCommits) { self.log.last() } else { self.commit };
+        let (index, config) = self.log.config_at(at);
         let is_named = config.members().any(|member| member == (self.id(), self.incarnation()));
         // The configuration that it started with does not count: only its own settings say so.
         let is_initial =

@@ -64,6 +64,7 @@ impl Raft {
             && !config.voters.is_empty();
         let is_bootstrapping = self.recovery_state() == RecoveryState::Bootstrapping;
         let has_entry = self.log.term(index) == Some(term);
+        let has_entry = has_entry && !mutant::is_on(Mutant::ReplaceLogThatHasSnapshot);
         let has_entry = has_entry || (mutant::is_on(Mutant::SkipSnapshotByLength) && self.log.last() >= index);
         if !is_valid || is_bootstrapping || self.role == Role::Leader || index <= self.commit {
             out.push(Output::DiscardSnapshot { generation });
@@ -88,7 +89,11 @@ impl Raft {
             self.records.push(Record::Snapshot { index, term, config, generation });
             (self.commit, self.emitted) = (index, index);
             self.received = self.received.max(index);
-            self.hold(self.next_write, Output::Restore { index, generation });
+            if mutant::is_on(Mutant::RestoreBeforeDurable) {
+                out.push(Output::Restore { index, generation });
+            } else {
+                self.hold(self.next_write, Output::Restore { index, generation });
+            }
         }
         if let Some(leader) = self.leader_id.filter(|id| *id != self.id()) {
             self.acknowledge(leader, self.commit, out); // The leader has every committed entry.

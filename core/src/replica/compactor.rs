@@ -85,6 +85,8 @@ impl Compactor {
                     self.samples.pop_front();
                 }
                 let wait = if self.is_running { at_most } else { period };
+                let wait =
+                    if !self.is_running && mutant::is_on(Mutant::CompactBeforeFirstPeriod) { interval } else { wait };
                 oldest.filter(|oldest| now.since(self.since) >= wait && *oldest != self.last)
             }
             AutoCompaction::Revisions { keep, interval } => {

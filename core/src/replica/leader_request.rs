@@ -188,7 +188,7 @@ impl Replica {
         if self.leader_requests.forwarded.is_empty() || self.now < self.leader_requests.retry {
             return;
         }
-        if self.leads() {
+        if self.leads() && !mutant::is_on(Mutant::StrandForwardedRequests) {
             for (id, forwarded) in core::mem::take(&mut self.leader_requests.forwarded) {
                 self.reads.queue_leader_request(Requester::Client(id), forwarded.request);
             }

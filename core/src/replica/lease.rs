@@ -130,7 +130,9 @@ impl Replica {
             let expired = self.leases.expiry.take_expired(self.now, LEASES_PER_PROPOSAL);
             if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
                 // Not at once: whatever refuses proposals does so for a while.
-                self.leases.expiry.retry_expired(&expired, self.now + self.config.raft.heartbeat);
+                if !mutant::is_on(Mutant::DropRefusedExpiry) {
+                    self.leases.expiry.retry_expired(&expired, self.now + self.config.raft.heartbeat);
+                }
             }
             let checkpoints = self.leases.expiry.take_checkpoints(self.now, LEASES_PER_PROPOSAL);
             if !checkpoints.is_empty() && !self.propose_here(Command::LeaseCheckpoint(checkpoints.clone()), out) {

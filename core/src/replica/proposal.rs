@@ -152,7 +152,9 @@ impl Proposals {
 
     /// The request that `origin` answers, if it is one of this process's and still waited for.
     pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
-        if origin.member != self.member || origin.incarnation != self.boot_id {
+        let is_of_other_boot =
+            origin.incarnation != self.boot_id && !mutant::is_on(Mutant::AnswerWithResultOfFormerBoot);
+        if origin.member != self.member || is_of_other_boot {
             return None;
         }
         if self.publishing.is_some_and(|(sequence, _)| sequence == origin.sequence) {

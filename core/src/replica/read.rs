@@ -74,7 +74,7 @@ impl Reads {
     /// one leads.
     pub(super) fn forget_one(&mut self, is_leading: bool, is_waiting: impl Fn(RequestId) -> bool) {
         self.timed_out += 1;
-        if self.timed_out * 2 < self.len() {
+        if self.timed_out * 2 < self.len() || mutant::is_on(Mutant::KeepTimedOutReads) {
             return;
         }
         self.timed_out = 0;

@@ -277,6 +277,9 @@ impl Builder<'_> {
         }
         let made = self.events.first().and_then(|first| revision.0.checked_sub(first.revision.0));
         if let Some(removable) = made.and_then(|at| self.removable.get(usize::try_from(at).ok()?)) {
+            if mutant::is_on(Mutant::FreeQuotaOfWholeBatch) {
+                return self.store.logical_size.removable();
+            }
             return *removable;
         }
         let record = self.values().record(revision, 0);
@@ -311,7 +314,9 @@ impl Builder<'_> {
 
     fn checkpoint(&mut self, id: LeaseId, remaining: Option<Ttl>) {
         if self.store.view.leases.checkpoint(id, remaining) {
-            self.write_lease(id);
+            if remaining.is_some() || !mutant::is_on(Mutant::KeepClearedCheckpointRow) {
+                self.write_lease(id);
+            }
             self.hasher.effect(Effect::LeaseCheckpointed).i64(id.0).encoded(&remaining);
             self.leases.push(LeaseChange::Checkpointed(id, remaining));
         }

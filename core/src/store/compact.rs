@@ -44,6 +44,7 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
     } else {
         before
     };
+    let from = if mutant::is_on(Mutant::LeaveTombstonesOfFormerFloor) { before } else { from };
     let (visits, complete) = visits(rows, from, target, records);
     let (mut writes, mut budget) = (Vec::new(), records * REMOVALS_PER_RECORD);
     let mut reached = complete;

@@ -11,6 +11,7 @@ use super::rows;
 use crate::blob::Source;
 use crate::command::Origin;
 use crate::format::codec;
+use crate::mutant::{self, Mutant};
 use crate::rows::RowWrite;
 use crate::{Incarnation, LogIndex, NodeId};
 
@@ -66,7 +67,8 @@ impl Dedup {
     /// Whether `origin`, proposed by entry `at`, was not applied yet. From now on it counts as applied.
     pub(super) fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
         let (admitted, retired) = self.members.entry(origin.member).or_default().admit(origin, at);
-        if admitted {
+        let is_late = || self.members[&origin.member].windows[&origin.incarnation].highest > origin.sequence;
+        if admitted && !(mutant::is_on(Mutant::SkipWindowOfLateProposal) && is_late()) {
             self.changed.insert((origin.member, origin.incarnation));
         }
         self.changed.extend(retired.map(|boot| (origin.member, boot)));

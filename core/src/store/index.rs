@@ -123,7 +123,8 @@ impl Versions<'_> {
         let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
         let meta = Meta { create: self.newest.create, version: self.newest.version - later, lease: None };
         let had_lease = rev.had_lease() && !mutant::is_on(Mutant::ForgetFormerLease);
-        ((rev.main(), rev.sub()) == (main, sub) && meta.version > 0 && !had_lease).then_some(meta)
+        let is_same_life = meta.version > 0 || mutant::is_on(Mutant::DeriveCountersAcrossDelete);
+        ((rev.main(), rev.sub()) == (main, sub) && is_same_life && !had_lease).then_some(meta)
     }
 
     /// The newest replaced revision before the first one for which `is_before` is false, and how many there are up to

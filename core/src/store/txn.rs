@@ -74,6 +74,7 @@ impl View {
     /// 3.7; older versions check all puts before the ranges)
     pub(super) fn check_txn(&self, txn: &TxnRequest, path: &Path) -> Result<(), Error> {
         path.steps(txn).try_for_each(|(op, nested)| match (op, nested) {
+            (RequestOp::Txn(_), _) if mutant::is_on(Mutant::SkipChecksOfNestedTxns) => Ok(()),
             (RequestOp::Txn(txn), Some(path)) => self.check_txn(txn, path),
             (RequestOp::Put(put), _) => self.check_put(put),
             (RequestOp::Range(_), _) if mutant::is_on(Mutant::SkipRangeCheckInTxn) => Ok(()),

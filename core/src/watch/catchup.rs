@@ -129,7 +129,9 @@ impl WatchHub {
             reach!(RestoreAheadOfWatchers if !self.watchers.is_empty());
             let unseen = self.revision.next();
             self.revision = revision;
-            self.ring.reset(revision);
+            if !mutant::is_on(Mutant::KeepRingOnRestore) {
+                self.ring.reset(revision);
+            }
             let synced = self.watchers.iter().filter(|(_, watcher)| watcher.state == WatcherState::Synced);
             let mut behind: Vec<_> = synced.map(|(&id, watcher)| (id, watcher.next.max(unseen))).collect();
             if mutant::is_on(Mutant::IgnoreWatchStartOnRestore) {
@@ -191,7 +193,8 @@ impl WatchHub {
     fn still_reading(&self, mut group: Vec<WatcherId>) -> Vec<WatcherId> {
         let before = group.len();
         // A new watcher with the ID of a cancelled one cannot be in this state, since there is one read at a time.
-        group.retain(|id| self.watchers.get(id).is_some_and(|watcher| watcher.state == WatcherState::Reading));
+        let is_reading = |state| state == WatcherState::Reading || mutant::is_on(Mutant::ServeReusedWatchId);
+        group.retain(|id| self.watchers.get(id).is_some_and(|watcher| is_reading(watcher.state)));
         reach!(WatcherGoneWhileReading if group.len() < before);
         group
     }

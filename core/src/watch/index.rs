@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
 use super::WatcherId;
+use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 use crate::rng::Rng;
 use crate::{Blob, StreamId, WatchId};
@@ -183,7 +184,9 @@ fn merge(left: Tree, right: Tree) -> Tree {
                 Some(left)
             } else {
                 right.left = merge(Some(left), right.left.take());
-                right.update();
+                if !mutant::is_on(Mutant::KeepSubtreeEndOnMerge) {
+                    right.update();
+                }
                 Some(right)
             }
         }

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::Revision;
+use crate::mutant::{self, Mutant};
 use crate::store::{Event, RevisionEvents};
 
 /// One revision's events, shared by all responses that contain them.
@@ -66,7 +67,8 @@ impl Ring {
         while self.bytes > self.bytes_max {
             let oldest = self.revisions.pop_front().expect("bytes are held, so a revision is");
             self.bytes -= oldest.bytes();
-            self.from = oldest.revision.next();
+            self.from =
+                if mutant::is_on(Mutant::ClaimDroppedRevision) { oldest.revision } else { oldest.revision.next() };
         }
     }
 

@@ -305,7 +305,9 @@ impl RangeStream {
         // All chunks are of one revision. The header has the store's revision at the first chunk, even for an older
         // read.
         let now = *self.now.get_or_insert(result.revision);
-        self.request.revision.get_or_insert(now);
+        if !mutant::is_on(Mutant::StreamRangeAcrossRevisions) {
+            self.request.revision.get_or_insert(now);
+        }
         self.sent += result.kvs.len() as u64;
         self.finished = !result.more || (self.request.limit != 0 && self.sent >= self.request.limit);
         if let Some(last) = result.kvs.iter().map(|kv| &kv.key).max() {

@@ -177,6 +177,7 @@ impl Encoder {
 
     fn encoded(&mut self, delivered: &Delivered) -> Bytes {
         let previous = delivered.prev_kv.as_ref().map_or(0, |kv| Arc::as_ptr(kv).addr());
+        let previous = if mutant::is_on(Mutant::ShareEventAcrossPrevKv) { 0 } else { previous };
         let identity = (Arc::as_ptr(&delivered.event).addr(), previous);
         let (_, bytes) = self.shared.entry(identity).or_insert_with(|| {
             let message = event(&delivered.event, delivered.prev_kv.as_deref());

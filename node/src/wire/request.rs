@@ -110,7 +110,8 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
 /// Whether a read-only `txn` may be answered without a quorum: all its ranges are serializable, or it has none.
 #[must_use]
 pub fn is_serializable(txn: &TxnRequest) -> bool {
-    ops(txn).all(|op| matches!(op, RequestOp::Range(range) if range.serializable))
+    let looked_at = if mutant::is_on(Mutant::JudgeSerializableBySuccess) { txn.success.len() } else { usize::MAX };
+    ops(txn).take(looked_at).all(|op| matches!(op, RequestOp::Range(range) if range.serializable))
 }
 
 fn ops(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {

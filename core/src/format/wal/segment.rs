@@ -162,6 +162,8 @@ impl Layout {
     /// Removes and returns, in ascending order, the segments that are no longer needed once the log starts after
     /// `start_index`: the oldest ones without a later entry. The newest one stays.
     pub fn release(&mut self, start_index: LogIndex) -> Vec<u64> {
+        let start_index =
+            if mutant::is_on(Mutant::ReleaseSegmentOfFirstEntry) { start_index.next() } else { start_index };
         let older = &self.segments[..self.segments.len().saturating_sub(1)];
         let free = older.iter().take_while(|(_, high)| *high <= start_index).count();
         self.segments.drain(..free).map(|(sequence, _)| sequence).collect()

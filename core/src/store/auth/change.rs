@@ -192,7 +192,7 @@ impl Builder<'_> {
         if !auth.enabled {
             return Err(Error::AuthNotEnabled);
         }
-        if auth.revision != revision {
+        if auth.revision != revision && !mutant::is_on(Mutant::OpenSessionWithOldPassword) {
             return Err(Error::AuthOldRevision);
         }
         self.sessions.push(SessionChange::Opened { index, secret, user });
