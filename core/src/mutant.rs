@@ -195,6 +195,7 @@ mutants! {
     LoadWithoutCheckpoints "K20" "the checkpoints of leases are not loaded with the state",
     KeepFormerAttachment "K21" "a key that moves to another lease stays attached to the one before",
     GrantExistingLease "K22" "a grant with the ID of a lease that exists replaces it",
+    ExpireRevokedLease "K23" "the timers of a lease that is being revoked end the next lease with its ID",
     KeepCreateRevisionOfDeleted "L01" "a deleted key still has a create revision when it is compared",
     FilterCreateByModRevision "L02" "the bounds on create revisions are applied to mod revisions",
     ExpireWithoutDelete "L03" "an expired lease leaves its keys behind",

@@ -106,6 +106,7 @@ marks! {
     LeaseResumed "a new leader goes on with the checkpointed TTL of a lease",
     LeaseCheckpoint "the remaining TTL of a lease is checkpointed",
     LeaseExpiryRefused "an expired lease cannot be revoked yet",
+    ExpiryBehindRevocation "a lease expires while its revocation is not applied yet",
     RenewalTooLate "a keep-alive arrives after its lease has expired",
     CheckpointCleared "a keep-alive clears a checkpoint",
     HashWanted "a state hash is requested before its entry is applied",

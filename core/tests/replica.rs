@@ -167,6 +167,27 @@ fn a_lease_is_kept_alive_through_any_member_and_expires_without_keep_alives() {
 }
 
 #[test]
+fn the_timers_of_a_revoked_lease_leave_the_next_one_with_its_id_alone() {
+    let checkpoints = |member| Config { lease_checkpoint: 1950 * MILLI, ..config(member) };
+    let mut cluster = with(3, checkpoints).elected();
+    let (leader, id) = (cluster.leader(), LeaseId(7));
+    let grant = |ttl| Request::Command(Command::LeaseGrant(Lease { id, ttl: Ttl(ttl) }));
+    cluster.ask(leader, grant(2));
+    cluster.run(1900 * MILLI);
+    // Nothing is committed while the old lease is due for a checkpoint, and then expires.
+    cluster.members.values_mut().for_each(|member| member.slow_disk = true);
+    let asked = cluster.ask_all(leader, vec![Request::Command(Command::LeaseRevoke(id)), grant(60)]);
+    cluster.run(300 * MILLI);
+    cluster.members.values_mut().for_each(|member| member.slow_disk = false);
+    (1..=3).for_each(|member| cluster.write(NodeId(member)));
+    cluster.run(500 * MILLI);
+    assert!(matches!(cluster.answer(leader, asked[1]), Some(Ok(Response::Outcome(Outcome::LeaseGrant(..))))));
+    let leases = cluster.members[&leader].store.leases();
+    let leases: Vec<_> = leases.iter().map(|record| (record.lease.ttl, record.remaining)).collect();
+    assert_eq!(leases, [(Ttl(60), None)]);
+}
+
+#[test]
 fn a_short_ttl_is_raised_and_a_long_one_refused() {
     let mut cluster = elected(1);
     let short = Command::LeaseGrant(Lease { id: LeaseId(0), ttl: Ttl(-3) });

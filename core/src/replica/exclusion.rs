@@ -245,7 +245,6 @@ impl Replica {
         }
     }
 
-    /// This member stops serving.
     /// The cluster goes on without this incarnation.
     pub(super) fn end_incarnation(&mut self, out: &mut Vec<Output>) {
         self.is_excluded = true;
@@ -260,6 +259,7 @@ impl Replica {
         out.push(Output::OtherCluster { leader });
     }
 
+    /// This member stops serving.
     fn refuse_waiting(&mut self, out: &mut Vec<Output>) {
         for id in self.waiting.remove_all() {
             self.forget(id);

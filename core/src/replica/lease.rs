@@ -6,10 +6,12 @@ use alloc::vec::Vec;
 use super::leader_request::Requester;
 use super::lease_expiry::{self, LeaseExpiry, Renewal};
 use super::{Config, LeaderReply, LeaderRequest, Output, Replica};
-use crate::command::Command;
+use crate::command::{Command, Envelope};
+use crate::entry::Payload;
+use crate::format::codec;
 use crate::mutant::{self, Mutant};
 use crate::store::{LeaseChange, LeaseRecord};
-use crate::{Instant, LeaseId, Ttl};
+use crate::{Blob, Instant, LeaseId, LogIndex, Ttl};
 
 /// Leases in one proposal of expiry or checkpoints.
 const LEASES_PER_PROPOSAL: usize = 1000;
@@ -27,6 +29,10 @@ pub(super) struct Leases {
     clearing: KeepAlives,
     /// The same of this step, for which the clearing is not proposed yet; empty between steps.
     to_clear: KeepAlives,
+    /// Leases that a client revokes by an entry of this leader's log, each with the last such entry.
+    revocations: BTreeMap<LeaseId, LogIndex>,
+    /// The log has been searched for them up to here.
+    searched: LogIndex,
 }
 
 impl Leases {
@@ -38,6 +44,8 @@ impl Leases {
             revoking: BTreeMap::new(),
             clearing: BTreeMap::new(),
             to_clear: BTreeMap::new(),
+            revocations: BTreeMap::new(),
+            searched: LogIndex(0),
         }
     }
 
@@ -51,6 +59,7 @@ impl Leases {
 
     pub(super) fn demote(&mut self) {
         self.expiry.demote();
+        (self.revocations, self.searched) = (BTreeMap::new(), LogIndex(0));
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -127,14 +136,22 @@ impl Replica {
     /// Proposes what the timers say is due. If this member leads no more, it declines the keep-alives that wait.
     pub(super) fn run_leases(&mut self, out: &mut Vec<Output>) {
         if self.leads() && self.leases.expiry.deadline() <= self.now {
+            let revoked = self.pending_revocations();
+            // Not at once: whatever is in the way stays there for a while.
+            let retry = self.now + self.config.raft.heartbeat;
             let expired = self.leases.expiry.take_expired(self.now, LEASES_PER_PROPOSAL);
+            let (postponed, expired): (Vec<_>, Vec<_>) = expired.into_iter().partition(|id| revoked.contains(id));
+            reach!(ExpiryBehindRevocation if !postponed.is_empty());
+            self.leases.expiry.retry_expired(&postponed, retry);
             if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
-                // Not at once: whatever refuses proposals does so for a while.
                 if !mutant::is_on(Mutant::DropRefusedExpiry) {
-                    self.leases.expiry.retry_expired(&expired, self.now + self.config.raft.heartbeat);
+                    self.leases.expiry.retry_expired(&expired, retry);
                 }
             }
             let checkpoints = self.leases.expiry.take_checkpoints(self.now, LEASES_PER_PROPOSAL);
+            let (skipped, checkpoints): (Vec<_>, Vec<_>) =
+                checkpoints.into_iter().partition(|(id, _)| revoked.contains(id));
+            self.leases.expiry.checkpoints_refused(&skipped);
             if !checkpoints.is_empty() && !self.propose_here(Command::LeaseCheckpoint(checkpoints.clone()), out) {
                 self.leases.expiry.checkpoints_refused(&checkpoints);
             }
@@ -150,6 +167,32 @@ impl Replica {
                 self.decline(requester, LeaderRequest::KeepAlive(id), out);
             }
         }
+    }
+
+    /// The leases that clients revoke by commands which are not applied yet, and come before whatever this leader proposes
+    /// now. Their IDs may be granted again in between, and the timers of the old lease must not end the new one.
+    fn pending_revocations(&mut self) -> BTreeSet<LeaseId> {
+        if mutant::is_on(Mutant::ExpireRevokedLease) {
+            return BTreeSet::new();
+        }
+        let Leases { revocations, searched, .. } = &mut self.leases;
+        revocations.retain(|_, index| *index > self.applied);
+        *searched = self.applied.max(*searched);
+        while let Some(entry) = self.raft.entry(searched.next()) {
+            *searched = entry.index;
+            if let Payload::Command(command) = &entry.payload {
+                revocations.extend(revoked_by(command).map(|id| (id, entry.index)));
+            }
+        }
+        revocations.keys().copied().chain(self.proposals.held_commands().filter_map(revoked_by)).collect()
+    }
+}
+
+/// The lease that an encoded command revokes.
+fn revoked_by(command: &Blob) -> Option<LeaseId> {
+    match codec::decode(command.0.clone()) {
+        Ok(Envelope { command: Command::LeaseRevoke(id), .. }) => Some(id),
+        _ => None,
     }
 }
 

@@ -145,6 +145,11 @@ impl Proposals {
         self.held.push_back(Held { command, meta });
     }
 
+    /// The commands that the leader has not taken yet.
+    pub(super) fn held_commands(&self) -> impl Iterator<Item = &Blob> {
+        self.held.iter().map(|held| &held.command)
+    }
+
     /// Bytes of commands in memory here, whether somebody waits for them or not.
     pub(super) fn bytes(&self) -> u64 {
         self.waiting_bytes + self.held_bytes
