@@ -361,6 +361,12 @@ impl Store {
         assert!(self.applied.0.0 > 0 || revision.0 == 1, "revision {revision} without an applied entry");
     }
 
+    /// Whether both take the same proposals for applied. For checkers.
+    #[must_use]
+    pub fn knows_same_proposals(&self, other: &Self) -> bool {
+        self.dedup == other.dedup
+    }
+
     /// Asserts that memory and `rows` (the backend as of the last batch and slice) agree, down to the digest of every
     /// kept value. Reads every row.
     ///

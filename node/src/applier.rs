@@ -348,6 +348,12 @@ impl<B: Backends> Applier<B> {
         &self.backend
     }
 
+    /// The state itself, for checkers.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// How many watchers there are.
     #[must_use]
     pub fn watchers(&self) -> watch::Counts {

@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
+use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::Member;
 use quorate_core::rows::Rows;
@@ -129,7 +130,7 @@ impl ServerState<'_> {
     }
 
     fn term(&self) -> Term {
-        self.status.raft.term
+        if mutant::is_on(Mutant::OmitTermInHeader) { Term(0) } else { self.status.raft.term }
     }
 
     /// Bytes of the whole state: on disk, or more if part of it is still in memory only. Never 0, and never less than

@@ -193,6 +193,12 @@ impl SimBackends {
         }
     }
 
+    /// Whether all rows of this generation are there.
+    #[must_use]
+    pub fn is_complete(&self, generation: Generation) -> bool {
+        lock(&self.0).generations.get(&generation).is_some_and(|rows| lock(rows).is_complete)
+    }
+
     /// The oldest state that a process may find after a crash; `None` if it will find none.
     #[must_use]
     pub fn durable(&self) -> Option<LogIndex> {

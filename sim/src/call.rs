@@ -10,11 +10,16 @@ use quorate_node::service::call::{Call, Event, MethodCall, Step};
 use quorate_node::service::{Method, ServerState};
 use quorate_node::status::{Code, Status};
 
+mod streamed_range;
+
+use streamed_range::StreamedRange;
+
 /// The methods that clients call; what travels beside the encoded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Rpc {
     Range,
+    RangeStream,
     Put,
     DeleteRange,
     Txn,
@@ -76,6 +81,14 @@ pub trait AnyCall {
     /// See [`Call::password`].
     fn password(&self) -> &str;
 
+    /// Reads the next part of a reply that is streamed. Returns whether more follows, later.
+    ///
+    /// # Errors
+    /// The status that ends the call.
+    fn read_part(&mut self, _state: &ServerState<'_>, _author: &AuthorLookup<'_>) -> Result<bool, Status> {
+        Ok(false)
+    }
+
     /// See [`Call::reply`].
     ///
     /// # Errors
@@ -107,6 +120,7 @@ impl<C: Call<Reply: prost::Message>> AnyCall for C {
 pub fn decode_call(rpc: Rpc, request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCall>, Status> {
     match rpc {
         Rpc::Range => boxed::<pb::RangeRequest>(request, is_anonymous),
+        Rpc::RangeStream => Ok(Box::new(StreamedRange::new(decode(request)?))),
         Rpc::Put => boxed::<pb::PutRequest>(request, is_anonymous),
         Rpc::DeleteRange => boxed::<pb::DeleteRangeRequest>(request, is_anonymous),
         Rpc::Txn => boxed::<pb::TxnRequest>(request, is_anonymous),

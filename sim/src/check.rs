@@ -10,6 +10,7 @@
 //! | `committed` | the committed entry at an index is the same for all members, for ever | `check/consensus.rs` |
 //! | `completeness` | a leader's log has all entries that were committed in earlier terms | `check/consensus.rs` |
 //! | `matched` | a follower durably has the entries up to the leader's match index | `check/consensus.rs` |
+//! | `replication` | a leader credits a follower only with what that has acknowledged in its term, and sends it what it lacks | `check/replication.rs` |
 //! | `quorum` | a majority of the voters durably has what a leader commits | `check/membership.rs` |
 //! | `apply` | a member applies each entry once and in order | `check/consensus.rs` |
 //! | `state` | after an index all members have the same state; no member is called diverged that is not | `check/consensus.rs`, `world/divergence.rs` |
@@ -33,9 +34,11 @@
 //! | `cache` | the cache of a controller equals the store, and keeps up with it | `check/cache.rs`, `world/controllers.rs` |
 //! | `exclusion` | a diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that lost its state does not serve, and leads only if no other can | `world/lost_state.rs`, `world/divergence.rs` |
 //! | `recovery` | a member restarts, tells a damaged log from an intact one, keeps its log as long as its votes count, and stays out if that is of a former cluster | `world/actions.rs`, `world/former_member.rs`, `world/lost_state.rs`, `world/machine.rs` |
-//! | `backend` | a member can store its applied state | `world/machine.rs` |
+//! | `backend` | a member can store its applied state, and keeps the one that its durable log continues | `world/machine.rs` |
 //! | `codec` | a member can decode what another one sends | `world/actions.rs` |
 //! | `liveness` | a healed majority makes progress, whatever is wrong with the others; after all are healed, everything works; both in bounded time | `world/final_phase.rs` |
+//! | `starvation` | a leader that serves later requests leaves no earlier one to time out | `check/starvation.rs` |
+//! | `memory` | a follower without a leader does not keep the reads that have timed out | `world/actions.rs` |
 //! | `idle` | while nobody writes, a member that follows the leader answers a read within an election timeout, also after a restart | `world/idle_reads.rs` |
 //! | `livelock` | no part of the cluster is busy without end | `world.rs` |
 //! | `assertion` | no assertion fails | `run.rs` |
@@ -56,8 +59,10 @@ pub mod membership;
 pub mod reads;
 pub mod reference;
 pub mod reload;
+pub mod replication;
 pub mod sequence;
 pub mod space;
+pub mod starvation;
 pub mod validation;
 pub mod watch;
 

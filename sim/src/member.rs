@@ -14,6 +14,7 @@ use quorate_core::replica::{self, Replica};
 use quorate_core::request::Member as Published;
 use quorate_core::rng::Rng;
 use quorate_core::store::RevisionEvents;
+use quorate_core::store::Store;
 use quorate_core::{
     ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, StreamId, Term, raft, watch,
 };
@@ -39,8 +40,8 @@ mod calls;
 mod watches;
 
 use calls::ActiveCall;
-pub use calls::ResumedCall;
 pub(crate) use calls::hash_password;
+pub use calls::{CallProgress, ResumedCall};
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
 
@@ -314,6 +315,12 @@ impl Process {
         self.driver.replica()
     }
 
+    /// The applied state, for oracles.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        self.applier.store()
+    }
+
     /// The published state.
     #[must_use]
     pub fn published(&self) -> &applier::Published<SimSnapshot> {
@@ -501,7 +508,7 @@ impl Process {
         for (id, answer) in std::mem::take(&mut effects.responses) {
             // Nobody waits for the answers to the nemesis's requests.
             if let Some(call) = self.calls.remove(&id) {
-                actions.resumed_calls.push(ResumedCall::answered(call, answer));
+                actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
             } else {
                 self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
             }

@@ -217,6 +217,11 @@ pub enum Fault {
         /// How long new leaders are cut off.
         span: Nanos,
     },
+    /// Members are killed or cut off just when they have joined, changed their configuration or stored a part of a snapshot.
+    DisruptTransitions {
+        /// For how long.
+        span: Nanos,
+    },
     /// The leader is asked to transfer leadership to `member`. If that is the leader, it chooses a successor itself.
     Transfer {
         /// The transfer target.
@@ -252,6 +257,7 @@ impl Fault {
             | Self::SlowApply { span, .. }
             | Self::DiskFull { span, .. }
             | Self::Throttle { span, .. }
+            | Self::DisruptTransitions { span }
             | Self::SlowDisk { span, .. } => round(span),
             Self::DisruptLeaders { after, span } | Self::IsolateLeaders { after, span } => {
                 round(after);
@@ -293,6 +299,7 @@ impl Fault {
             | Self::DiskFull { span, .. }
             | Self::Throttle { span, .. }
             | Self::DisruptLeaders { span, .. }
+            | Self::DisruptTransitions { span }
             | Self::IsolateLeaders { span, .. } => span,
             Self::DiskError { .. }
             | Self::CrashPoint { .. }
@@ -333,7 +340,10 @@ impl Fault {
             Self::LossyLinks { links, .. } | Self::Throttle { links, .. } => {
                 links.from.map_or(0, |from| 1 << from) | links.to.map_or(0, |to| 1 << to)
             }
-            Self::Blackout { .. } | Self::DisruptLeaders { .. } | Self::IsolateLeaders { .. } => 0,
+            Self::Blackout { .. }
+            | Self::DisruptLeaders { .. }
+            | Self::IsolateLeaders { .. }
+            | Self::DisruptTransitions { .. } => 0,
         }
     }
 }

@@ -184,7 +184,12 @@ fn with_script(setup: &Setup) -> Vec<Setup> {
         return vec![scripted];
     }
     let mut explicit = scripted.clone();
-    explicit.schedule.retain(|it| !matches!(it.fault, Fault::DisruptLeaders { .. } | Fault::IsolateLeaders { .. }));
+    explicit.schedule.retain(|it| {
+        !matches!(
+            it.fault,
+            Fault::DisruptLeaders { .. } | Fault::IsolateLeaders { .. } | Fault::DisruptTransitions { .. }
+        )
+    });
     explicit.schedule.extend(report.leader_faults.into_iter().filter(|fault| fault.at <= setup.duration));
     explicit.schedule.sort_by_key(|fault| fault.at);
     vec![explicit, scripted]

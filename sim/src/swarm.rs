@@ -81,6 +81,7 @@ pub struct Classes {
     pub transfer: bool,
     pub disrupt_leaders: bool,
     pub isolate_leaders: bool,
+    pub disrupt_transitions: bool,
     pub log_bit_rot: bool,
     pub disk_error: bool,
     pub disk_full: bool,
@@ -420,6 +421,7 @@ impl Setup {
                 Fault::Blackout { .. }
                 | Fault::Partition { .. }
                 | Fault::DisruptLeaders { .. }
+                | Fault::DisruptTransitions { .. }
                 | Fault::IsolateLeaders { .. } => 0,
             };
             let wrong = match scheduled.fault {

@@ -19,7 +19,9 @@ use crate::check::lock::Locks;
 use crate::check::membership::Membership;
 use crate::check::reads::Reads;
 use crate::check::reference::Reference;
+use crate::check::replication::Replication;
 use crate::check::space::Space;
+use crate::check::starvation::Starvation;
 use crate::check::{Verdict, Violation};
 use crate::clock::{Clock, WallClock};
 use crate::disk::SimDisk;
@@ -51,10 +53,11 @@ mod event;
 mod external_clients;
 mod final_phase;
 mod former_member;
+mod frames;
 mod idle_reads;
 mod idle_restarts;
 mod incremental_check;
-mod late_replies;
+mod late_frames;
 mod leader_isolation;
 mod leader_rotation;
 mod lost_state;
@@ -65,6 +68,7 @@ mod operators;
 pub(crate) mod reseed;
 mod script;
 mod traffic;
+mod transitions;
 
 use divergence::StateDamage;
 use event::{Event, queue};
@@ -106,6 +110,8 @@ pub struct World {
     history: History,
     consensus: Consensus,
     leadership: Leadership,
+    replication: Replication,
+    starvation: Starvation,
     /// `None` if members come and go.
     reads: Option<Reads>,
     /// States of diverged members: the index of the last applied entry, and the hash after it.
@@ -134,6 +140,7 @@ pub struct World {
     pub timeline: Option<Timeline>,
     leader_disruption: nemesis::LeaderDisruption,
     leader_isolation: leader_isolation::LeaderIsolation,
+    transitions: transitions::Transitions,
     idle_restarts: idle_restarts::IdleRestarts,
     /// The highest revision that any client was told.
     newest_revision: Revision,
@@ -196,7 +203,10 @@ impl World {
                 disk_full_until: 0,
                 apply_slowdown: 1,
                 planned_crash: None,
-                late_replies: late_replies::LateReplies::default(),
+                late_frames: late_frames::LateFrames::default(),
+                stage: None,
+                has_led: false,
+                rows_checked: LogIndex(0),
                 rng: setup.stream(Stream::Member, member),
             }
         };
@@ -230,6 +240,8 @@ impl World {
             consensus: Consensus::default(),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             leadership: Leadership::new(setup.knobs.election, setup.knobs.heartbeat),
+            replication: Replication::new(setup.knobs.heartbeat),
+            starvation: Starvation::new(setup.knobs.heartbeat),
             diverged_states: BTreeSet::new(),
             leases: Leases::new(setup.knobs.election),
             locks: Locks::default(),
@@ -250,6 +262,7 @@ impl World {
             leader_faults: Vec::new(),
             leader_disruption: nemesis::LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
             leader_isolation: leader_isolation::LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
+            transitions: transitions::Transitions::new(setup.stream(Stream::Schedule, 97)),
             idle_restarts: idle_restarts::IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
             newest_revision: Revision(1),
             compacted_revision: Revision(-1),
@@ -356,7 +369,7 @@ impl World {
         }
         match event {
             Event::Frame { from, to, epoch, sender, receiver, bytes, clock } => {
-                self.deliver(now, (from, to), epoch, (sender, receiver), bytes, &clock);
+                self.deliver(now, (from, to), epoch, (sender, receiver), bytes, &clock)?;
             }
             Event::Turn { member, epoch, at } => self.turn(now, member, epoch, at)?,
             Event::Synced { member, epoch, at } => self.finish_sync(now, member, epoch, at),

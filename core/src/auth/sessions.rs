@@ -79,7 +79,9 @@ impl Sessions {
         if session.until <= now || Self::token(&session.secret, index) != token {
             return None;
         }
-        session.until = now + self.ttl;
+        if !mutant::is_on(Mutant::ExpireSessionsInUse) {
+            session.until = now + self.ttl;
+        }
         Some(session.user.clone())
     }
 

@@ -16,7 +16,7 @@ use crate::rows::RowWrite;
 use crate::{Incarnation, LogIndex, NodeId};
 
 /// The proposals that were applied, by member.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Dedup {
     members: BTreeMap<NodeId, Boots>,
     /// Boots whose rows are to be written by [`Dedup::take_writes`].

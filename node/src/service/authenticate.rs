@@ -8,6 +8,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
+use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 
 use super::authorization::ATTEMPTS_MAX;
@@ -66,6 +67,9 @@ impl AuthenticateCall {
                 Ok(Step::Reply)
             }
             Ok(other) => mismatch(Some(&other)),
+            Err(status) if mutant::is_on(Mutant::FailOvertakenLogin) && status == Error::AuthOldRevision.into() => {
+                Err(Error::AuthFailed.into())
+            }
             Err(status) if status == Error::AuthOldRevision.into() && self.attempts < ATTEMPTS_MAX => {
                 Ok(Step::Request(Request::ReadIndex))
             }

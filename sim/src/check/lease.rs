@@ -5,7 +5,8 @@
 //! - A revoked lease cannot be renewed any more.
 //! - Responses to `LeaseTimeToLive` are true: see `lease/time_to_live.rs`.
 //!
-//! - A lease that is not renewed ends. That is checked at the end of a run, before the power cut, after which new clocks run
+//! - A lease that is not renewed ends. That is checked whenever a leader has made progress for a while
+//!   (`starvation.rs`), and at the end of a run: before the power cut, after which new clocks run
 //!   for all leases, and again after it: `Reference::check_leases_expired`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,8 +87,7 @@ impl Leases {
             let text = format!("lease {id} is said to live for {ttl} s, it was granted for {:?}", lifetime.granted);
             return Err(Violation::new("lease", text));
         }
-        let ttl_by_fastest_clock = nanos(ttl) / (1_000_000 + DRIFT_PPM_MAX as u64) * 1_000_000;
-        lifetime.until = lifetime.until.max(sent + ttl_by_fastest_clock);
+        lifetime.until = lifetime.until.max(sent + by_fastest_clock(ttl));
         self.check_end(id)
     }
 
@@ -150,7 +150,8 @@ impl Leases {
                 continue;
             }
             all_ended = false;
-            let latest = self.expires_by(*id, lifetime, now);
+            // A follower may apply the grant before the leader does, whose clock starts only then.
+            let latest = self.expires_by(*id, lifetime, now).max(lifetime.since.unwrap_or(0));
             if latest + slack < now {
                 let text = format!("lease {id} lives at {now}, although it has expired at {latest} by any clock");
                 return Err(Violation::new("lease", text));
@@ -190,8 +191,14 @@ impl Leases {
 }
 
 /// Whether the ID may be granted more than once: clients choose small IDs, and use them again and again.
-fn is_reused(id: LeaseId) -> bool {
+#[must_use]
+pub fn is_reused(id: LeaseId) -> bool {
     id.0 < 1_000
+}
+
+/// The least true time that a TTL takes on any member's clock.
+pub(super) fn by_fastest_clock(ttl: Ttl) -> Nanos {
+    nanos(ttl) / (1_000_000 + DRIFT_PPM_MAX as u64) * 1_000_000
 }
 
 fn nanos(ttl: Ttl) -> Nanos {

@@ -1,6 +1,7 @@
 //! The membership. The promises of `membership`:
 //! - The members' records follow from the log by etcd's rules, and lists of members are linearizable.
 //! - Configurations change one step at a time, and are committed by the voters that they name.
+//! - A member that has lost its disk counts again only once a committed configuration names it.
 //! - A learner does not campaign, and neither does a removed member once a majority knows that it was removed.
 //!
 //! And of `quorum`: a majority of the voters has durably what a leader commits.
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Envelope, Origin};
-use quorate_core::entry::{Configuration, Entry, Payload};
+use quorate_core::entry::{Configuration, Entry, Identity, Payload};
 use quorate_core::format::codec;
 use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{Raft, Role, Status};
@@ -304,6 +305,18 @@ impl Membership {
             }
         }
         Ok(())
+    }
+
+    /// A member that had lost its disk counts again.
+    ///
+    /// # Errors
+    /// No committed configuration names its incarnation.
+    pub fn check_readmission(&self, identity: &Identity) -> Verdict {
+        let Identity { member, incarnation, .. } = *identity;
+        if self.committed.iter().any(|(_, config)| config.members().any(|named| named == (member, incarnation))) {
+            return Ok(());
+        }
+        Err(Violation::new("membership", format!("{member} counts again before its readmission is committed")))
     }
 
     /// A configuration is in a member's log.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quorate_core::entry::Record;
 use quorate_core::format::codec;
-use quorate_core::{LogIndex, Term};
+use quorate_core::{Generation, LogIndex, Term};
 
 /// Before each record: its length, and three checksums or offsets. (`quorate_core::format::wal`)
 const FRAME_BYTES: usize = 16;
@@ -18,6 +18,10 @@ struct Entries {
     start: LogIndex,
     /// The terms of the entries after it.
     terms: VecDeque<Term>,
+    /// The stored commit index.
+    commit: LogIndex,
+    /// The applied state that the last snapshot has brought.
+    generation: Option<Generation>,
 }
 
 /// The entries of one log. Clones show the same log, also after another one has replaced it on the disk.
@@ -29,6 +33,12 @@ impl DurableLog {
     #[must_use]
     pub fn last(&self) -> LogIndex {
         self.0.borrow().last()
+    }
+
+    /// The applied state that it continues; `None` if that is the first one of its incarnation.
+    #[must_use]
+    pub fn generation(&self) -> Option<Generation> {
+        self.0.borrow().generation
     }
 
     /// Whether the entry at `index` is there, or in the applied state. `term`: its term, if that is known.
@@ -60,7 +70,7 @@ impl DurableLog {
     #[cfg(test)]
     pub(crate) fn of(term: Term, last: LogIndex) -> Self {
         let terms = (0..last.0).map(|_| term).collect();
-        Self(Rc::new(RefCell::new(Entries { start: LogIndex(0), terms })))
+        Self(Rc::new(RefCell::new(Entries { terms, ..Entries::default() })))
     }
 }
 
@@ -75,6 +85,9 @@ impl Entries {
             Record::Entry(entry) => {
                 let before = usize::try_from(entry.index.0 - self.start.0 - 1).expect("a log in memory");
                 assert!(before <= self.terms.len(), "entry {} is synced after {}", entry.index, self.last());
+                // A power cut may leave any beginning of the log, and with it the old entry as a committed one.
+                let is_replaced = self.terms.get(before).is_some_and(|term| *term != entry.term);
+                assert!(!is_replaced || entry.index > self.commit, "entry {} is stored as committed", entry.index);
                 self.terms.truncate(before);
                 self.terms.push_back(entry.term);
             }
@@ -83,8 +96,11 @@ impl Entries {
                 self.terms.drain(..gone);
                 self.start = *index;
             }
-            Record::Snapshot { index, .. } => (self.start, self.terms) = (*index, VecDeque::new()),
-            Record::Compact { .. } | Record::Identity(_) | Record::HardState(_) => {}
+            Record::Snapshot { index, generation, .. } => {
+                (self.start, self.terms, self.generation) = (*index, VecDeque::new(), Some(*generation));
+            }
+            Record::HardState(state) => self.commit = state.commit,
+            Record::Compact { .. } | Record::Identity(_) => {}
         }
     }
 }

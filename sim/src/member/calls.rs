@@ -1,10 +1,10 @@
 //! Clients' unary calls inside a member, driven as `quorate_node::server::grpc` drives them.
 
 use bytes::Bytes;
-use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
+use quorate_core::{Instant, RequestId};
 use quorate_node::service::authorization::session_author;
 use quorate_node::service::call::{self, Event, Step};
 use quorate_node::status::Status;
@@ -29,22 +29,39 @@ pub struct ResumedCall {
 
 /// What a call goes on with.
 enum Next {
-    /// Consensus' answer.
-    Answer(Result<Response, Error>),
+    /// Consensus' answer to this request.
+    Answer(RequestId, Result<Response, Error>),
     /// A step without consensus.
     Step(Step),
 }
 
+/// How far a call has come.
+pub enum CallProgress {
+    /// It has ended.
+    Answered(Result<Bytes, Status>),
+    /// It waits for consensus.
+    Waiting,
+    /// It has sent a part of its reply, and goes on once the client has taken that.
+    Streaming(ResumedCall),
+}
+
 impl ResumedCall {
     /// A call that consensus has answered.
-    pub(super) fn answered(call: ActiveCall, answer: Result<Response, Error>) -> Self {
-        Self { call, next: Next::Answer(answer) }
+    pub(super) fn answered(call: ActiveCall, id: RequestId, answer: Result<Response, Error>) -> Self {
+        Self { call, next: Next::Answer(id, answer) }
+    }
+
+    /// The request that consensus has answered, if any, and the answer.
+    #[must_use]
+    pub fn answer(&self) -> Option<(RequestId, &Result<Response, Error>)> {
+        let Next::Answer(id, answer) = &self.next else { return None };
+        Some((*id, answer))
     }
 
     /// Whether consensus has confirmed that a read is linearizable.
     #[must_use]
     pub fn may_read(&self) -> bool {
-        matches!(self.next, Next::Answer(Ok(Response::Readable)))
+        matches!(self.next, Next::Answer(_, Ok(Response::Readable)))
     }
 
     /// Which call.
@@ -77,27 +94,31 @@ impl Process {
         }
     }
 
-    /// Goes on with a call, on the state published by now; gives the answer, if that is all.
-    pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> Option<(CallId, Result<Bytes, Status>)> {
+    /// Goes on with a call, on the state published by now.
+    pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
         let ResumedCall { mut call, next } = resumed;
         let mut step = match next {
-            Next::Answer(answer) => self.step(now, &mut call, Event::Answered(answer.map_err(Status::from))),
+            Next::Answer(_, answer) => self.step(now, &mut call, Event::Answered(answer.map_err(Status::from))),
             Next::Step(step) => Ok(step),
         };
         loop {
             match step {
                 Ok(Step::Request(request)) => {
                     self.wait(call, request);
-                    return None;
+                    return CallProgress::Waiting;
                 }
                 Ok(Step::Defragment) => self.defragment(),
                 Ok(Step::AwaitCompaction(_)) => {} // No simulated client waits for physical compaction.
                 Ok(Step::Reply) => {
-                    let ActiveCall { id, token, call } = call;
-                    return Some((id, call.reply(&self.server_state(), &|| self.author(token.as_ref(), now))));
+                    let (state, author) = (self.server_state(), || self.author(call.token.as_ref(), now));
+                    return match call.call.read_part(&state, &author) {
+                        Ok(true) => CallProgress::Streaming(ResumedCall { call, next: Next::Step(Step::Reply) }),
+                        Ok(false) => CallProgress::Answered(call.call.reply(&state, &author)),
+                        Err(status) => CallProgress::Answered(Err(status)),
+                    };
                 }
                 Ok(Step::HashPassword | Step::Authenticate { .. }) => unreachable!("done at once"),
-                Err(status) => return Some((call.id, Err(status))),
+                Err(status) => return CallProgress::Answered(Err(status)),
             }
             step = self.step(now, &mut call, Event::Done);
         }
@@ -116,6 +137,18 @@ impl Process {
                 step => return Ok(step),
             };
         }
+    }
+
+    /// The last request that was brought to the driver.
+    #[must_use]
+    pub fn last_request(&self) -> RequestId {
+        RequestId(self.requests)
+    }
+
+    /// At most so many requests of clients wait for consensus.
+    #[must_use]
+    pub fn requests_waiting(&self) -> usize {
+        self.calls.len() + self.watch_requests.len()
     }
 
     fn wait(&mut self, call: ActiveCall, request: Request) {

@@ -263,6 +263,7 @@ impl fmt::Display for Fault {
             Self::IsolateLeaders { after, span } => {
                 write!(f, "isolate-leaders after={} span={}", Span(after), Span(span))
             }
+            Self::DisruptTransitions { span } => write!(f, "disrupt-transitions span={}", Span(span)),
             Self::Transfer { member } => write!(f, "transfer member={member}"),
             Self::Straggler { member, impairment } => write!(f, "straggler member={member} impairment={impairment}"),
         }
@@ -396,6 +397,7 @@ impl FromStr for ScheduledFault {
             "wall-clock" => Fault::WallClock { member: fields.get("member")?, by: fields.get::<i32>("by")?.into() },
             "disrupt-leaders" => Fault::DisruptLeaders { after: fields.span("after")?, span: fields.span("span")? },
             "isolate-leaders" => Fault::IsolateLeaders { after: fields.span("after")?, span: fields.span("span")? },
+            "disrupt-transitions" => Fault::DisruptTransitions { span: fields.span("span")? },
             "transfer" => Fault::Transfer { member: fields.get("member")? },
             "straggler" => Fault::Straggler { member: fields.get("member")?, impairment: fields.impairment()? },
             other => return Err(ParseError(format!("unknown fault {other}"))),

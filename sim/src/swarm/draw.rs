@@ -108,6 +108,7 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, members: usize, churn: Option<&C
         state_bit_rot: is_static && allows_damage && stream(seed, Stream::Churn, 1_001).chance(1, 3),
         lose_state: lose_state && allows_damage,
         isolate_leaders: members >= 2 && stream(seed, Stream::Schedule, 1_001).chance(1, 6),
+        disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 4 }),
         straggler: allows_probe && stream(seed, Stream::Schedule, 1_000).chance(1, 3),
     }
 }

@@ -115,6 +115,9 @@ pub(super) fn draw_schedule(setup: &Setup) -> Vec<ScheduledFault> {
         let after = pick(rng, &[(1, 1), (1, 10), (1, 100)]) * MILLI;
         schedule.push(ScheduledFault { at: begin, fault: Fault::DisruptLeaders { after, span: end - begin } });
     }
+    if classes.disrupt_transitions {
+        schedule.push(ScheduledFault { at: 0, fault: Fault::DisruptTransitions { span: end } });
+    }
     let patterns =
         [swizzles, flaps, rolling_restarts, upgrades, state_bit_rots, lost_states, isolated_leaders, stragglers];
     for pattern in patterns {

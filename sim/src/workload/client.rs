@@ -11,6 +11,7 @@ use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
 use crate::call::Rpc;
+use crate::check::lease::is_reused;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A request of a client.
@@ -53,6 +54,11 @@ pub struct HeldLease {
 pub enum Renewal {
     /// Never: it lets the lease expire.
     Never,
+    /// Never: just before it expires, the client revokes it, and asks for the same ID without waiting for the answer.
+    Replace {
+        /// When.
+        due: Nanos,
+    },
     /// At random, more often than it has to.
     Random,
     /// Whenever a third of the TTL has passed, as etcd's clients do, until the client is gone without a word.
@@ -115,14 +121,22 @@ impl Client {
     /// Draws the next step.
     pub fn step(&mut self, now: Nanos) -> Step {
         if let Some(lease) = self.revoked_lease.take() {
+            if is_reused(lease) {
+                return Step::Op(Op::LeaseGrant { id: Some(lease), ttl: self.generator.ttl() });
+            }
             return Step::KeepAlive(lease);
         }
-        if let Some(HeldLease { id, renewal: Renewal::EachThird { due, .. }, .. }) = self.held_lease {
-            if due <= now {
-                return Step::KeepAlive(id);
+        match self.held_lease.map(|held| (held.id, held.renewal)) {
+            Some((id, Renewal::EachThird { due, .. })) if due <= now => return Step::KeepAlive(id),
+            Some((id, Renewal::Replace { due })) if due <= now => {
+                (self.held_lease, self.revoked_lease) = (None, Some(id));
+                return Step::Op(Op::LeaseRevoke(id));
             }
-            self.known.lease = Some(id);
-            return Step::Op(self.generator.operation(self.known));
+            Some((id, Renewal::EachThird { .. } | Renewal::Replace { .. })) => {
+                self.known.lease = Some(id);
+                return Step::Op(self.generator.operation(self.known));
+            }
+            _ => {}
         }
         match (self.generator.lease_choice(), self.held_lease) {
             (0..3, None) => {
@@ -158,6 +172,9 @@ impl Client {
     pub fn granted(&mut self, now: Nanos, id: LeaseId, ttl: Ttl) {
         let renewal = match self.is_ordinary {
             true => Renewal::EachThird { due: now + third(ttl), term: 0 },
+            false if is_reused(id) && self.generator.chance(1, 2) => {
+                Renewal::Replace { due: now + 3 * third(ttl) - self.generator.below(100 * MILLI) }
+            }
             false if self.generator.chance(1, 2) => Renewal::Random,
             false => Renewal::Never,
         };
@@ -178,7 +195,7 @@ impl Client {
     }
 
     /// The client's lease is revoked. One time in two the client asks another member to renew it: a member that has not
-    /// applied the revocation yet must not renew the lease.
+    /// applied the revocation yet must not renew the lease. If the client chose the ID, it asks for it again instead.
     pub fn revoked(&mut self, id: LeaseId) {
         self.held_lease = None;
         self.revoked_lease = self.generator.chance(1, 2).then_some(id);
@@ -187,6 +204,7 @@ impl Client {
     /// Draws how long to wait for an answer.
     pub fn request_timeout(&mut self) -> Nanos {
         match self.generator.below(10) {
+            _ if self.revoked_lease.is_some() => MILLI,
             0 => 10 * MILLI + self.generator.below(200 * MILLI),
             1..6 => 300 * MILLI + self.generator.below(2 * SECOND),
             _ => 2 * SECOND + self.generator.below(8 * SECOND),
@@ -195,7 +213,7 @@ impl Client {
 
     /// Draws the pause before the next request, with this mean.
     pub fn think_time(&mut self, mean: Nanos) -> Nanos {
-        MILLI + self.generator.below(2 * mean)
+        if self.revoked_lease.is_some() { MILLI } else { MILLI + self.generator.below(2 * mean) }
     }
 
     /// Chooses one of these members; it may be the same one.

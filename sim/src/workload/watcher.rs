@@ -127,8 +127,12 @@ pub struct WatchClient {
     pub connected: bool,
     /// All watchers, except those dropped by `drop_finished`.
     pub watchers: Vec<Watcher>,
-    /// The watchers of the present stream, by watch ID.
-    on_stream: Vec<usize>,
+    /// The watchers of the present stream in the order of their creation, each with its watch ID.
+    on_stream: Vec<(i64, usize)>,
+    /// The ID that the member gives the next watcher that names none: it counts from 0, in the order of the requests.
+    next_id: i64,
+    /// The ID of a watcher that was just canceled. The next one asks for it.
+    free_id: Option<i64>,
     unread: VecDeque<Unread>,
     /// The events of the message read last.
     events: Vec<mvccpb::Event>,
@@ -164,6 +168,8 @@ impl WatchClient {
             connected: false,
             watchers: Vec::new(),
             on_stream: Vec::new(),
+            next_id: 0,
+            free_id: None,
             unread: VecDeque::new(),
             events: Vec::new(),
             reading: false,
@@ -190,7 +196,7 @@ impl WatchClient {
                 ..Watcher::of(WatchOptions::everything(), Vec::new())
             });
         }
-        let unfinished = self.watchers.iter().filter(|watcher| !watcher.finished).count();
+        let unfinished = self.watchers.iter().filter(|watcher| !watcher.finished && !watcher.is_unwanted).count();
         while unfinished + new.len() < wanted {
             new.push(self.draw(newest));
         }
@@ -209,6 +215,7 @@ impl WatchClient {
         self.connection += 1;
         self.connected = true;
         self.on_stream.clear();
+        (self.next_id, self.free_id) = (0, None);
         self.unread.clear();
         self.reading = false;
         self.invalid_creates = 0;
@@ -230,13 +237,18 @@ impl WatchClient {
         let mut requests = Vec::new();
         let watchers = self.watchers.iter_mut().enumerate().skip(first);
         for (number, watcher) in watchers.filter(|(_, watcher)| !watcher.finished) {
+            let mut create = watcher.reconnect();
             if watcher.next.is_some_and(|next| next < Revision(0)) {
                 watcher.finished = true;
                 self.invalid_creates += 1;
+            } else if let Some(id) = self.free_id.take() {
+                create.watch_id = id;
+                self.on_stream.push((id, number));
             } else {
-                self.on_stream.push(number);
+                self.on_stream.push((self.next_id, number));
+                self.next_id += 1;
             }
-            requests.push(request(RequestUnion::CreateRequest(watcher.reconnect())));
+            requests.push(request(RequestUnion::CreateRequest(create)));
         }
         requests
     }
@@ -247,7 +259,7 @@ impl WatchClient {
             let watcher = &self.watchers[*number];
             watcher.is_live() && !watcher.is_unwanted && !(self.audits && watcher.options.is_everything())
         };
-        let ids: Vec<i64> = (0..).zip(&self.on_stream).filter(|(_, number)| may_go(number)).map(|(id, _)| id).collect();
+        let ids: Vec<i64> = self.on_stream.iter().filter(|(_, number)| may_go(number)).map(|(id, _)| *id).collect();
         let choice = usize::try_from(self.generator.below(ids.len().max(1) as u64)).expect("few watchers");
         ids.get(choice).copied()
     }
@@ -255,9 +267,10 @@ impl WatchClient {
     /// Cancels the watcher with this ID on the open stream. Returns the request to send. What was sent before the member
     /// gets it still arrives.
     pub fn cancel(&mut self, watch_id: i64) -> pb::WatchRequest {
-        let number = usize::try_from(watch_id).ok().and_then(|id| self.on_stream.get(id));
-        if let Some(number) = number {
+        if let Some((_, number)) = self.on_stream.iter().rfind(|(id, _)| *id == watch_id) {
             self.watchers[*number].is_unwanted = true;
+            // A request cannot name 0.
+            self.free_id = (watch_id % 3 != 0).then_some(watch_id);
         }
         request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
     }
@@ -388,7 +401,7 @@ impl WatchClient {
             if response.canceled || !response.events.is_empty() {
                 return Err(format!("a message to the whole stream: {response:?}"));
             }
-            for &number in &self.on_stream {
+            for &(_, number) in &self.on_stream {
                 let watcher = &mut self.watchers[number];
                 if !watcher.live || watcher.finished {
                     continue;
@@ -397,9 +410,11 @@ impl WatchClient {
             }
             return Ok((header, bytes));
         }
-        // Members number the watchers of a stream from 0, in the order of the requests.
-        let number = usize::try_from(response.watch_id).ok().and_then(|id| self.on_stream.get(id).copied());
-        let Some(number) = number else { return Err(format!("no such watcher: {response:?}")) };
+        // A watcher is told that it is canceled before the next one with its ID is created.
+        let is_meant = |(id, number): &&(i64, usize)| *id == response.watch_id && !self.watchers[*number].finished;
+        let Some(&(_, number)) = self.on_stream.iter().find(is_meant) else {
+            return Err(format!("no such watcher: {response:?}"));
+        };
         self.events.clone_from(&response.events);
         self.watchers[number].last_message_at = now;
         self.watchers[number].receive(response, header)?;

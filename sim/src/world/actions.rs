@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_core::entry::RecoveryState;
+use quorate_core::error::Error;
 use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{self, Role};
 use quorate_core::replica;
@@ -17,7 +18,7 @@ use super::event::{Event, queue};
 use crate::call::CallError;
 use crate::check::lease::Requester;
 use crate::check::{Verdict, Violation, header};
-use crate::member::{Actions, CallId, Committed, Process, Subscription};
+use crate::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
 
@@ -78,6 +79,7 @@ impl World {
                 if let Some(reads) = self.reads.as_ref().filter(|_| resumed.may_read()) {
                     reads.check_confirmed(now, member, resumed.call())?;
                 }
+                self.check_consensus_answer(now, member, &resumed)?;
                 let at = now + 1 + self.machines[member].rng.below(2 * self.setup.latencies.turn);
                 self.events.push(
                     at,
@@ -107,16 +109,53 @@ impl World {
         Ok(sends_diverged_state)
     }
 
+    /// Checks that a leader which makes progress forgets neither a request nor a lease, and that a member forgets the reads
+    /// that have timed out.
+    fn check_consensus_answer(&mut self, now: Nanos, member: usize, resumed: &ResumedCall) -> Verdict {
+        let (Some(process), Some((id, answer))) = (&self.machines[member].process, resumed.answer()) else {
+            return Ok(());
+        };
+        let status = process.status();
+        match answer {
+            Ok(response) if status.role == Role::Leader => {
+                let ids = (id, process.last_request());
+                let since = self.starvation.observe_answer(now, (member, status.term), ids, response);
+                since.map_or(Ok(()), |since| self.leases.check_all_ended(now, now - since).map(drop))
+            }
+            Ok(_) => Ok(()),
+            Err(error) => {
+                // Those that nobody waits for are dropped once they are as many as the others. A leader, or a former one, also
+                // has the reads of other members.
+                let (reads, waiting) = (process.replica().memory_for_clients().1, process.requests_waiting());
+                let is_cut_off = status.leader.is_none() && !self.machines[member].has_led;
+                if *error == Error::Timeout && is_cut_off && reads > 2 * waiting + 1 {
+                    let text = format!("member {member} keeps {reads} reads, and only {waiting} requests wait");
+                    return Err(Violation::new("memory", text));
+                }
+                // A change of the membership waits for more than a quorum.
+                let is_of_admin = self.admin_of(resumed.call().client).is_some();
+                if is_of_admin { Ok(()) } else { self.starvation.check_failure(member, id, error) }
+            }
+        }
+    }
+
     /// The Raft status has changed.
     fn check_status_changes(&mut self, now: Nanos, member: usize, changed: &mut Vec<raft::Status>) -> Verdict {
         for status in changed.drain(..) {
             self.trace.event(now, Kind::Member, member, status.term.0, &[status.role as u8], || format!("{status:?}"));
             let id = self.machines[member].id.expect("a process is somebody's");
+            let terms_led = self.consensus.terms_led();
             self.consensus.check_status(member, id, &status)?;
+            let is_new_leader = self.consensus.terms_led() > terms_led;
             self.membership.check_candidate(now, id, &status)?;
             if status.role == Role::Leader {
+                self.machines[member].has_led = true;
                 self.may_disrupt_leader(now, member, status.term);
                 self.may_isolate_leader(now, member, status.term);
+                if is_new_leader && self.has_late_frames() {
+                    let late = self.machines[member].late_frames.after_election();
+                    self.deliver_late(now, member, late);
+                }
             }
             let machine = &mut self.machines[member];
             if status.recovery_state == RecoveryState::Normal && !machine.is_normal {
@@ -217,9 +256,15 @@ impl World {
                 self.trace.event(now, Kind::Backend, member, hash, &[], || format!("restored {index}"));
                 self.totals.snapshot_installs += 1;
                 self.audit.observe_restore(member);
+                if let Some(process) = &self.machines[member].process {
+                    self.starvation.observe_restore(member, process.last_request());
+                }
                 self.check_installed_snapshot(member, index, hash)?;
             }
-            replica::Input::SnapshotWritten { .. } => self.extend_idle_read(now),
+            replica::Input::SnapshotWritten { .. } => {
+                self.extend_idle_read(now);
+                self.may_disrupt_transition(now, member, 20);
+            }
             _ => {}
         }
         Ok(())

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::error::Error;
-use quorate_core::request::PutRequest;
+use quorate_core::request::{PutRequest, SortOrder, SortTarget};
 use quorate_core::{Revision, Ttl};
 use quorate_jepsen::history::{Observation, Op, OpId, Response};
 
@@ -11,6 +11,7 @@ use super::World;
 use super::event::{Event, queue};
 use super::script::{describe_answer, encode_creates};
 use crate::call::{Answer, CallError, Rpc};
+use crate::check::lease::is_reused;
 use crate::check::{Verdict, Violation, validation};
 use crate::member::{CallId, Process, Subscription};
 use crate::script::{ActionKind, ClientAction, TokenChoice};
@@ -126,7 +127,7 @@ impl World {
         match &op {
             Op::LeaseRevoke(id) => self.leases.allow_early_end(*id),
             // A script asks for leases by the large IDs that members gave them, each once.
-            Op::LeaseGrant { id: Some(id), .. } if id.0 < 1_000 => self.leases.allow_early_end(*id),
+            Op::LeaseGrant { id: Some(id), .. } if is_reused(*id) => self.leases.allow_early_end(*id),
             // It may take effect, whatever is answered.
             Op::Compact(revision) => self.compacted_revision = self.compacted_revision.max(*revision),
             _ => {}
@@ -159,7 +160,17 @@ impl World {
         self.audit.observe_request(now, number, call.call, &request, token.as_ref());
         let token_choice = TokenChoice::of(token.as_ref(), self.credentials.get(number));
         self.record_request(now, call, member, (rpc, &bytes), token_choice, timeout);
+        let rpc = if self.is_streamed(number, &request) { Rpc::RangeStream } else { rpc };
         self.send_call(now, member, call, (rpc, bytes), token, timeout);
+    }
+
+    /// Every other client reads as a stream what can be streamed. Not where there are users: a stream is authorized at
+    /// its beginning, and the audit knows only the end of a call.
+    fn is_streamed(&self, client: usize, request: &ClientRequest) -> bool {
+        let ClientRequest::Op(_, Op::Range(range)) = request else { return false };
+        let is_in_order = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
+        let streams = client % 2 == 1 && !self.setup.policies.auth && self.external.is_none();
+        streams && is_in_order && !range.is_filtered()
     }
 
     pub(super) fn receive_answer(&mut self, now: Nanos, call: CallId, answer: Answer) -> Verdict {

@@ -6,17 +6,18 @@ use quorate_core::entry::{Configuration, RecoveryState};
 use quorate_core::raft::Role;
 use quorate_core::rng::Rng;
 use quorate_core::store::TooNew;
-use quorate_core::{FeatureLevel, LogIndex, NodeId};
+use quorate_core::{FeatureLevel, Generation, LogIndex, NodeId};
 use quorate_node::applier::OpenError;
 use quorate_node::boot::{BootError, BootResult};
 
 use super::World;
 use super::divergence::StateDamage;
 use super::event::{Event, queue};
-use super::late_replies::LateReplies;
+use super::late_frames::LateFrames;
 use super::lost_state::check_single_exclusion;
 use super::nemesis::CrashKind;
 use super::reseed::reseeded;
+use super::transitions::Stage;
 use crate::backend::SimBackends;
 use crate::check::{Verdict, Violation};
 use crate::clock::{Clock, WallClock};
@@ -81,7 +82,13 @@ pub(super) struct Machine {
     pub(super) apply_slowdown: u64,
     /// How the process dies when its disk reaches the crash point, and for how long.
     pub(super) planned_crash: Option<(CrashKind, Nanos)>,
-    pub(super) late_replies: LateReplies,
+    pub(super) late_frames: LateFrames,
+    /// As of the last turn of its process.
+    pub(super) stage: Option<Stage>,
+    /// Its process has been leader.
+    pub(super) has_led: bool,
+    /// The applied index at which its rows were last checked.
+    pub(super) rows_checked: LogIndex,
     pub(super) rng: Rng,
 }
 
@@ -121,7 +128,8 @@ impl World {
         machine.joins = options.joins;
         machine.epoch += 1;
         machine.paused = false;
-        machine.late_replies.start();
+        machine.late_frames.start();
+        (machine.stage, machine.has_led) = (None, false);
         (machine.next_turn, machine.next_apply, machine.next_sync) = (None, None, None);
         let mut rng = self.setup.stream(Stream::Process, member).split(machine.epoch);
         if let Some((_, sample)) = self.setup.future.filter(|_| self.is_reseeded) {
@@ -248,6 +256,7 @@ impl World {
         self.totals.starts += 1;
         self.audit.observe_start(member);
         self.leadership.observe_start(member);
+        self.starvation.observe_start(member);
         self.leases.observe_start(now, member);
         if let Some(reference) = &self.reference {
             self.space.observe_start(member, reference.last_committed());
@@ -332,6 +341,7 @@ impl World {
         self.note_status(now, member);
         self.check_between_turns(now, member)?;
         self.record_config(member);
+        self.check_transition(now, member)?;
         self.schedule_turns(now, member);
         Ok(())
     }
@@ -352,6 +362,7 @@ impl World {
             let followers =
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
+            self.replication.check_match_indexes(member, raft)?;
         }
         if is_deep {
             raft.check_deep();
@@ -410,8 +421,22 @@ impl World {
         check_single_exclusion(member, process.published().view.alarms())?;
         self.perform_actions(now, member)?;
         self.check_published_state(now, member)?;
+        self.check_state_survives(member)?;
         self.schedule_turns(now, member);
         Ok(())
+    }
+
+    /// Whenever the power fails, the log names a state that is there.
+    fn check_state_survives(&self, member: usize) -> Verdict {
+        let machine = &self.machines[member];
+        let Some(process) = &machine.process else { return Ok(()) };
+        let first = Generation::first(process.replica().raft().identity().incarnation);
+        let generation = machine.disk.durable_log().generation().unwrap_or(first);
+        if machine.damage.is_unreliable() || machine.backends.is_complete(generation) {
+            return Ok(());
+        }
+        let text = format!("the durable log of member {member} continues state {generation}, which is gone");
+        Err(Violation::new("backend", text))
     }
 
     /// The member does not support the cluster's feature level, and stops. Only a removed member may do so: nobody

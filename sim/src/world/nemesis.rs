@@ -194,6 +194,7 @@ impl World {
                 (disruption.after, disruption.until) = (after.min(others), disruption.until.max(now + span));
             }
             Fault::IsolateLeaders { after, span } => self.begin_leader_isolation(now, after, span),
+            Fault::DisruptTransitions { span } => self.transitions.until = self.transitions.until.max(now + span),
             Fault::Straggler { member, impairment } => self.stragglers.push((member, impairment)),
             Fault::Transfer { member } => {
                 if let Some(leader) = self.leader()

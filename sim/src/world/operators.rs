@@ -34,7 +34,7 @@ use crate::workload::credentials::{Credentials, ROOT, ROOT_PASSWORD};
 use crate::workload::operator::{Operator, Task, everything};
 
 /// How many entries a member applies from one check of all its rows to the next, on average.
-const ROWS_CHECKED_EVERY: u64 = 997;
+const ROWS_CHECKED_EVERY: u64 = 199;
 
 /// The client, in the history, of compactions that members start by themselves.
 const MEMBERS: u64 = u64::MAX;
@@ -337,25 +337,32 @@ impl World {
         if self.is_diverged(member) || self.is_state_lost(member) {
             return Ok(());
         }
-        let (Some(reference), Some(process)) = (&mut self.reference, &self.machines[member].process) else {
-            return Ok(());
-        };
+        let Some(process) = &self.machines[member].process else { return Ok(()) };
         let published = process.published();
-        self.audit.observe_published(reference, member, published.applied, self.machines[member].clock.read(now));
-        reference.check_published(member, published.applied, &published.view)?;
-        // It costs as much as there are rows.
-        let is_sampled = published.applied.0.is_multiple_of(ROWS_CHECKED_EVERY);
-        if is_sampled { self.check_rows(member) } else { Ok(()) }
+        if let Some(reference) = &mut self.reference {
+            let time = self.machines[member].clock.read(now);
+            self.audit.observe_published(reference, member, published.applied, time);
+            reference.check_published(member, published.applied, &published.view)?;
+        }
+        // It costs as much as there are rows. An applier has many turns without an entry.
+        let is_due = published.applied.0.is_multiple_of(ROWS_CHECKED_EVERY)
+            && published.applied != self.machines[member].rows_checked;
+        if !is_due || process.can_apply() {
+            return Ok(());
+        }
+        self.machines[member].rows_checked = published.applied;
+        self.check_rows(member)
     }
 
     /// Checks which rows a member stores, if it has nothing left to remove.
     pub(super) fn check_rows(&self, member: usize) -> Verdict {
-        let (Some(reference), Some(process)) = (&self.reference, &self.machines[member].process) else { return Ok(()) };
+        let Some(process) = &self.machines[member].process else { return Ok(()) };
         if process.can_apply() || self.is_diverged(member) || self.is_state_lost(member) {
             return Ok(());
         }
         let published = process.published();
-        reload::check(member, &published.view, &published.rows)?;
+        reload::check(member, process.store(), &published.rows)?;
+        let Some(reference) = &self.reference else { return Ok(()) };
         reference.check_rows(member, published.applied, published.view.logical_bytes(), &published.rows)
     }
 }

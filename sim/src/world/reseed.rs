@@ -30,6 +30,7 @@ impl World {
         self.network.reseed(sample);
         self.leader_disruption.reseed(sample);
         self.leader_isolation.reseed(sample);
+        self.transitions.reseed(sample);
         self.idle_restarts.reseed(sample);
         self.clients.iter_mut().for_each(|client| client.reseed(sample));
         self.watch_clients.iter_mut().for_each(|client| client.reseed(sample));

@@ -2,19 +2,20 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::format::codec;
+use quorate_core::raft::Role;
 use quorate_core::replica::{LeaderRequest, PeerMessage};
 use quorate_core::{LeaseId, NodeId};
 
 use super::World;
 use super::event::{Event, queue};
 use super::former_member::FormerMember;
+use super::frames::{Summary, describe};
 use crate::call::{CallError, Rpc};
 use crate::check::Verdict;
 use crate::check::lease::Requester;
-use crate::member::{CallId, ResumedCall};
+use crate::member::{CallId, CallProgress, ResumedCall};
 use crate::network::Lane;
-use crate::time::Nanos;
+use crate::time::{MILLI, Nanos, long_tail};
 use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 use crate::wire;
@@ -29,23 +30,19 @@ impl World {
         (sender, receiver): (NodeId, NodeId),
         bytes: Bytes,
         clock: &[Nanos],
-    ) {
+    ) -> Verdict {
         // A cut link loses what is in flight, and so may the end of the sender's process. By now another member may be
         // assigned to the receiving machine.
         let is_another = self.machines[to].id != Some(receiver);
         if is_another || !self.network.is_open(from, to) || epoch < self.machines[from].frames_valid_since {
             self.trace.event(now, Kind::Network, to, from as u64, &[], || format!("lost in flight from {from}"));
-            return;
+            return Ok(());
         }
         let logs = self.trace.has_log();
         let text = if logs { describe(&bytes) } else { String::new() };
         self.trace.event(now, Kind::Input, to, from as u64, &bytes, || format!("<- {from} {text}"));
+        self.check_frame(now, to, sender, &bytes)?;
         if let Some(process) = &mut self.machines[to].process {
-            if let Some((PeerMessage::LeaderRequest { request: LeaderRequest::KeepAlive(id), .. }, requester)) =
-                lease_message(sender, &bytes)
-            {
-                self.leases.observe_renewal(to, requester, id);
-            }
             process.receive(sender, bytes);
             self.leadership.observe_message(now, to, sender);
             if let Some(reads) = &mut self.reads {
@@ -57,12 +54,56 @@ impl World {
         {
             process.receive(sender, bytes);
         }
+        Ok(())
+    }
+
+    /// Shows a frame that arrives at machine `to` to the oracles, and lets old ones follow it.
+    fn check_frame(&mut self, now: Nanos, to: usize, sender: NodeId, bytes: &Bytes) -> Verdict {
+        let machine = &self.machines[to];
+        let Some(process) = &machine.process else { return Ok(()) };
+        let leads = process.status().role == Role::Leader;
+        match Summary::of(bytes) {
+            Summary::Short(PeerMessage::LeaderRequest {
+                request_id,
+                boot_id,
+                request: LeaderRequest::KeepAlive(id),
+            }) => {
+                self.leases.observe_renewal(to, Requester::Member { id: sender, boot_id, request_id }, id);
+            }
+            Summary::Short(PeerMessage::Raft(message)) if leads => {
+                let is_ready = !process.can_apply() && !machine.damage.is_unreliable();
+                self.replication.check_message(now, (to, process.replica().raft(), is_ready), sender, &message)?;
+            }
+            Summary::Chunk if self.has_late_frames() => {
+                let late = self.machines[to].late_frames.after_chunk(bytes);
+                self.deliver_late(now, to, late);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether old frames arrive at bad moments: see `late_frames.rs`.
+    pub(super) fn has_late_frames(&self) -> bool {
+        self.setup.classes.lossy_links && !self.is_healed
+    }
+
+    /// These frames arrive at machine `to` right now, in their order.
+    pub(super) fn deliver_late(&mut self, now: Nanos, to: usize, frames: Vec<Event>) {
+        for (at, frame) in (now + 1..).zip(frames) {
+            self.events.push(at, queue::member(to, 6), frame);
+        }
     }
 
     /// Sends a frame to the machine of `receiver`. A member that runs nowhere receives nothing.
     pub(super) fn send_frame(&mut self, now: Nanos, from: usize, receiver: NodeId, bytes: Bytes, bulk: bool) {
-        if let Some((PeerMessage::LeaderReply { .. }, requester)) = lease_message(receiver, &bytes) {
-            self.leases.observe_renewal_reply(now, from, &requester);
+        let summary = Summary::of(&bytes);
+        match summary {
+            Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, .. }) => {
+                self.leases.observe_renewal_reply(now, from, &Requester::Member { id: receiver, boot_id, request_id });
+            }
+            Summary::Append | Summary::Chunk => self.replication.observe_sent(from, receiver),
+            _ => {}
         }
         let (Some(sender), Some(to)) = (self.machines[from].id, self.machine_of(receiver)) else { return };
         let lane = if bulk { Lane::Snapshot } else { Lane::Frames };
@@ -80,11 +121,10 @@ impl World {
         if let Some(again) = sent.second {
             self.events.push(again, queue::frame(from, to, 2 + lane as usize), copy());
         }
-        if self.setup.classes.lossy_links {
-            self.machines[to].late_replies.keep(&bytes, copy);
-            for reply in self.machines[from].late_replies.take(&bytes) {
-                self.events.push(now + 1, queue::frame(to, from, 2), reply);
-            }
+        if self.has_late_frames() {
+            self.machines[to].late_frames.keep(from, &summary, copy);
+            let late = self.machines[from].late_frames.after_sending(&summary);
+            self.deliver_late(now, from, late);
         }
         if let Some(at) = sent.first {
             let frame = Event::Frame { from, to, epoch, sender, receiver, bytes, clock };
@@ -99,10 +139,20 @@ impl World {
             return Ok(());
         };
         let call = resumed.call();
-        let answer = process.finish(local, resumed);
+        let progress = process.finish(local, resumed);
         self.audit.observe_call_progress(call.client, call.call, member, local);
-        if let Some((call, answer)) = answer {
-            self.answer(now, member, call, answer)?;
+        match progress {
+            CallProgress::Answered(answer) => self.answer(now, member, call, answer)?,
+            CallProgress::Waiting => {}
+            // As in `answer`: no client sees what a wrong state gives.
+            CallProgress::Streaming(_) if self.is_diverged(member) || self.is_state_lost(member) => {
+                self.send_answer(now, call, Err(CallError::Broken));
+            }
+            CallProgress::Streaming(resumed) => {
+                let at = now + 1 + long_tail(&mut self.machines[member].rng, 5 * MILLI);
+                let event = Event::FinishCall { member, epoch, resumed: Box::new(resumed) };
+                self.events.push(at, queue::member(member, 3), event);
+            }
         }
         self.schedule_turns(now, member);
         Ok(())
@@ -138,67 +188,5 @@ impl World {
             }
         }
         Ok(())
-    }
-}
-
-/// The message in a frame about a lease, and who asked: the other member.
-fn lease_message(other: NodeId, bytes: &Bytes) -> Option<(PeerMessage, Requester)> {
-    // Few frames are about leases. The first byte tells most of them apart without decoding.
-    let message =
-        bytes.get(1).filter(|kind| LEASE_KINDS.contains(kind)).and_then(|_| codec::decode(bytes.clone()).ok())?;
-    match message {
-        PeerMessage::LeaderRequest { request_id, boot_id, .. }
-        | PeerMessage::LeaderReply { request_id, boot_id, .. } => {
-            Some((message, Requester::Member { id: other, boot_id, request_id }))
-        }
-        _ => None,
-    }
-}
-
-/// The kinds of [`PeerMessage::LeaderRequest`] and [`PeerMessage::LeaderReply`], in the byte behind the version.
-const LEASE_KINDS: [u8; 2] = [4, 5];
-
-/// A frame in words, for logs.
-fn describe(bytes: &Bytes) -> String {
-    match codec::decode::<PeerMessage>(bytes.clone()) {
-        Ok(PeerMessage::Raft(message)) => message.to_string(),
-        Ok(PeerMessage::Snapshot(chunk)) => {
-            format!(
-                "Snapshot {:?} chunk {} of {} rows, last {}",
-                chunk.snapshot,
-                chunk.sequence,
-                chunk.rows.len(),
-                chunk.last
-            )
-        }
-        Ok(other) => {
-            let mut text = format!("{other:?}");
-            text.truncate(300);
-            text
-        }
-        Err(error) => error.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::Incarnation;
-
-    use super::*;
-
-    #[test]
-    fn frames_about_leases_are_recognized() {
-        let (request_id, boot_id) = (7, Incarnation(8));
-        let requester = Requester::Member { id: NodeId(1), boot_id, request_id };
-        let request = LeaderRequest::KeepAlive(LeaseId(9));
-        let other = PeerMessage::ReadIndex { read: 4, boot_id };
-        let (asks, replies) = (
-            PeerMessage::LeaderRequest { request_id, boot_id, request },
-            PeerMessage::LeaderReply { request_id, boot_id, reply: None },
-        );
-        let seen = |message| lease_message(NodeId(1), &codec::encode(message).0);
-        assert_eq!(seen(&asks), Some((asks.clone(), requester)));
-        assert_eq!(seen(&replies), Some((replies.clone(), requester)));
-        assert_eq!(seen(&other), None);
     }
 }

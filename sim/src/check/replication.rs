@@ -1,0 +1,114 @@
+//! `replication`: what a leader does with the answers of its followers.
+//! - It credits a follower only with entries that the follower has acknowledged in this term.
+//! - It sends entries or a snapshot to a follower that says again and again that it lacks some.
+//!
+//! Clients notice a breach of the first only after several changes of the leader, and one of the second only if the
+//! next change of the leader does not come first.
+
+use std::collections::BTreeMap;
+
+use quorate_core::raft::{Body, Message, Raft};
+use quorate_core::{LogIndex, NodeId, Term};
+
+use super::{Verdict, Violation};
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// A follower that answers heartbeats for so long is sent what it lacks. A lost chunk of a snapshot is repeated after 1 s.
+const NEGLECT_MAX: Nanos = 3 * SECOND;
+
+/// What each leader has heard from its followers.
+#[derive(Debug)]
+pub struct Replication {
+    heartbeat: Nanos,
+    /// By the leader's machine and the follower.
+    followers: BTreeMap<(usize, NodeId), Follower>,
+}
+
+#[derive(Debug, Default)]
+struct Follower {
+    term: Term,
+    /// The highest index that it has acknowledged in that term.
+    acknowledged: LogIndex,
+    /// The last heartbeat round that it has answered, and when.
+    answered: (u64, Nanos),
+    /// For how long it has answered heartbeats, lacked entries, and was sent none.
+    neglected: Nanos,
+}
+
+impl Replication {
+    /// For members with this heartbeat interval.
+    #[must_use]
+    pub fn new(heartbeat: Nanos) -> Self {
+        Self { heartbeat, followers: BTreeMap::new() }
+    }
+
+    /// The member on machine `leader` sends entries or a chunk of a snapshot.
+    pub fn observe_sent(&mut self, leader: usize, to: NodeId) {
+        if let Some(follower) = self.followers.get_mut(&(leader, to)) {
+            follower.neglected = 0;
+        }
+    }
+
+    /// A message arrives at `raft` on machine `leader`. `is_ready`: that member leads, and could read a snapshot at once.
+    ///
+    /// # Errors
+    /// The sender has been neglected for too long.
+    pub fn check_message(
+        &mut self,
+        now: Nanos,
+        (leader, raft, is_ready): (usize, &Raft, bool),
+        from: NodeId,
+        message: &Message,
+    ) -> Verdict {
+        let (Body::Accepted { matched } | Body::HeartbeatReply { matched, .. }) = message.body else { return Ok(()) };
+        let status = raft.status();
+        if message.term != status.term {
+            return Ok(());
+        }
+        let follower = self.followers.entry((leader, from)).or_default();
+        if follower.term != status.term {
+            *follower = Follower { term: status.term, ..Follower::default() };
+        }
+        follower.acknowledged = follower.acknowledged.max(matched);
+        let Body::HeartbeatReply { round, received, .. } = message.body else { return Ok(()) };
+        if round <= follower.answered.0 {
+            return Ok(());
+        }
+        // While the follower's disk is busy, the leader may wait for it.
+        let is_owed = is_ready && matched == received && received < status.last;
+        let is_owed = is_owed && status.config.members().any(|(id, _)| id == from);
+        follower.neglected =
+            if is_owed { follower.neglected + self.heartbeat.min(now - follower.answered.1) } else { 0 };
+        follower.answered = (round, now);
+        if follower.neglected <= NEGLECT_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "member {leader} has {} entries in term {}, and for {} ms has sent nothing to {from}, which says to have {received}",
+            status.last,
+            status.term,
+            follower.neglected / MILLI
+        );
+        Err(Violation::new("replication", text))
+    }
+
+    /// The leader on this machine has taken a step.
+    ///
+    /// # Errors
+    /// One of its match indexes is beyond what the follower has acknowledged to it.
+    pub fn check_match_indexes(&self, leader: usize, raft: &Raft) -> Verdict {
+        let term = raft.status().term;
+        for matched in raft.match_indexes().filter(|matched| matched.member != raft.identity().member) {
+            let follower = self.followers.get(&(leader, matched.member)).filter(|follower| follower.term == term);
+            let acknowledged = follower.map_or(LogIndex(0), |follower| follower.acknowledged);
+            if matched.index > acknowledged {
+                let text = format!(
+                    "member {leader} has match index {} for {}, which has acknowledged {acknowledged} in term {term}",
+                    matched.index, matched.member
+                );
+                return Err(Violation::new("replication", text));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! `starvation`: a leader that serves later requests leaves no earlier one to time out.
+//!
+//! No time limit holds while there are faults, and a client that is told of a timeout just tries again. So time is measured
+//! in the leader's own progress: a round is over once it has answered a write and a linearizable read that came during that
+//! round. Whatever was due some rounds ago must be done.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_core::error::Error;
+use quorate_core::replica::Response;
+use quorate_core::{RequestId, Term};
+
+use super::{Verdict, Violation};
+use crate::time::Nanos;
+
+/// Nothing takes a leader so many rounds.
+const ROUNDS: usize = 10;
+
+/// The last rounds of each leader.
+#[derive(Debug)]
+pub struct Starvation {
+    /// A round takes at least so long: what a leader cannot do at once, it tries again after a heartbeat or a few.
+    round_min: Nanos,
+    members: BTreeMap<usize, Rounds>,
+    /// The last request of each member before it installed a snapshot. If that has a command's effect, it lacks the result.
+    before_snapshot: BTreeMap<usize, RequestId>,
+}
+
+#[derive(Debug, Default)]
+struct Rounds {
+    term: Term,
+    /// When each began, and the last request before it. The last one is not over.
+    begun: VecDeque<(Nanos, RequestId)>,
+    has_written: bool,
+    has_read: bool,
+}
+
+impl Rounds {
+    /// The beginning of the last [`ROUNDS`] that are over.
+    fn long_ago(&self) -> Option<(Nanos, RequestId)> {
+        self.begun.front().copied().filter(|_| self.begun.len() > ROUNDS)
+    }
+}
+
+impl Starvation {
+    /// For members with this heartbeat interval.
+    #[must_use]
+    pub fn new(heartbeat: Nanos) -> Self {
+        Self { round_min: 2 * heartbeat, members: BTreeMap::new(), before_snapshot: BTreeMap::new() }
+    }
+
+    /// The member on this machine has started.
+    pub fn observe_start(&mut self, member: usize) {
+        self.members.remove(&member);
+        self.before_snapshot.remove(&member);
+    }
+
+    /// The member has installed a snapshot; `last` is its newest request.
+    pub fn observe_restore(&mut self, member: usize, last: RequestId) {
+        self.before_snapshot.insert(member, last);
+    }
+
+    /// The leader of `term` has answered request `id`; `last` is the newest one that it has. If that ends a round: the time
+    /// before which nothing may have been due that is still not done.
+    pub fn observe_answer(
+        &mut self,
+        now: Nanos,
+        (member, term): (usize, Term),
+        (id, last): (RequestId, RequestId),
+        response: &Response,
+    ) -> Option<Nanos> {
+        let rounds = self.members.entry(member).or_default();
+        if rounds.term != term {
+            *rounds = Rounds { term, begun: [(now, last)].into(), ..Rounds::default() };
+        }
+        let (since, before) = *rounds.begun.back()?;
+        rounds.has_written |= id > before && matches!(response, Response::Outcome(_));
+        rounds.has_read |= id > before && matches!(response, Response::Readable);
+        if !rounds.has_written || !rounds.has_read || now < since + self.round_min {
+            return None;
+        }
+        (rounds.has_written, rounds.has_read) = (false, false);
+        if rounds.begun.len() > ROUNDS {
+            rounds.begun.pop_front();
+        }
+        rounds.begun.push_back((now, last));
+        rounds.long_ago().map(|(since, _)| since)
+    }
+
+    /// A member has given request `id` up, which needs nothing but a quorum.
+    ///
+    /// # Errors
+    /// It has timed out, although it came before the last rounds.
+    pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
+        let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed);
+        let may_be_answered = self.before_snapshot.get(&member).is_none_or(|last| id > *last);
+        match self.members.get(&member).and_then(Rounds::long_ago) {
+            Some((since, before)) if is_timeout && may_be_answered && id <= before => {
+                let text =
+                    format!("request {id} of member {member} has timed out, which has served others since {since}");
+                Err(Violation::new("starvation", text))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::command::Outcome;
+
+    use super::*;
+
+    /// Request 1 waits, while so many pairs of requests are answered, each pair `pause` after the last.
+    fn may_time_out(pairs: u64, pause: Nanos, second: &Response) -> bool {
+        let mut starvation = Starvation::new(100);
+        for id in 2..2 + 2 * pairs {
+            let response = if id % 2 == 0 { &Response::Readable } else { second };
+            starvation.observe_answer(id / 2 * pause, (0, Term(1)), (RequestId(id), RequestId(id)), response);
+        }
+        starvation.check_failure(0, RequestId(1), &Error::Timeout).is_ok()
+    }
+
+    #[test]
+    fn a_request_may_time_out_unless_later_writes_and_reads_were_answered_for_long() {
+        let written = Response::Outcome(Outcome::Done);
+        assert!(!may_time_out(12, 200, &written));
+        assert!(may_time_out(9, 200, &written), "too few");
+        assert!(may_time_out(100, 10, &written), "too short a time");
+        assert!(may_time_out(100, 200, &Response::Readable), "nothing is committed");
+    }
+}

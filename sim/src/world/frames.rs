@@ -1,0 +1,90 @@
+//! Looks into the frames between members, for faults, oracles and logs.
+
+use bytes::Bytes;
+use quorate_core::format::codec;
+use quorate_core::raft::{Body, Message};
+use quorate_core::replica::PeerMessage;
+
+/// No frame is longer that has neither entries, commands, hashes nor rows.
+const SHORT_BYTES_MAX: usize = 64;
+
+/// The kinds of [`PeerMessage::Raft`] and [`PeerMessage::Snapshot`], in the byte behind the version.
+const RAFT: u8 = 0;
+const SNAPSHOT: u8 = 7;
+
+/// As much of a frame as faults and oracles need. There are millions, so long ones are not decoded.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Summary {
+    Append,
+    /// A chunk of a snapshot.
+    Chunk,
+    Short(PeerMessage),
+    Other,
+}
+
+impl Summary {
+    pub(super) fn of(bytes: &Bytes) -> Self {
+        match bytes.get(1) {
+            Some(&SNAPSHOT) => Self::Chunk,
+            Some(&RAFT) if bytes.len() > SHORT_BYTES_MAX => Self::Append,
+            _ if bytes.len() > SHORT_BYTES_MAX => Self::Other,
+            _ => match codec::decode(bytes.clone()) {
+                Ok(PeerMessage::Raft(Message { body: Body::Append { .. }, .. })) => Self::Append,
+                Ok(message) => Self::Short(message),
+                Err(_) => Self::Other,
+            },
+        }
+    }
+}
+
+/// A frame in words, for logs.
+pub(super) fn describe(bytes: &Bytes) -> String {
+    match codec::decode::<PeerMessage>(bytes.clone()) {
+        Ok(PeerMessage::Raft(message)) => message.to_string(),
+        Ok(PeerMessage::Snapshot(chunk)) => {
+            format!(
+                "Snapshot {:?} chunk {} of {} rows, last {}",
+                chunk.snapshot,
+                chunk.sequence,
+                chunk.rows.len(),
+                chunk.last
+            )
+        }
+        Ok(other) => {
+            let mut text = format!("{other:?}");
+            text.truncate(300);
+            text
+        }
+        Err(error) => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::entry::{Configuration, Entry, Payload};
+    use quorate_core::replica::{LeaderRequest, SnapshotChunk, SnapshotId};
+    use quorate_core::{FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term};
+
+    use super::*;
+
+    #[test]
+    fn frames_are_told_apart_whatever_their_numbers_are() {
+        let summary = |message: &PeerMessage| Summary::of(&codec::encode(message).0);
+        let (term, index, boot_id) = (Term(u64::MAX), LogIndex(u64::MAX), Incarnation(u64::MAX));
+        let raft = |body| PeerMessage::Raft(Message { term, incarnation: boot_id, is_normal: true, body });
+        for entries in [0, 10] {
+            let entries = vec![Entry { term, index, payload: Payload::Empty }; entries];
+            let append = Body::Append { prev_index: index, prev_term: term, entries, commit: index };
+            assert_eq!(summary(&raft(append)), Summary::Append);
+        }
+        let reply = Body::HeartbeatReply { round: u64::MAX, received: index, matched: index, level: FeatureLevel(9) };
+        let request = LeaderRequest::KeepAlive(LeaseId(i64::MAX));
+        for short in [raft(reply), PeerMessage::LeaderRequest { request_id: u64::MAX, boot_id, request }] {
+            assert_eq!(summary(&short), Summary::Short(short));
+        }
+        let (snapshot, config) = (SnapshotId { member: NodeId(1), boot_id, number: 1 }, Configuration::default());
+        let chunk =
+            SnapshotChunk { snapshot, term, sequence: 0, index, index_term: term, config, rows: vec![], last: true };
+        assert_eq!(summary(&PeerMessage::Snapshot(chunk)), Summary::Chunk);
+    }
+}
