@@ -147,7 +147,10 @@ pub struct Process {
     settings: Settings,
     encoder: Encoder,
     calls: BTreeMap<RequestId, ActiveCall>,
+    /// How many requests were brought to the driver.
     requests: u64,
+    /// How many of them it has answered.
+    responses: u64,
     streams: BTreeMap<StreamId, Subscription>,
     stream_ids: BTreeMap<Subscription, StreamId>,
     outboxes: BTreeMap<StreamId, Outbox>,
@@ -290,6 +293,7 @@ impl Process {
             encoder: Encoder::new(responder, knobs.fragment_bytes),
             calls: BTreeMap::new(),
             requests: 0,
+            responses: 0,
             streams: BTreeMap::new(),
             stream_ids: BTreeMap::new(),
             outboxes: BTreeMap::new(),
@@ -506,6 +510,7 @@ impl Process {
             self.applier_inputs.push_back(input);
         }
         for (id, answer) in std::mem::take(&mut effects.responses) {
+            self.responses += 1;
             // Nobody waits for the answers to the nemesis's requests.
             if let Some(call) = self.calls.remove(&id) {
                 actions.resumed_calls.push(ResumedCall::answered(call, id, answer));

@@ -145,10 +145,10 @@ impl Process {
         RequestId(self.requests)
     }
 
-    /// At most so many requests of clients wait for consensus.
+    /// How many requests the driver has not answered yet.
     #[must_use]
     pub fn requests_waiting(&self) -> usize {
-        self.calls.len() + self.watch_requests.len()
+        usize::try_from(self.requests - self.responses).expect("they fit in memory")
     }
 
     fn wait(&mut self, call: ActiveCall, request: Request) {
