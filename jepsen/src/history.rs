@@ -158,6 +158,13 @@ pub enum Observation {
         /// How many puts and deletes it made.
         changes: u32,
     },
+    /// All changes of a revision were seen: they were of these keys, in this order.
+    ChangeOrder {
+        /// The revision.
+        revision: Revision,
+        /// The keys that it put or deleted.
+        keys: Vec<Blob>,
+    },
 }
 
 impl Observation {
@@ -166,7 +173,10 @@ impl Observation {
     pub fn revision(&self) -> Revision {
         match self {
             Self::Put(kv) => kv.mod_revision,
-            Self::Revision(revision) | Self::Delete { revision, .. } | Self::ChangeCount { revision, .. } => *revision,
+            Self::Revision(revision)
+            | Self::Delete { revision, .. }
+            | Self::ChangeCount { revision, .. }
+            | Self::ChangeOrder { revision, .. } => *revision,
         }
     }
 }

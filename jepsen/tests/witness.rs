@@ -368,6 +368,23 @@ fn a_change_count_rules_out_writes_that_change_more_or_less() {
 }
 
 #[test]
+fn the_order_of_changes_tells_apart_writes_that_delete_the_same_keys() {
+    for (keys, author) in [(["a", "b"], 0), (["b", "a"], 1)] {
+        let mut script = Script(History::new(), 0);
+        script.put("a", None, 2);
+        script.put("b", None, 3);
+        let delete = |range| DeleteRangeRequest { range, prev_kv: false };
+        let success = ["b", "a"].map(|key| RequestOp::DeleteRange(delete(KeyRange::Key(key.into())))).into();
+        let pending = [
+            script.0.invoke(1, 10, Op::DeleteRange(delete(KeyRange::From("a".into())))),
+            script.0.invoke(2, 11, Op::Txn(TxnRequest { success, ..TxnRequest::default() })),
+        ];
+        script.0.observe(12, Observation::ChangeOrder { revision: Revision(4), keys: keys.map(Blob::from).into() });
+        assert_eq!(check(&script.0).unwrap().authors[2], Author::Op(pending[author]));
+    }
+}
+
+#[test]
 fn later_reads_tell_which_pending_write_made_a_revision() {
     let mut script = Script(History::new(), 0);
     for value in ["x", "y", "z"] {

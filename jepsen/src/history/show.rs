@@ -78,6 +78,10 @@ impl Display for Observation {
             Self::Put(kv) => write!(f, "the put {} was seen", show_kv(kv)),
             Self::Delete { key, revision } => write!(f, "the delete of {} at {revision} was seen", text(key)),
             Self::ChangeCount { revision, changes } => write!(f, "{changes} changes at {revision} were seen"),
+            Self::ChangeOrder { revision, keys } => {
+                let keys: Vec<_> = keys.iter().map(|key| text(key)).collect();
+                write!(f, "changes of {} at {revision} were seen", keys.join(", "))
+            }
         }
     }
 }

@@ -306,8 +306,8 @@ impl World {
             }
         }
         for RevisionEvents { revision, events } in changes {
-            let changes = u32::try_from(events.len()).expect("small txns");
-            self.history.observe(now, Observation::ChangeCount { revision, changes });
+            let keys = events.iter().map(|event| event.kv.key.clone()).collect();
+            self.history.observe(now, Observation::ChangeOrder { revision, keys });
             if !self.contenders.is_empty() {
                 self.locks.check_revision(revision, events.iter().map(|event| (&event.kv, event.deleted)))?;
             }

@@ -21,6 +21,8 @@ pub(super) enum Constraint {
     Delete(Blob),
     /// Made so many changes.
     ChangeCount(u32),
+    /// Changed these keys, in this order.
+    ChangeOrder(Vec<Blob>),
 }
 
 /// The constraints on all revisions that `is_wanted` names.
@@ -57,6 +59,9 @@ pub(super) fn gather(history: &History, is_wanted: impl Fn(Revision) -> bool) ->
             Observation::ChangeCount { revision, changes } if is_wanted(*revision) => {
                 add(*revision, Constraint::ChangeCount(*changes));
             }
+            Observation::ChangeOrder { revision, keys } if is_wanted(*revision) => {
+                add(*revision, Constraint::ChangeOrder(keys.clone()));
+            }
             _ => {}
         }
     }
@@ -68,7 +73,7 @@ impl Constraint {
         match self {
             Self::Put(kv, _) => Some(&kv.key),
             Self::Create(key) | Self::Delete(key) => Some(key),
-            Self::ChangeCount(_) => None,
+            Self::ChangeCount(_) | Self::ChangeOrder(_) => None,
         }
     }
 
@@ -84,15 +89,17 @@ impl Constraint {
             Self::Create(key) => puts(op, &mut |put| allowed |= put.key == *key),
             Self::Delete(_) if matches!(op, Op::LeaseRevoke(_)) => allowed = true,
             Self::Delete(key) => deletes(op, &mut |range| allowed |= range.contains(key)),
-            Self::ChangeCount(_) => allowed = true,
+            Self::ChangeCount(_) | Self::ChangeOrder(_) => allowed = true,
         }
         allowed
     }
 
     /// Whether `changes` satisfy it.
     pub(super) fn is_satisfied(&self, changes: &[Change]) -> bool {
-        if let Self::ChangeCount(count) = self {
-            return changes.len() == *count as usize;
+        match self {
+            Self::ChangeCount(count) => return changes.len() == *count as usize,
+            Self::ChangeOrder(keys) => return changes.iter().map(Change::key).eq(keys),
+            _ => {}
         }
         changes.iter().any(|change| match (self, change) {
             (Self::Put(seen, true), Change::Put { kv, .. }) => seen == kv,
@@ -113,6 +120,9 @@ impl fmt::Display for Constraint {
             Self::Create(key) => write!(f, "created {}", text(key)),
             Self::Delete(key) => write!(f, "deleted {}", text(key)),
             Self::ChangeCount(changes) => write!(f, "{changes} changes"),
+            Self::ChangeOrder(keys) => {
+                write!(f, "changed {}", keys.iter().map(|key| text(key)).collect::<Vec<_>>().join(", then "))
+            }
         }
     }
 }

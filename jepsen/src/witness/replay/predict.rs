@@ -129,6 +129,7 @@ pub(super) fn check_observation(
     let (key, right) = match observation {
         Observation::Revision(_) => return Ok(()),
         Observation::ChangeCount { changes: count, .. } => (None, changes.len() == *count as usize),
+        Observation::ChangeOrder { keys, .. } => (None, changes.iter().map(Change::key).eq(keys)),
         Observation::Put(seen) => {
             (Some(&seen.key), changes.iter().any(|c| matches!(c, Change::Put { kv, .. } if kv == seen)))
         }
