@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 use quorate_node::status::Status;
 use quorate_node::wal;
@@ -437,8 +438,14 @@ impl World {
     /// others may have to wait for an excluded member to come back.
     fn keeps_quorum(&self, lost: Option<NodeId>, gone: Option<NodeId>) -> bool {
         let leaving = self.pending_removals(gone);
-        let unreliable =
-            self.machines.iter().filter(|machine| machine.damage.is_unreliable()).filter_map(|machine| machine.id);
+        // A leader promotes a learner that it has heard lately, whatever has become of it since.
+        let was_admitted = |id: NodeId| {
+            let is_known = |incarnation: &Incarnation| *incarnation != UNKNOWN_INCARNATION;
+            self.membership.active_configs().any(|config| config.learners.get(&id).is_some_and(is_known))
+        };
+        let unreliable = self.machines.iter().filter_map(|machine| {
+            machine.id.filter(|id| machine.damage.is_unreliable() || (machine.has_new_disk && was_admitted(*id)))
+        });
         let future_voters: BTreeSet<NodeId> = unreliable.chain(lost).filter(|id| Some(*id) != gone).collect();
         let suffices = |voters: &BTreeMap<NodeId, Incarnation>| {
             let mut ids: Vec<NodeId> = voters.keys().copied().filter(|id| Some(*id) != gone).collect();
