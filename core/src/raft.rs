@@ -658,6 +658,11 @@ impl Raft {
             }
             _ => {}
         }
+        if mutant::is_on(Mutant::IgnoreTermOfPreVoteReply)
+            && let Body::PreVoteReply { granted: false, .. } = message.body
+        {
+            return;
+        }
         if message.term > self.term {
             self.become_follower(message.term, None, out);
         }
@@ -671,6 +676,7 @@ impl Raft {
                 self.on_pre_vote_reply(from, message.incarnation, campaign, granted, out);
             }
             Body::Vote { last_index, last_term, .. } => self.on_vote(from, &message, last_index, last_term, out),
+            _ if !is_current && mutant::is_on(Mutant::IgnoreStaleLeader) => {}
             Body::Append { .. } | Body::Heartbeat { .. } if !is_current => {
                 reach!(StaleLeader);
                 self.send_after_vote(from, Body::Stale, out);

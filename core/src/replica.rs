@@ -504,6 +504,16 @@ impl Replica {
         (self.proposals.bytes(), self.reads.len())
     }
 
+    /// Asserts every invariant of the state, in O(n).
+    ///
+    /// # Panics
+    /// If one of them is broken.
+    pub fn check_deep(&self) {
+        self.raft.check_deep();
+        self.leases.check_deep();
+        self.reads.check_deep(self.applied);
+    }
+
     fn leads(&self) -> bool {
         self.status.role == Role::Leader
     }
@@ -674,7 +684,9 @@ impl Replica {
             if mutant::is_on(Mutant::IgnoreRestoredMembers) { self.membership.records.clone() } else { members };
         self.members_changed(members, out);
         self.snapshot_installed(index, out);
-        self.serve_reads(out);
+        if !mutant::is_on(Mutant::StrandReadsOnRestore) {
+            self.serve_reads(out);
+        }
         self.consensus(raft::Input::Applied { index, durable: index }, out);
     }
 

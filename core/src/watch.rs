@@ -38,6 +38,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::mutant::{self, Mutant};
 use crate::request::{KeyRange, KeyValue};
 use crate::rng::Rng;
 use crate::store::{Event, RevisionEvents};
@@ -300,7 +301,7 @@ impl WatchHub {
     /// When [`Input::Wake`] is due at the latest; the time of the last step if there is more to do at once.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.wants_pass() {
+        if self.wants_pass() && !mutant::is_on(Mutant::SleepBetweenPasses) {
             return self.now;
         }
         self.timers.first().map_or(Instant::FAR, |&(at, _)| at)
@@ -352,7 +353,9 @@ impl WatchHub {
     /// If one of them is broken.
     pub fn check_deep(&self) {
         self.check();
+        assert!(!self.wants_pass() || self.deadline() <= self.now, "nothing wakes the watchers that are behind");
         for (&id, watcher) in &self.watchers {
+            assert!(watcher.progress.is_none_or(|at| self.timers.contains(&(at, id))), "{id:?} has lost its timer");
             let at = (watcher.next, id);
             let blocked = self.streams[&id.0].blocked.contains(&(watcher.next, id.1));
             assert_eq!(self.lagging.contains(&at), watcher.state != WatcherState::Synced, "{id:?} {watcher:?}");

@@ -348,6 +348,12 @@ impl<B: Backends> Applier<B> {
         &self.backend
     }
 
+    /// The watchers themselves, for checkers.
+    #[must_use]
+    pub fn hub(&self) -> &WatchHub {
+        &self.hub
+    }
+
     /// The state itself, for checkers.
     #[must_use]
     pub fn store(&self) -> &Store {
@@ -412,6 +418,7 @@ impl<B: Backends> Applier<B> {
                 Input::Restore { index, generation } => self.restore(now, index, generation, effects)?,
                 Input::ReadSnapshot { snapshot, to } => self.read_snapshot(snapshot, to, effects),
                 Input::ChunkRead { snapshot, rows, next } => self.chunk_read(snapshot, rows, next, effects),
+                Input::DropSnapshot(_) if mutant::is_on(Mutant::KeepDroppedSnapshotReader) => {}
                 Input::DropSnapshot(snapshot) => {
                     self.outgoing.remove(&snapshot);
                 }

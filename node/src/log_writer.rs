@@ -108,6 +108,9 @@ impl<D: Disk> LogWriter<D> {
     /// # Errors
     /// The disk failed.
     pub fn mark(&mut self) -> io::Result<()> {
+        if mutant::is_on(Mutant::SkipIdleMark) {
+            return Ok(());
+        }
         if self.waiting_through.is_some() { Ok(()) } else { self.wal.mark() }
     }
 

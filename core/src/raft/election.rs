@@ -112,6 +112,7 @@ impl Raft {
         ids.sort_unstable();
         ids.dedup();
         ids.retain(|id| *id != self.id());
+        ids.retain(|id| !mutant::is_on(Mutant::AskIncomingVotersOnly) || config.voters.contains_key(id));
         for to in ids {
             self.send_after_vote(to, body.clone(), out);
         }

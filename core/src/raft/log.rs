@@ -226,7 +226,7 @@ impl Log {
     pub(super) fn restore(&mut self, index: LogIndex, term: Term, config: Configuration, write: WriteId) {
         *self = Self::new(index, term, config, Vec::new());
         self.applied = index;
-        self.durable = LogIndex(0);
+        self.durable = if mutant::is_on(Mutant::AckSnapshotBeforeDurable) { index } else { LogIndex(0) };
         self.unpersisted.push_back((write, index));
     }
 

@@ -423,6 +423,11 @@ impl Raft {
         if sets.iter().all(|set| set.get(&id).is_none_or(|configured| *configured == incarnation)) {
             return;
         }
+        if mutant::is_on(Mutant::ReadmitLearnerOnce)
+            && config.learners.get(&id).is_some_and(|it| *it != super::UNKNOWN_INCARNATION)
+        {
+            return;
+        }
         let is_caught_up = progress.catch_up_index.is_some_and(|index| progress.matched >= index);
         let is_settled = self.log.config_index() <= self.commit && config.outgoing.is_empty();
         reach!(ReadmissionWaits if !is_caught_up);

@@ -133,6 +133,7 @@ impl Raft {
         if mutant::is_on(Mutant::CommitBeyondAppend) {
             self.commit = self.commit.max(commit.min(self.log.last()));
         }
+        let last_new = if mutant::is_on(Mutant::AckWholeLog) { self.log.last() } else { last_new };
         self.acknowledge(from, last_new.max(self.commit.min(self.log.durable())), out);
     }
 

@@ -46,6 +46,7 @@ impl Raft {
         self.log.compact(point);
         let term = self.log.term(point).expect("the compaction point's term is kept");
         let config = self.log.config_at(point).1.clone();
+        let config = if mutant::is_on(Mutant::CompactWithLatestConfig) { self.log.config().clone() } else { config };
         self.records.push(Record::Compact { index: point, term, config });
     }
 

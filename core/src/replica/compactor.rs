@@ -80,7 +80,9 @@ impl Compactor {
                 let interval = (at_most / SAMPLES).max(SAMPLE_INTERVAL_MIN);
                 self.tick = Some(now + interval);
                 let kept = 1 + usize::try_from(period.as_nanos() / interval.as_nanos()).unwrap_or(usize::MAX - 1);
-                self.samples.push_back(revision);
+                if leads || !mutant::is_on(Mutant::SampleRevisionsAsLeaderOnly) {
+                    self.samples.push_back(revision);
+                }
                 if self.samples.len() > kept {
                     self.samples.pop_front();
                 }

@@ -179,7 +179,7 @@ impl Replica {
         self.exclusion.is_damaged = false;
         self.raft.set_state_damaged(false);
         self.alarms_changed(alarms);
-        if core::mem::take(&mut self.exclusion.is_diverged) {
+        if !mutant::is_on(Mutant::StayDivergedAfterRestore) && core::mem::take(&mut self.exclusion.is_diverged) {
             out.push(Output::Repaired);
         }
     }

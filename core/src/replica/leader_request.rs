@@ -152,6 +152,9 @@ impl Replica {
             return;
         }
         let id = RequestId(request_id);
+        if mutant::is_on(Mutant::DropDeclinedRequest) && reply.is_none() {
+            self.leader_requests.forget(id);
+        }
         // If that member does not lead, the request stays and is sent again when its time comes.
         let Some(reply) = reply else { return };
         if self.leader_requests.forwarded.remove(&id).is_none() {

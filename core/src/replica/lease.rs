@@ -65,6 +65,10 @@ impl Leases {
     pub(super) fn deadline(&self) -> Instant {
         self.expiry.deadline()
     }
+
+    pub(super) fn check_deep(&self) {
+        self.expiry.check_deep();
+    }
 }
 
 impl Replica {
@@ -98,6 +102,10 @@ impl Replica {
             let clear = renewed.keys().map(|&id| (id, None)).collect();
             let is_proposed = self.leads() && self.propose_here(Command::LeaseCheckpoint(clear), out);
             for (id, requester) in each(renewed) {
+                if is_proposed && mutant::is_on(Mutant::RenewBeforeCheckpointClears) {
+                    self.reply(requester, LeaderReply::KeptAlive(self.leases.expiry.granted_ttl(id)), out);
+                    continue;
+                }
                 if is_proposed {
                     add(&mut self.leases.clearing, id, requester);
                 } else {

@@ -175,7 +175,9 @@ impl Proposals {
     /// A client's request timed out: it is not proposed any more.
     pub(super) fn forget(&mut self, id: RequestId) {
         let Some(sequence) = self.sequences.remove(&id) else { return };
-        if let Some((_, command)) = self.waiting.remove(&sequence) {
+        if !mutant::is_on(Mutant::RetryTimedOutProposals)
+            && let Some((_, command)) = self.waiting.remove(&sequence)
+        {
             self.waiting_bytes -= command.len() as u64;
         }
         if !self.held.is_empty() {

@@ -103,6 +103,11 @@ impl Reads {
         self.outstanding.as_ref().map_or(Instant::FAR, |&(_, sent, _)| sent + config.read_retry)
     }
 
+    pub(super) fn check_deep(&self, applied: LogIndex) {
+        let first = self.confirmed.first_key_value().map(|(index, _)| *index);
+        assert!(first.is_none_or(|first| first > applied), "reads wait for {first:?}, and {applied} is applied");
+    }
+
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id

@@ -142,7 +142,7 @@ impl Replica {
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
         }
-        if sequence == START_OVER {
+        if sequence == START_OVER && !mutant::is_on(Mutant::IgnoreSnapshotStartOver) {
             return self.give_up_snapshot(from, out);
         }
         let is_acknowledged = sender.chunk.as_ref().is_some_and(|chunk| chunk.sequence == sequence);

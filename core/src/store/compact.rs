@@ -60,6 +60,7 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
         if budget == 0 {
             reach!(CompactionSplitsKey);
             // There may be more revisions of this key: the next slice begins with it.
+            let sub = sub + u32::from(mutant::is_on(Mutant::SkipRestOfSplitKey));
             store.compaction.cursor = CompactionCursor { floor: target, main, sub };
             reached = false;
             break;

@@ -144,6 +144,7 @@ impl Window {
         for at in (0..self.applied.len()).rev() {
             let word = |back: usize| at.checked_sub(back).map_or(0, |from| self.applied[from]);
             let carried = if bits == 0 { 0 } else { word(words.saturating_add(1)) >> (64 - bits) };
+            let carried = if mutant::is_on(Mutant::DropCarryInWindow) { 0 } else { carried };
             self.applied[at] = word(words) << bits | carried;
         }
     }

@@ -117,7 +117,8 @@ impl View {
     #[must_use]
     pub fn previous(&self, rows: &dyn Rows, event: &Event) -> Option<KeyValue> {
         let (main, sub) = event.previous?;
-        if event.kv.mod_revision <= self.floor {
+        let is_read = mutant::is_on(Mutant::ReadPreviousAtFloor) && event.kv.mod_revision == self.floor;
+        if event.kv.mod_revision <= self.floor && !is_read {
             return None;
         }
         let (key, values) = (&event.kv.key, Values::stored(rows));

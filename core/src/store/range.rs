@@ -30,6 +30,7 @@ impl View {
     /// the next one if it has changes already.
     pub(super) fn read(&self, values: &Values, request: &RangeRequest, now: Revision) -> RangeResult {
         let at = request.revision.filter(|revision| revision.0 > 0 && *revision < now);
+        let at = at.filter(|at| !mutant::is_on(Mutant::ReadOwnWritesAtPastRevision) || *at < self.revision);
         if request.count_only {
             let count = self.count(request, at);
             return RangeResult { revision: now, kvs: Vec::new(), more: false, count };

@@ -37,6 +37,10 @@ impl WatchHub {
             if is_due {
                 self.send(id.0, Response::to(id.1, self.revision), out);
             }
+            if mutant::is_on(Mutant::DisarmSkippedProgress) && since == self.now && !is_due {
+                self.timers.remove(&(at, id));
+                continue;
+            }
             self.arm_progress(id, since);
         }
     }

@@ -97,7 +97,7 @@ impl Ring {
             }
             taken.push(Arc::clone(shared));
             if bytes > bytes_max {
-                return (taken, shared.revision);
+                return (taken, if mutant::is_on(Mutant::ClaimWholeRingInPass) { end } else { shared.revision });
             }
         }
         (taken, end)

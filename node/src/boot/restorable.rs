@@ -106,7 +106,7 @@ fn check_applied(recovered: &Recovered, applied: LogIndex) -> Result<(), Damage>
 pub(super) fn is_removed(recovered: &Recovered, applied: LogIndex) -> bool {
     let (index, config) = configurations(recovered).next().expect("there is always the configuration at the start");
     index > LogIndex(0)
-        && index <= applied.max(recovered.hard_state.commit)
+        && (index <= applied.max(recovered.hard_state.commit) || mutant::is_on(Mutant::RefuseStartOnUncommittedRemoval))
         && config.members().all(|(member, _)| member != recovered.identity.member)
 }
 

@@ -101,6 +101,7 @@ impl Call for AuthenticateCall {
                 self.token = token;
                 Ok(Step::Reply)
             }
+            Event::Received if mutant::is_on(Mutant::LoginWithoutReadIndex) => Ok(self.look_up_hash(state)?),
             Event::Received | Event::Hashed(_) | Event::Done => {
                 admit(false, state)?;
                 Ok(Step::Request(Request::ReadIndex))

@@ -300,7 +300,9 @@ fn recovered(checkpoint: &Checkpoint, entries: Vec<Entry>) -> Recovered {
 impl State {
     fn apply(&mut self, record: Record) -> Result<(), &'static str> {
         self.checkpoint.apply(&record)?;
-        self.layout.note(&record);
+        if !mutant::is_on(Mutant::ForgetSegmentEntriesOnOpen) {
+            self.layout.note(&record);
+        }
         match record {
             Record::Entry(entry) => {
                 if entry.index < self.first {

@@ -81,7 +81,9 @@ impl Builder<'_> {
         self.find_user(name)?;
         self.change().users.remove(name);
         self.write(rows::user(name), None);
-        self.sessions.push(SessionChange::AllOfUserClosed(name.into()));
+        if !mutant::is_on(Mutant::KeepSessionsOfDeletedUser) {
+            self.sessions.push(SessionChange::AllOfUserClosed(name.into()));
+        }
         self.changed();
         Ok(())
     }

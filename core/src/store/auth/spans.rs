@@ -40,7 +40,8 @@ impl Spans {
             match merged.last_mut() {
                 Some((_, None)) => break, // Everything that follows is in it.
                 Some((_, Some(last))) if start <= *last => {
-                    if end.as_ref().is_none_or(|end| end > last) {
+                    if end.as_ref().is_none_or(|end| end > last) || mutant::is_on(Mutant::ShortenSpanByNestedPermission)
+                    {
                         merged.last_mut().expect("just seen").1 = end;
                     }
                 }
