@@ -193,6 +193,12 @@ impl SimBackends {
         }
     }
 
+    /// Of how many different batches there are snapshots.
+    #[must_use]
+    pub fn versions_read(&self) -> usize {
+        lock(&self.0).generations.values().map(|rows| lock(rows).snapshots.len()).sum()
+    }
+
     /// Whether all rows of this generation are there.
     #[must_use]
     pub fn is_complete(&self, generation: Generation) -> bool {

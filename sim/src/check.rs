@@ -7,6 +7,7 @@
 //! | oracle | promise | checked in |
 //! |---|---|---|
 //! | `leader` | a term has at most one leader | `check/consensus.rs` |
+//! | `terms` | members that talk to each other agree on the term | `check/terms.rs` |
 //! | `committed` | the committed entry at an index is the same for all members, for ever | `check/consensus.rs` |
 //! | `completeness` | a leader's log has all entries that were committed in earlier terms | `check/consensus.rs` |
 //! | `matched` | a follower durably has the entries up to the leader's match index | `check/consensus.rs` |
@@ -27,7 +28,7 @@
 //! | `header` | an answer names the cluster, its member and the term | `check/header.rs` |
 //! | `audit` | requests are authorized by users and roles and limited by quota and alarms; hashes agree | `check/audit.rs` |
 //! | `space` | the NOSPACE alarm is raised only if there is no space | `check/space.rs` |
-//! | `lease` | a lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked | `check/lease.rs`, `check/lease/time_to_live.rs`, `check/reference.rs` |
+//! | `lease` | a lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked | `check/lease.rs`, `check/lease/time_to_live.rs`, `check/reference.rs`, `check/reference/lifetimes.rs` |
 //! | `watch` | watchers get the events that happened: see [`watch`] for the nine promises | `check/watch.rs`, `world/clients.rs`, `world/contenders.rs`, `world/controllers.rs`, `world/external_clients.rs` |
 //! | `progress` | watchers that request it get progress notifications while nothing changes | `world/controllers.rs`, `world/final_phase.rs`, `world/external_clients.rs` |
 //! | `lock` | a lock has one holder, and an election one leader; all waiters get their turn | `check/lock.rs`, `world/contenders.rs` |
@@ -38,10 +39,10 @@
 //! | `codec` | a member can decode what another one sends | `world/actions.rs` |
 //! | `liveness` | a healed majority makes progress, whatever is wrong with the others; after all are healed, everything works; both in bounded time | `world/final_phase.rs` |
 //! | `starvation` | a leader that serves later requests leaves no earlier one to time out | `check/starvation.rs` |
-//! | `memory` | a follower without a leader does not keep the reads that have timed out | `world/actions.rs` |
+//! | `memory` | a member keeps neither requests that have timed out nor old versions of its rows | `check/memory.rs` |
 //! | `idle` | while nobody writes, a member that follows the leader answers a read within an election timeout, also after a restart | `world/idle_reads.rs` |
 //! | `livelock` | no part of the cluster is busy without end | `world.rs` |
-//! | `assertion` | no assertion fails | `run.rs` |
+//! | `assertion` | no assertion fails, nor one of the thorough ones that a server leaves out (`check_deep`) | `run.rs` |
 
 use std::fmt;
 
@@ -56,6 +57,7 @@ pub mod lease;
 pub mod level;
 pub mod lock;
 pub mod membership;
+pub mod memory;
 pub mod reads;
 pub mod reference;
 pub mod reload;
@@ -63,6 +65,7 @@ pub mod replication;
 pub mod sequence;
 pub mod space;
 pub mod starvation;
+pub mod terms;
 pub mod validation;
 pub mod watch;
 

@@ -17,6 +17,7 @@ mod durable_log;
 mod file;
 
 pub use durable_log::DurableLog;
+use durable_log::FRAME_BYTES;
 use file::{Change, File, SECTOR};
 
 /// An operation that can be made to fail once.
@@ -107,6 +108,12 @@ impl DiskState {
     fn file(&mut self, name: &str) -> io::Result<&mut File> {
         let id = self.names.get(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
         Ok(self.files.get_mut(id).expect("a name stands for a file"))
+    }
+
+    /// The last segment of the log, and its name.
+    fn newest_segment(&self) -> Option<(&String, &File)> {
+        let segments = self.names.iter().filter(|(name, _)| wal::sequence(name).is_some());
+        segments.max_by_key(|(name, _)| wal::sequence(name)).map(|(name, id)| (name, &self.files[id]))
     }
 
     fn change_directory(&mut self, change: DirectoryChange) {
@@ -220,15 +227,23 @@ impl SimDisk {
         !state.pending.is_empty() || state.files.values().any(|file| !file.pending.is_empty())
     }
 
+    /// Whether something was written behind all synced records of the log, so that their loss can be proven.
+    #[must_use]
+    pub fn has_proven_records(&self) -> bool {
+        let state = self.0.borrow();
+        // What follows them may be a frame without a record.
+        state.newest_segment().is_none_or(|(_, file)| file.synced <= file.followed + FRAME_BYTES)
+    }
+
     /// Flips a bit, or replaces a sector by a copy of another one, as a misdirected write does. Damages only bytes that
     /// were synced before something was written behind them, so that their loss can be proven. Returns false if there
     /// are none.
     pub fn corrupt(&self, rng: &mut Rng) -> bool {
         let state = self.0.borrow();
         // Of the newest segment: older ones may not be needed any more.
-        let segments = state.names.keys().filter(|name| wal::sequence(name).is_some());
-        let Some(name) = segments.max_by_key(|name| wal::sequence(name)).cloned() else { return false };
-        let followed = state.files[&state.names[&name]].followed;
+        let Some((name, followed)) = state.newest_segment().map(|(name, file)| (name.clone(), file.followed)) else {
+            return false;
+        };
         drop(state);
         if followed < 64 {
             return false;

@@ -325,6 +325,11 @@ impl Process {
         self.applier.store()
     }
 
+    /// Asserts every invariant of its watchers.
+    pub fn check_watchers(&self) {
+        self.applier.hub().check_deep();
+    }
+
     /// The published state.
     #[must_use]
     pub fn published(&self) -> &applier::Published<SimSnapshot> {
@@ -544,15 +549,20 @@ impl Process {
         self.log.append()
     }
 
-    /// The sync that began with [`Process::write`] ends. `is_idle`: nothing arrives for a while.
+    /// The sync that began with [`Process::write`] ends. `is_idle`: nothing arrives for a while. Returns whether the
+    /// log's thread has found nothing to do then.
     ///
     /// # Errors
     /// The disk failed: the process must end.
-    pub fn synced(&mut self, is_idle: bool) -> io::Result<()> {
+    pub fn synced(&mut self, is_idle: bool) -> io::Result<bool> {
         let write = self.log.sync()?;
         self.events.push(driver::Event::Input(replica::Input::Persisted { write }));
         let has_released = self.log.release()?;
-        if is_idle && !has_released { self.log.mark() } else { Ok(()) }
+        if !is_idle || has_released {
+            return Ok(false);
+        }
+        self.log.mark()?;
+        Ok(!self.log.can_append())
     }
 
     /// One turn of the applier over at most `inputs_max` inputs.

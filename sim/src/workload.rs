@@ -266,7 +266,7 @@ impl Generator {
         let mut has_written = false;
         for _ in 0..self.rng.below(4) {
             has_written &= self.rng.chance(2, 3);
-            branch.push(match self.rng.below(10) {
+            let op = match self.rng.below(10) {
                 0..4 if !reads_only && !has_written => RequestOp::Put(self.put(known)),
                 4 | 5 if !reads_only && !has_written => {
                     has_written = true;
@@ -281,9 +281,18 @@ impl Generator {
                     if !reads_only {
                         range.serializable = false;
                     }
+                    if matches!(branch.last(), Some(RequestOp::Put(_))) && self.rng.chance(1, 2) {
+                        // What the txn has just written, now or at about the revision before.
+                        range.range = KeyRange::Key(self.last_put.0.clone());
+                        range.revision = self
+                            .rng
+                            .chance(1, 2)
+                            .then(|| Revision(known.revision.0.max(1) + self.rng.below(4).cast_signed()));
+                    }
                     RequestOp::Range(range)
                 }
-            });
+            };
+            branch.push(op);
         }
         branch
     }

@@ -22,6 +22,7 @@ use crate::check::reference::Reference;
 use crate::check::replication::Replication;
 use crate::check::space::Space;
 use crate::check::starvation::Starvation;
+use crate::check::terms::Terms;
 use crate::check::{Verdict, Violation};
 use crate::clock::{Clock, WallClock};
 use crate::disk::SimDisk;
@@ -112,6 +113,7 @@ pub struct World {
     leadership: Leadership,
     replication: Replication,
     starvation: Starvation,
+    terms: Terms,
     /// `None` if members come and go.
     reads: Option<Reads>,
     /// States of diverged members: the index of the last applied entry, and the hash after it.
@@ -206,6 +208,7 @@ impl World {
                 late_frames: late_frames::LateFrames::default(),
                 stage: None,
                 has_led: false,
+                has_restored: false,
                 rows_checked: LogIndex(0),
                 rng: setup.stream(Stream::Member, member),
             }
@@ -242,6 +245,7 @@ impl World {
             leadership: Leadership::new(setup.knobs.election, setup.knobs.heartbeat),
             replication: Replication::new(setup.knobs.heartbeat),
             starvation: Starvation::new(setup.knobs.heartbeat),
+            terms: Terms::default(),
             diverged_states: BTreeSet::new(),
             leases: Leases::new(setup.knobs.election),
             locks: Locks::default(),
@@ -372,7 +376,7 @@ impl World {
                 self.deliver(now, (from, to), epoch, (sender, receiver), bytes, &clock)?;
             }
             Event::Turn { member, epoch, at } => self.turn(now, member, epoch, at)?,
-            Event::Synced { member, epoch, at } => self.finish_sync(now, member, epoch, at),
+            Event::Synced { member, epoch, at } => self.finish_sync(now, member, epoch, at)?,
             Event::Apply { member, epoch, at } => self.run_applier(now, member, epoch, at)?,
             Event::FinishCall { member, epoch, resumed } => self.finish_call(now, member, epoch, *resumed)?,
             Event::HistoryRead { member, epoch, input } => {

@@ -278,8 +278,7 @@ impl Membership {
             return Err(Violation::new("membership", text));
         }
         let start = raft.log_start();
-        let committed = self.committed.iter().rev().find(|(at, _)| *at <= start).filter(|_| index <= start);
-        if let Some((_, expected)) = committed.filter(|(_, committed)| committed != config) {
+        if let Some(expected) = self.committed_at(start).filter(|committed| index <= start && *committed != config) {
             let text = format!("{id} follows {config} after the snapshot of {start}, where {expected} is committed");
             return Err(Violation::new("membership", text));
         }
@@ -305,6 +304,21 @@ impl Membership {
             }
         }
         Ok(())
+    }
+
+    /// The durable log on this machine now starts after `start`, with `config`.
+    ///
+    /// # Errors
+    /// Another configuration is committed there.
+    pub fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
+        let Some(expected) = self.committed_at(start).filter(|committed| *committed != config) else { return Ok(()) };
+        let text = format!("the log on machine {machine} starts after {start} with {config}, not {expected}");
+        Err(Violation::new("membership", text))
+    }
+
+    /// The committed configuration at an index; `None` if that is the initial one.
+    fn committed_at(&self, index: LogIndex) -> Option<&Configuration> {
+        self.committed.iter().rev().find(|(at, _)| *at <= index).map(|(_, config)| config)
     }
 
     /// A member that had lost its disk counts again.

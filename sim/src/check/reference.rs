@@ -4,8 +4,7 @@
 //!
 //! Two other promises are checked here:
 //! - `compaction`: automatic compaction keeps as much history as configured, and never lowers the compacted revision.
-//! - `lease`: a lease that is no longer renewed expires, and none before its TTL has passed since the log granted it. That
-//!   also holds where clients use an ID again and again, so that their answers do not tell which lease is meant.
+//! - `lease`: a lease that is no longer renewed expires, and none too early: `reference/lifetimes.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +22,15 @@ use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision};
 use quorate_jepsen::auth::Monitor;
 use quorate_jepsen::model::Model;
 
-use super::lease::by_fastest_clock;
 use super::sequence::Sequence;
 use super::{Verdict, Violation};
 use crate::clock::DRIFT_PPM_MAX;
 use crate::time::Nanos;
 
+mod lifetimes;
 mod rows;
+
+pub use lifetimes::Lifetimes;
 
 /// The result of a command.
 type Result = std::result::Result<Outcome, Error>;
@@ -87,8 +88,8 @@ pub struct Reference {
     tokens: Vec<String>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
-    /// Until when each lease must live, by the time at which its grant was committed.
-    lives_until: BTreeMap<LeaseId, Nanos>,
+    /// How long the log lets each lease live.
+    pub lifetimes: Lifetimes,
     /// The entries that raise a NOSPACE alarm, and the member that each names.
     no_space_alarms: Vec<(LogIndex, NodeId)>,
     deduplication: Deduplication,
@@ -139,7 +140,7 @@ impl Reference {
             tokens: Vec::new(),
             alarms: Arc::default(),
             leases: Arc::default(),
-            lives_until: BTreeMap::new(),
+            lifetimes: Lifetimes::default(),
             no_space_alarms: Vec::new(),
             deduplication: Deduplication::default(),
             empty: empty.clone(),
@@ -271,7 +272,7 @@ impl Reference {
                     let before = self.model.compacted();
                     let result = self.execute(&author, &command, entry.index);
                     if result.is_ok() {
-                        self.check_lifetimes(now, &command)?;
+                        self.lifetimes.check_command(now, &command)?;
                     }
                     if let (Author::Member, Command::Compact { revision: at }, Ok(_)) = (&author, &command, &result) {
                         self.check_compaction(now, *at, before)?;
@@ -323,36 +324,6 @@ impl Reference {
             }
             other => self.model.apply(other),
         }
-    }
-
-    /// A command has succeeded. Neither an expiry nor a checkpoint may end a lease before its first TTL is over.
-    fn check_lifetimes(&mut self, now: Nanos, command: &Command) -> Verdict {
-        let ends: Vec<(LeaseId, Nanos)> = match command {
-            Command::LeaseGrant(lease) => {
-                self.lives_until.insert(lease.id, now + by_fastest_clock(lease.ttl));
-                return Ok(());
-            }
-            Command::LeaseRevoke(id) => {
-                self.lives_until.remove(id);
-                return Ok(());
-            }
-            Command::LeaseExpire(ids) => ids.iter().map(|id| (*id, now)).collect(),
-            Command::LeaseCheckpoint(left) => {
-                left.iter().filter_map(|(id, left)| Some((*id, now + by_fastest_clock((*left)?)))).collect()
-            }
-            _ => return Ok(()),
-        };
-        for (id, end) in ends {
-            let is_early = |until: &&Nanos| end < **until && !mutant::is_on(Mutant::AcceptEarlyExpiry);
-            if let Some(until) = self.lives_until.get(&id).filter(is_early) {
-                let text = format!("{command:?} ends lease {id} at {end}, which was granted until {until}");
-                return Err(Violation::new("lease", text));
-            }
-            if !self.model.leases().contains_key(&id) {
-                self.lives_until.remove(&id);
-            }
-        }
-        Ok(())
     }
 
     fn change_users(&mut self, command: &AuthCommand, at: LogIndex) -> Result {

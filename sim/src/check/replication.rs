@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::raft::{Body, Message, Raft};
+use quorate_core::replica::SnapshotId;
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::{Verdict, Violation};
@@ -33,6 +34,8 @@ struct Follower {
     answered: (u64, Nanos),
     /// For how long it has answered heartbeats, lacked entries, and was sent none.
     neglected: Nanos,
+    /// A snapshot whose beginning it has lost. More of that is of no use to it.
+    lost: Option<SnapshotId>,
 }
 
 impl Replication {
@@ -42,10 +45,19 @@ impl Replication {
         Self { heartbeat, followers: BTreeMap::new() }
     }
 
-    /// The member on machine `leader` sends entries or a chunk of a snapshot.
-    pub fn observe_sent(&mut self, leader: usize, to: NodeId) {
-        if let Some(follower) = self.followers.get_mut(&(leader, to)) {
+    /// The member on machine `leader` sends entries, or a chunk of this snapshot.
+    pub fn observe_sent(&mut self, leader: usize, to: NodeId, snapshot: Option<SnapshotId>) {
+        if let Some(follower) = self.followers.get_mut(&(leader, to))
+            && (snapshot.is_none() || snapshot != follower.lost)
+        {
             follower.neglected = 0;
+        }
+    }
+
+    /// The member on machine `leader` is told that `from` needs this snapshot from its beginning.
+    pub fn observe_lost_snapshot(&mut self, leader: usize, from: NodeId, snapshot: SnapshotId) {
+        if let Some(follower) = self.followers.get_mut(&(leader, from)) {
+            follower.lost = Some(snapshot);
         }
     }
 

@@ -5,17 +5,19 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_core::entry::Record;
+use quorate_core::entry::{Configuration, Record};
 use quorate_core::format::codec;
 use quorate_core::{Generation, LogIndex, Term};
 
 /// Before each record: its length, and three checksums or offsets. (`quorate_core::format::wal`)
-const FRAME_BYTES: usize = 16;
+pub(super) const FRAME_BYTES: usize = 16;
 
 #[derive(Debug, Default)]
 struct Entries {
     /// The log starts after this index: what came before is in the applied state.
     start: LogIndex,
+    /// The configuration there, unless that is 0.
+    start_config: Configuration,
     /// The terms of the entries after it.
     terms: VecDeque<Term>,
     /// The stored commit index.
@@ -29,6 +31,18 @@ struct Entries {
 pub struct DurableLog(Rc<RefCell<Entries>>);
 
 impl DurableLog {
+    /// It starts after this index.
+    #[must_use]
+    pub fn start(&self) -> LogIndex {
+        self.0.borrow().start
+    }
+
+    /// The configuration at a start other than 0.
+    #[must_use]
+    pub fn start_config(&self) -> Configuration {
+        self.0.borrow().start_config.clone()
+    }
+
     /// The last index.
     #[must_use]
     pub fn last(&self) -> LogIndex {
@@ -91,12 +105,13 @@ impl Entries {
                 self.terms.truncate(before);
                 self.terms.push_back(entry.term);
             }
-            Record::Compact { index, .. } if *index > self.start => {
+            Record::Compact { index, config, .. } if *index > self.start => {
                 let gone = usize::try_from(index.0 - self.start.0).expect("a log in memory").min(self.terms.len());
                 self.terms.drain(..gone);
-                self.start = *index;
+                (self.start, self.start_config) = (*index, config.clone());
             }
-            Record::Snapshot { index, generation, .. } => {
+            Record::Snapshot { index, config, generation, .. } => {
+                self.start_config = config.clone();
                 (self.start, self.terms, self.generation) = (*index, VecDeque::new(), Some(*generation));
             }
             Record::HardState(state) => self.commit = state.commit,
@@ -107,7 +122,7 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, RecoveryState};
+    use quorate_core::entry::{Entry, HardState, Identity, Payload, RecoveryState};
     use quorate_core::{ClusterId, Incarnation, NodeId};
     use quorate_node::wal::{Options, Wal};
 

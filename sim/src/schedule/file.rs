@@ -428,7 +428,7 @@ mod tests {
                 assert_eq!(line.parse(), Ok(fault), "{line}");
             }
         }
-        assert_eq!(kinds.len(), 29, "the swarm draws every kind of fault: {kinds:?}");
+        assert_eq!(kinds.len(), 30, "the swarm draws every kind of fault: {kinds:?}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::World;
 use super::event::{Event, queue};
 use crate::call::CallError;
 use crate::check::lease::Requester;
-use crate::check::{Verdict, Violation, header};
+use crate::check::{Verdict, Violation, header, memory};
 use crate::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
@@ -124,13 +124,8 @@ impl World {
             }
             Ok(_) => Ok(()),
             Err(error) => {
-                // Those that nobody waits for are dropped once they are as many as the others. A leader, or a former one, also
-                // has the reads of other members.
-                let (reads, waiting) = (process.replica().memory_for_clients().1, process.requests_waiting());
-                let is_cut_off = status.leader.is_none() && !self.machines[member].has_led;
-                if *error == Error::Timeout && is_cut_off && reads > 2 * waiting + 1 {
-                    let text = format!("member {member} keeps {reads} reads, and only {waiting} requests wait");
-                    return Err(Violation::new("memory", text));
+                if *error == Error::Timeout && !self.machines[member].has_led {
+                    memory::check_reads(member, process)?;
                 }
                 // A change of the membership waits for more than a quorum.
                 let is_of_admin = self.admin_of(resumed.call().client).is_some();
@@ -255,6 +250,7 @@ impl World {
             replica::Input::Restored { index, hash, .. } => {
                 self.trace.event(now, Kind::Backend, member, hash, &[], || format!("restored {index}"));
                 self.totals.snapshot_installs += 1;
+                self.machines[member].has_restored = true;
                 self.audit.observe_restore(member);
                 if let Some(process) = &self.machines[member].process {
                     self.starvation.observe_restore(member, process.last_request());

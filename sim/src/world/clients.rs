@@ -242,6 +242,9 @@ impl World {
                     let reply: pb::LeaseKeepAliveResponse = wire::message(bytes);
                     if reply.ttl > 0 {
                         self.leases.check_ttl_reply(id, Ttl(reply.ttl), pending.sent)?;
+                        if let Some(reference) = &self.reference {
+                            reference.lifetimes.check_renewal(id, pending.sent)?;
+                        }
                         self.totals.renewals += 1;
                         self.clients[call.client].renewed(now, reply.header.map_or(0, |header| header.raft_term));
                     } else {

@@ -3,21 +3,23 @@
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::raft::{Body, Message};
-use quorate_core::replica::PeerMessage;
+use quorate_core::replica::{PeerMessage, SnapshotChunk};
 
 /// No frame is longer that has neither entries, commands, hashes nor rows.
 const SHORT_BYTES_MAX: usize = 64;
 
-/// The kinds of [`PeerMessage::Raft`] and [`PeerMessage::Snapshot`], in the byte behind the version.
+/// The kinds of [`PeerMessage::Raft`], [`PeerMessage::Forward`] and [`PeerMessage::Snapshot`], in the byte behind the version.
 const RAFT: u8 = 0;
+const FORWARD: u8 = 1;
 const SNAPSHOT: u8 = 7;
 
-/// As much of a frame as faults and oracles need. There are millions, so long ones are not decoded.
+/// As much of a frame as faults and oracles need. There are millions, so long ones are not decoded, chunks aside.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Summary {
     Append,
+    Forward,
     /// A chunk of a snapshot.
-    Chunk,
+    Chunk(SnapshotChunk),
     Short(PeerMessage),
     Other,
 }
@@ -25,11 +27,12 @@ pub(super) enum Summary {
 impl Summary {
     pub(super) fn of(bytes: &Bytes) -> Self {
         match bytes.get(1) {
-            Some(&SNAPSHOT) => Self::Chunk,
+            Some(&FORWARD) => Self::Forward,
             Some(&RAFT) if bytes.len() > SHORT_BYTES_MAX => Self::Append,
-            _ if bytes.len() > SHORT_BYTES_MAX => Self::Other,
+            Some(kind) if *kind != SNAPSHOT && bytes.len() > SHORT_BYTES_MAX => Self::Other,
             _ => match codec::decode(bytes.clone()) {
                 Ok(PeerMessage::Raft(Message { body: Body::Append { .. }, .. })) => Self::Append,
+                Ok(PeerMessage::Snapshot(chunk)) => Self::Chunk(chunk),
                 Ok(message) => Self::Short(message),
                 Err(_) => Self::Other,
             },
@@ -62,7 +65,7 @@ pub(super) fn describe(bytes: &Bytes) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_core::entry::{Configuration, Entry, Payload};
-    use quorate_core::replica::{LeaderRequest, SnapshotChunk, SnapshotId};
+    use quorate_core::replica::{LeaderRequest, SnapshotId};
     use quorate_core::{FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term};
 
     use super::*;
@@ -77,14 +80,15 @@ mod tests {
             let append = Body::Append { prev_index: index, prev_term: term, entries, commit: index };
             assert_eq!(summary(&raft(append)), Summary::Append);
         }
+        assert_eq!(summary(&PeerMessage::Forward { commands: vec![], hops: 0 }), Summary::Forward);
         let reply = Body::HeartbeatReply { round: u64::MAX, received: index, matched: index, level: FeatureLevel(9) };
         let request = LeaderRequest::KeepAlive(LeaseId(i64::MAX));
         for short in [raft(reply), PeerMessage::LeaderRequest { request_id: u64::MAX, boot_id, request }] {
             assert_eq!(summary(&short), Summary::Short(short));
         }
         let (snapshot, config) = (SnapshotId { member: NodeId(1), boot_id, number: 1 }, Configuration::default());
-        let chunk =
-            SnapshotChunk { snapshot, term, sequence: 0, index, index_term: term, config, rows: vec![], last: true };
-        assert_eq!(summary(&PeerMessage::Snapshot(chunk)), Summary::Chunk);
+        let rows = vec![("key".into(), vec![0; 100].into())];
+        let chunk = SnapshotChunk { snapshot, term, sequence: 0, index, index_term: term, config, rows, last: true };
+        assert_eq!(summary(&PeerMessage::Snapshot(chunk.clone())), Summary::Chunk(chunk));
     }
 }

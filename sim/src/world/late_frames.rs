@@ -3,14 +3,14 @@
 //! - Replies to a member's former process come when the next one has sent its first request. Each process numbers its
 //!   requests from the start.
 //! - Acknowledgements to a former leader come when it leads again.
+//! - A forwarded proposal comes again after hundreds of later ones.
 //! - Appends that a follower has missed come while it stores the snapshot that replaces them.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::raft::{Body, Message};
-use quorate_core::replica::PeerMessage;
+use quorate_core::replica::{PeerMessage, SnapshotChunk};
 
 use super::event::Event;
 use super::frames::Summary;
@@ -20,6 +20,9 @@ const REPLIES_MAX: usize = 4;
 /// So many of the last appends to a member are kept: more than a leader has in flight.
 const APPENDS_MAX: usize = 300;
 
+/// A forwarded proposal comes again after so many others.
+const FORWARDS_BETWEEN: usize = 300;
+
 /// Frames to the processes of one machine.
 #[derive(Default)]
 pub(super) struct LateFrames {
@@ -28,6 +31,8 @@ pub(super) struct LateFrames {
     /// The last one from each machine.
     acknowledgements: BTreeMap<usize, Event>,
     appends: VecDeque<Event>,
+    forward: Option<Event>,
+    forwards: usize,
 }
 
 impl LateFrames {
@@ -38,8 +43,8 @@ impl LateFrames {
         }
     }
 
-    /// The machine `from` sends `frame` to the process.
-    pub(super) fn keep(&mut self, from: usize, summary: &Summary, frame: impl FnOnce() -> Event) {
+    /// The machine `from` sends `frame` to the process. Returns an old one that arrives now.
+    pub(super) fn keep(&mut self, from: usize, summary: &Summary, frame: impl FnOnce() -> Event) -> Option<Event> {
         use PeerMessage::{LeaderReply, Raft, ReadIndexReply};
         match summary {
             Summary::Short(ReadIndexReply { .. } | LeaderReply { .. }) if self.replies.len() < REPLIES_MAX => {
@@ -54,8 +59,15 @@ impl LateFrames {
                 }
                 self.appends.push_back(frame());
             }
+            Summary::Forward => {
+                self.forwards += 1;
+                if self.forwards.is_multiple_of(FORWARDS_BETWEEN) {
+                    return self.forward.replace(frame());
+                }
+            }
             _ => {}
         }
+        None
     }
 
     /// The frames that arrive when the process sends such a one.
@@ -73,8 +85,7 @@ impl LateFrames {
 
     /// The frames that arrive behind this chunk of a snapshot. Behind the last one: the appends that were sent before its
     /// entry was committed, so that the log reaches it and does not know that the snapshot is of no use.
-    pub(super) fn after_chunk(&mut self, chunk: &Bytes) -> Vec<Event> {
-        let Ok(PeerMessage::Snapshot(chunk)) = codec::decode(chunk.clone()) else { return Vec::new() };
+    pub(super) fn after_chunk(&mut self, chunk: &SnapshotChunk) -> Vec<Event> {
         let is_earlier = |frame: &Event| {
             let Event::Frame { bytes, .. } = frame else { return false };
             let message = codec::decode(bytes.clone());

@@ -19,7 +19,7 @@ use super::nemesis::CrashKind;
 use super::reseed::reseeded;
 use super::transitions::Stage;
 use crate::backend::SimBackends;
-use crate::check::{Verdict, Violation};
+use crate::check::{Verdict, Violation, memory};
 use crate::clock::{Clock, WallClock};
 use crate::disk::SimDisk;
 use crate::member::{Process, Start};
@@ -87,6 +87,8 @@ pub(super) struct Machine {
     pub(super) stage: Option<Stage>,
     /// Its process has been leader.
     pub(super) has_led: bool,
+    /// It has loaded a snapshot since the last turn of its driver.
+    pub(super) has_restored: bool,
     /// The applied index at which its rows were last checked.
     pub(super) rows_checked: LogIndex,
     pub(super) rng: Rng,
@@ -257,6 +259,7 @@ impl World {
         self.audit.observe_start(member);
         self.leadership.observe_start(member);
         self.starvation.observe_start(member);
+        self.terms.observe_start(member);
         self.leases.observe_start(now, member);
         if let Some(reference) = &self.reference {
             self.space.observe_start(member, reference.last_committed());
@@ -351,8 +354,8 @@ impl World {
         let machine = &mut self.machines[member];
         let raft = machine.process.as_ref().map(|process| process.replica().raft());
         let kept = raft.map_or(0, |raft| raft.status().last.0 - raft.log_start().0);
-        // The longer the log, the more rarely all of it is checked.
-        let is_deep = machine.rng.chance(1, 64 + kept / 4);
+        // The longer the log, the more rarely all of it is checked; but always after a snapshot.
+        let is_deep = machine.rng.chance(1, 64 + kept / 4) | std::mem::take(&mut machine.has_restored);
         let Some(process) = &self.machines[member].process else { return Ok(()) };
         let raft = process.replica().raft();
         let id = raft.identity().member;
@@ -364,29 +367,44 @@ impl World {
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
         }
+        memory::check_commands(member, process)?;
         if is_deep {
-            raft.check_deep();
+            process.replica().check_deep();
         }
         if raft.status().role == Role::Leader { self.check_leader_has_state(now, member) } else { Ok(()) }
     }
 
-    pub(super) fn finish_sync(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) {
+    pub(super) fn finish_sync(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) -> Verdict {
         let machine = &mut self.machines[member];
         if machine.epoch != epoch || machine.next_sync != Some(at) {
-            return;
+            return Ok(());
         }
         machine.next_sync = None;
-        let Some(process) = &mut machine.process else { return };
-        let (mark, held) = (machine.rng.chance(1, 50), machine.disk.durable_log().last());
-        if let Err(error) = process.synced(mark) {
-            return self.disk_failed(now, member, &error);
+        let Some(process) = &mut machine.process else { return Ok(()) };
+        let (mark, log) = (machine.rng.chance(1, 50), machine.disk.durable_log());
+        let (start, held) = (log.start(), log.last());
+        match process.synced(mark) {
+            Ok(true) if !machine.disk.has_proven_records() => {
+                let text =
+                    format!("member {member} is idle, and would take damage to its last records for a torn write");
+                return Err(Violation::new("recovery", text));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                self.disk_failed(now, member, &error);
+                return Ok(());
+            }
         }
         let digest = machine.disk.digest();
-        if machine.disk.durable_log().last() > held {
+        if log.start() > start {
+            self.membership.check_log_start(member, log.start(), &log.start_config())?;
+        }
+        if log.last() > held {
             self.extend_idle_read(now);
         }
         self.trace.event(now, Kind::Disk, member, digest, &[], || "synced".into());
         self.schedule_turns(now, member);
+        Ok(())
     }
 
     /// The disk of the log has failed. The process ends, and is started again after a while.
@@ -416,6 +434,7 @@ impl World {
         }
         let (digest, applied) = (machine.backends.digest(), process.published().applied);
         self.trace.event(now, Kind::Backend, member, digest, &[], || format!("applied {applied}"));
+        process.check_watchers();
         self.membership.check_published(member, applied, process.published().view.members())?;
         self.level.check_published(member, applied, process.published().view.feature_level())?;
         check_single_exclusion(member, process.published().view.alarms())?;

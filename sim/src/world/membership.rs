@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::entry::RecoveryState;
 use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 use quorate_node::status::Status;
@@ -549,14 +550,15 @@ impl World {
         if !is_reached {
             return Some(format!("the leader has {config}, the records have {:?}", records.values()));
         }
-        // Learners must have almost everything that was committed by now.
+        // Learners must have almost everything that was committed by now, and be admitted.
         let commit = self.machines[leader].process.as_ref()?.status().commit;
         let behind = records.values().filter_map(|member| self.machine_of(member.id)).find(|machine| {
             let process = self.machines[*machine].process.as_ref();
-            process.is_none_or(|process| process.published().applied.0 + 100 < commit.0)
+            let is_normal = |process: &Process| process.status().recovery_state == RecoveryState::Normal;
+            process.is_none_or(|process| process.published().applied.0 + 100 < commit.0 || !is_normal(process))
         });
         if let Some(machine) = behind {
-            return Some(format!("the member on machine {machine} is behind commit index {commit}"));
+            return Some(format!("the member on machine {machine} is not admitted, or behind commit index {commit}"));
         }
         // A removed member must have learned of its removal, if it knows any remaining member.
         let unaware = self.members().into_iter().find(|machine| {

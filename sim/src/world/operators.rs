@@ -18,7 +18,7 @@ use super::event::{Event, queue};
 use super::script::describe_answer;
 use crate::call::{Answer, CallError};
 use crate::check::audit::Arrival;
-use crate::check::{Verdict, reload};
+use crate::check::{Verdict, memory, reload};
 use crate::member::{CallId, WatchDecision};
 use crate::script::TokenChoice;
 use crate::swarm::policies::Policies;
@@ -361,6 +361,8 @@ impl World {
             return Ok(());
         }
         let published = process.published();
+        memory::check_versions(member, process, self.machines[member].backends.versions_read(), self.machines.len())?;
+        process.store().check_deep(&published.rows);
         reload::check(member, process.store(), &published.rows)?;
         let Some(reference) = &self.reference else { return Ok(()) };
         reference.check_rows(member, published.applied, published.view.logical_bytes(), &published.rows)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::raft::Role;
+use quorate_core::raft::{Body, Message, Role};
 use quorate_core::replica::{LeaderRequest, PeerMessage};
 use quorate_core::{LeaseId, NodeId};
 
@@ -61,7 +61,6 @@ impl World {
     fn check_frame(&mut self, now: Nanos, to: usize, sender: NodeId, bytes: &Bytes) -> Verdict {
         let machine = &self.machines[to];
         let Some(process) = &machine.process else { return Ok(()) };
-        let leads = process.status().role == Role::Leader;
         match Summary::of(bytes) {
             Summary::Short(PeerMessage::LeaderRequest {
                 request_id,
@@ -70,12 +69,21 @@ impl World {
             }) => {
                 self.leases.observe_renewal(to, Requester::Member { id: sender, boot_id, request_id }, id);
             }
-            Summary::Short(PeerMessage::Raft(message)) if leads => {
-                let is_ready = !process.can_apply() && !machine.damage.is_unreliable();
-                self.replication.check_message(now, (to, process.replica().raft(), is_ready), sender, &message)?;
+            Summary::Short(PeerMessage::Raft(message)) => {
+                let raft = process.replica().raft();
+                if !process.has_input() && machine.next_sync.is_none() && !self.membership.is_removed(sender) {
+                    self.terms.check_message(to, raft.status(), sender, &message)?;
+                }
+                if raft.status().role == Role::Leader {
+                    let is_ready = !process.can_apply() && !machine.damage.is_unreliable();
+                    self.replication.check_message(now, (to, raft, is_ready), sender, &message)?;
+                }
             }
-            Summary::Chunk if self.has_late_frames() => {
-                let late = self.machines[to].late_frames.after_chunk(bytes);
+            Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: u64::MAX, .. }) => {
+                self.replication.observe_lost_snapshot(to, sender, snapshot);
+            }
+            Summary::Chunk(chunk) if self.has_late_frames() => {
+                let late = self.machines[to].late_frames.after_chunk(&chunk);
                 self.deliver_late(now, to, late);
             }
             _ => {}
@@ -102,7 +110,11 @@ impl World {
             Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, .. }) => {
                 self.leases.observe_renewal_reply(now, from, &Requester::Member { id: receiver, boot_id, request_id });
             }
-            Summary::Append | Summary::Chunk => self.replication.observe_sent(from, receiver),
+            Summary::Short(PeerMessage::Raft(Message { body: Body::Stale, .. })) => {
+                self.terms.observe_stale_sent(from, receiver)
+            }
+            Summary::Append => self.replication.observe_sent(from, receiver, None),
+            Summary::Chunk(ref chunk) => self.replication.observe_sent(from, receiver, Some(chunk.snapshot)),
             _ => {}
         }
         let (Some(sender), Some(to)) = (self.machines[from].id, self.machine_of(receiver)) else { return };
@@ -122,7 +134,8 @@ impl World {
             self.events.push(again, queue::frame(from, to, 2 + lane as usize), copy());
         }
         if self.has_late_frames() {
-            self.machines[to].late_frames.keep(from, &summary, copy);
+            let late = self.machines[to].late_frames.keep(from, &summary, copy);
+            self.deliver_late(now, to, late.into_iter().collect());
             let late = self.machines[from].late_frames.after_sending(&summary);
             self.deliver_late(now, from, late);
         }

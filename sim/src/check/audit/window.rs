@@ -99,6 +99,22 @@ impl Window<'_> {
         Ok(())
     }
 
+    /// A login fails by a state that is not older than the request, in which authentication is off or the password wrong.
+    fn check_failed_login(&self, name: &str, password: &str, status: &Status) -> Result<(), String> {
+        let hash = hash_password(password);
+        let is_justified = if *status == Error::AuthFailed.into() {
+            self.states(self.since()).any(|at| self.reference.password_hash(name, at) != Some(&hash))
+        } else if *status == Error::AuthNotEnabled.into() {
+            self.states(self.since()).any(|at| !self.reference.monitor(at).enabled)
+        } else {
+            return Ok(());
+        };
+        if self.applied < self.arrival.committed {
+            return Err("it was answered from a state that is older than the request".into());
+        }
+        if is_justified { Ok(()) } else { Err("authentication was on, and the password right".into()) }
+    }
+
     /// A response about users, roles, alarms or leases is true, and not older than the request.
     fn check_read(&self, task: &BackgroundTask, bytes: &Bytes) -> Result<(), String> {
         let monitor = self.reference.monitor(self.applied);
@@ -152,12 +168,8 @@ impl Window<'_> {
             let text = || format!("users changed only {changed} times meanwhile: it had to be tried again");
             return if changed >= RETRIES { Ok(()) } else { Err(text()) };
         }
-        if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request
-            && *status == Error::AuthFailed.into()
-        {
-            let hash = hash_password(password);
-            let is_wrong = |at| self.reference.password_hash(name, at) != Some(&hash);
-            return self.any_from(self.since(), is_wrong).map_err(|_| "the password was right".into());
+        if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request {
+            self.check_failed_login(name, password, status)?;
         }
         let denials = [Error::PermissionDenied, Error::UserEmpty];
         let Some(error) = denials.into_iter().find(|error| *status == error.clone().into()) else { return Ok(()) };

@@ -1,0 +1,78 @@
+//! `lease`: what the log says of a lease, and the next leader would go by, does not end it early. Unlike the answers to
+//! clients, the log also tells leases apart that have the same ID.
+
+use std::collections::BTreeMap;
+
+use quorate_core::LeaseId;
+use quorate_core::command::Command;
+use quorate_core::mutant::{self, Mutant};
+
+use crate::check::lease::by_fastest_clock;
+use crate::check::{Verdict, Violation};
+use crate::time::Nanos;
+
+/// The leases that the log has granted and not ended.
+#[derive(Debug, Default)]
+pub struct Lifetimes(BTreeMap<LeaseId, Lifetime>);
+
+#[derive(Clone, Copy, Debug)]
+struct Lifetime {
+    /// Its TTL after the grant was committed.
+    until: Nanos,
+    /// Since when it has had a checkpoint.
+    checkpointed: Option<Nanos>,
+}
+
+impl Lifetimes {
+    /// A command that succeeds is committed.
+    ///
+    /// # Errors
+    /// An expiry or a checkpoint ends a lease before its first TTL is over.
+    pub(super) fn check_command(&mut self, now: Nanos, command: &Command) -> Verdict {
+        match command {
+            Command::LeaseGrant(lease) => {
+                self.0.insert(lease.id, Lifetime { until: now + by_fastest_clock(lease.ttl), checkpointed: None });
+            }
+            Command::LeaseRevoke(id) => _ = self.0.remove(id),
+            Command::LeaseExpire(ids) => {
+                for id in ids {
+                    self.0.remove(id).map_or(Ok(()), |lifetime| lifetime.check_end(*id, now))?;
+                }
+            }
+            Command::LeaseCheckpoint(checkpoints) => {
+                for (id, left) in checkpoints {
+                    let Some(lifetime) = self.0.get_mut(id) else { continue };
+                    lifetime.checkpointed = left.and(lifetime.checkpointed.or(Some(now)));
+                    left.map_or(Ok(()), |left| lifetime.check_end(*id, now + by_fastest_clock(left)))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A client is told that the renewal has succeeded which it sent at `sent`.
+    ///
+    /// # Errors
+    /// The lease still has a checkpoint from before.
+    pub fn check_renewal(&self, id: LeaseId, sent: Nanos) -> Verdict {
+        let checkpointed = self.0.get(&id).and_then(|lifetime| lifetime.checkpointed);
+        let Some(since) = checkpointed.filter(|since| *since < sent) else { return Ok(()) };
+        Err(Violation::new(
+            "lease",
+            format!("lease {id} is renewed after {sent}, and has had a checkpoint since {since}"),
+        ))
+    }
+}
+
+impl Lifetime {
+    fn check_end(self, id: LeaseId, end: Nanos) -> Verdict {
+        if end >= self.until || mutant::is_on(Mutant::AcceptEarlyExpiry) {
+            return Ok(());
+        }
+        Err(Violation::new(
+            "lease",
+            format!("the log ends lease {id} at {end}, and had granted it until {}", self.until),
+        ))
+    }
+}

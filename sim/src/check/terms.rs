@@ -1,0 +1,56 @@
+//! `terms`: members that talk to each other agree on the term. One that is refused a pre-vote learns the later term of the
+//! refusal, and a leader of an earlier term is told that this is over. (Raft §5.1)
+//!
+//! Otherwise there is no leader, or a member without one, until the next fault happens to end that.
+
+use std::collections::BTreeMap;
+
+use quorate_core::entry::RecoveryState;
+use quorate_core::raft::{Body, Message, Status};
+use quorate_core::{NodeId, Term};
+
+use super::{Verdict, Violation};
+
+/// A message may arrive just when the member stops listening to its sender.
+const IGNORED_MAX: u32 = 2;
+
+/// For a member's machine and a peer: the member's term, and how many messages of that peer have had no effect in it.
+#[derive(Debug, Default)]
+pub struct Terms(BTreeMap<(usize, NodeId), (Term, u32)>);
+
+impl Terms {
+    /// The member on this machine has started: what it had received is lost.
+    pub fn observe_start(&mut self, member: usize) {
+        self.0.retain(|(other, _), _| *other != member);
+    }
+
+    /// The member on this machine tells `to` that its term is over.
+    pub fn observe_stale_sent(&mut self, member: usize, to: NodeId) {
+        self.0.remove(&(member, to));
+    }
+
+    /// A message arrives at a member that has dealt with all earlier ones.
+    ///
+    /// # Errors
+    /// Several like it have had no effect.
+    pub fn check_message(&mut self, member: usize, status: &Status, from: NodeId, message: &Message) -> Verdict {
+        let needs_effect = match message.body {
+            Body::PreVoteReply { granted: false, .. } => message.term > status.term,
+            Body::Heartbeat { .. } => message.term < status.term,
+            _ => false,
+        };
+        let both_count = message.is_normal && status.recovery_state == RecoveryState::Normal;
+        if !needs_effect || !both_count || !status.config.members().any(|named| named == (from, message.incarnation)) {
+            return Ok(());
+        }
+        let (term, ignored) = self.0.entry((member, from)).or_default();
+        if *term != status.term {
+            (*term, *ignored) = (status.term, 0);
+        }
+        *ignored += 1;
+        if *ignored <= IGNORED_MAX {
+            return Ok(());
+        }
+        Err(Violation::new("terms", format!("member {member} in term {term} keeps ignoring {message} of {from}")))
+    }
+}
