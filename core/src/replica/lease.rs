@@ -151,10 +151,9 @@ impl Replica {
             let (postponed, expired): (Vec<_>, Vec<_>) = expired.into_iter().partition(|id| revoked.contains(id));
             reach!(ExpiryBehindRevocation if !postponed.is_empty());
             self.leases.expiry.retry_expired(&postponed, retry);
-            if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
-                if !mutant::is_on(Mutant::DropRefusedExpiry) {
-                    self.leases.expiry.retry_expired(&expired, retry);
-                }
+            let is_refused = !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out);
+            if is_refused && !mutant::is_on(Mutant::DropRefusedExpiry) {
+                self.leases.expiry.retry_expired(&expired, retry);
             }
             let checkpoints = self.leases.expiry.take_checkpoints(self.now, LEASES_PER_PROPOSAL);
             let (skipped, checkpoints): (Vec<_>, Vec<_>) =

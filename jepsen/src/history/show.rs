@@ -79,7 +79,7 @@ impl Display for Observation {
             Self::Delete { key, revision } => write!(f, "the delete of {} at {revision} was seen", text(key)),
             Self::ChangeCount { revision, changes } => write!(f, "{changes} changes at {revision} were seen"),
             Self::ChangeOrder { revision, keys } => {
-                let keys: Vec<_> = keys.iter().map(|key| text(key)).collect();
+                let keys: Vec<_> = keys.iter().map(text).collect();
                 write!(f, "changes of {} at {revision} were seen", keys.join(", "))
             }
         }

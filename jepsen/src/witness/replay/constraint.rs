@@ -121,7 +121,7 @@ impl fmt::Display for Constraint {
             Self::Delete(key) => write!(f, "deleted {}", text(key)),
             Self::ChangeCount(changes) => write!(f, "{changes} changes"),
             Self::ChangeOrder(keys) => {
-                write!(f, "changed {}", keys.iter().map(|key| text(key)).collect::<Vec<_>>().join(", then "))
+                write!(f, "changed {}", keys.iter().map(text).collect::<Vec<_>>().join(", then "))
             }
         }
     }
