@@ -42,7 +42,8 @@ async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
         let found = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
         assert!(found, "no line with {words:?} in:\n{log}");
     };
-    line(&["apply request took too long", r#""prefix":"""#, r#""request":"Put:1""#, r#""expected-duration":"1ns""#]);
+    // The member's own first commands may be in the same batch.
+    line(&["apply request took too long", r#""prefix":"""#, r#"Put:1""#, r#""expected-duration":"1ns""#]);
     line(&["apply request took too long", r#""prefix":"read-only range ""#, r#"key:\"the-key\""#]);
     line(&["request stats", r#""response type":"/etcdserverpb.KV/Put""#, "value_size:8", r#""remote":"127.0.0.1:"#]);
     line(&["request stats", r#""response type":"/etcdserverpb.KV/Range""#, "time spent", "start time", "consensus"]);
