@@ -85,7 +85,8 @@ fn of_txn(txn: &TxnRequest, ops_max: usize, defects: &mut Vec<Error>) {
     }
 }
 
-/// Whether one of the two may put a key that the other one may put or delete.
+/// Whether one of the two may put a key that the other one may put or delete. It does not call `KeyRange::contains`,
+/// since the oracle would share a mistake in that with the member.
 fn overlap(one: &RequestOp, two: &RequestOp) -> bool {
     match (one, two) {
         (RequestOp::Txn(txn), other) | (other, RequestOp::Txn(txn)) => {

@@ -131,7 +131,7 @@ impl World {
         machine.epoch += 1;
         machine.paused = false;
         machine.late_frames.start();
-        (machine.stage, machine.has_led) = (None, false);
+        (machine.stage, machine.has_led, machine.has_restored) = (None, false, false);
         (machine.next_turn, machine.next_apply, machine.next_sync) = (None, None, None);
         let mut rng = self.setup.stream(Stream::Process, member).split(machine.epoch);
         if let Some((_, sample)) = self.setup.future.filter(|_| self.is_reseeded) {

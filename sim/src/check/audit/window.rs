@@ -55,8 +55,8 @@ impl Window<'_> {
             ClientRequest::Op(_, op) => match command(op) {
                 Some(command) => self.some_state_allows(&command),
                 None => {
-                    if !is_serializable(op) && now < self.arrival.committed {
-                        return Err("it was answered from a state that is older than the request".into());
+                    if !is_serializable(op) {
+                        self.check_not_stale()?;
                     }
                     self.allows(now).map_err(|error| format!("it had to be denied: {error}"))
                 }
@@ -99,6 +99,14 @@ impl Window<'_> {
         Ok(())
     }
 
+    /// The state that answered has everything that was committed when the request arrived.
+    fn check_not_stale(&self) -> Result<(), String> {
+        if self.applied < self.arrival.committed {
+            return Err("it was answered from a state that is older than the request".into());
+        }
+        Ok(())
+    }
+
     /// A login fails by a state that is not older than the request, in which authentication is off or the password wrong.
     fn check_failed_login(&self, name: &str, password: &str, status: &Status) -> Result<(), String> {
         let hash = hash_password(password);
@@ -109,9 +117,7 @@ impl Window<'_> {
         } else {
             return Ok(());
         };
-        if self.applied < self.arrival.committed {
-            return Err("it was answered from a state that is older than the request".into());
-        }
+        self.check_not_stale()?;
         if is_justified { Ok(()) } else { Err("authentication was on, and the password right".into()) }
     }
 
@@ -121,8 +127,8 @@ impl Window<'_> {
         let expect = |is_right: bool| if is_right { Ok(()) } else { Err(format!("the log says {monitor:?}")) };
         // A list of leases is not linearizable. (etcd)
         let is_local = matches!(task, BackgroundTask::HashKv(_) | BackgroundTask::Defragment | BackgroundTask::Leases);
-        if !is_local && self.applied < self.arrival.committed {
-            return Err("it was answered from a state that is older than the request".into());
+        if !is_local {
+            self.check_not_stale()?;
         }
         match task {
             BackgroundTask::AuthStatus => {
