@@ -225,6 +225,7 @@ impl World {
         let (applied, hash) = (process.published().applied, process.published().hash);
         let status = process.status().clone();
         machine.is_normal = status.recovery_state == RecoveryState::Normal;
+        machine.has_new_disk &= !machine.is_normal;
         let is_new_incarnation = process.boot_result != BootResult::Opened
             || (had_partial_start && status.recovery_state == RecoveryState::Recovering);
         self.check_recovered_state(member, applied, hash, is_new_incarnation);

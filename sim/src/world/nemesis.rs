@@ -551,4 +551,18 @@ mod tests {
         world.heal_all(0);
         assert_eq!(world.machines[last].sync_slowdown, 1);
     }
+
+    /// It may have stored its admission and died before it said so. Otherwise it would count both as a learner that may
+    /// be promoted without a log and as one that has its log.
+    #[test]
+    fn the_disk_of_a_member_that_starts_admitted_is_not_new() {
+        let mut setup = (0..).map(Setup::draw).find(|setup| setup.machines() == 1).expect("one of many");
+        setup.schedule = Vec::new();
+        let mut world = World::new(Arc::new(setup), Recording::default());
+        world.advance(5 * SECOND).expect("no fault");
+        world.machines[0].has_new_disk = true;
+        world.kill(world.now(), 0, MILLI, CrashKind::Process);
+        world.advance(6 * SECOND).expect("it starts");
+        assert!(world.machines[0].is_normal && !world.machines[0].has_new_disk);
+    }
 }
