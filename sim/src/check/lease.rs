@@ -196,7 +196,7 @@ pub fn is_reused(id: LeaseId) -> bool {
     id.0 < 1_000
 }
 
-/// The least true time that a TTL takes on any member's clock.
+/// The least true time that a TTL takes on any member's clock, rounded down to milliseconds.
 pub(super) fn by_fastest_clock(ttl: Ttl) -> Nanos {
     nanos(ttl) / (1_000_000 + DRIFT_PPM_MAX as u64) * 1_000_000
 }

@@ -9,7 +9,7 @@ use quorate_core::mutant::{self, Mutant};
 
 use crate::check::lease::by_fastest_clock;
 use crate::check::{Verdict, Violation};
-use crate::time::Nanos;
+use crate::time::{MILLI, Nanos};
 
 /// The leases that the log has granted and not ended.
 #[derive(Debug, Default)]
@@ -43,7 +43,8 @@ impl Lifetimes {
                 for (id, left) in checkpoints {
                     let Some(lifetime) = self.0.get_mut(id) else { continue };
                     lifetime.checkpointed = left.and(lifetime.checkpointed.or(Some(now)));
-                    left.map_or(Ok(()), |left| lifetime.check_end(*id, now + by_fastest_clock(left)))?;
+                    // Both times are rounded down to milliseconds.
+                    left.map_or(Ok(()), |left| lifetime.check_end(*id, now + by_fastest_clock(left) + MILLI))?;
                 }
             }
             _ => {}
