@@ -6,8 +6,8 @@
 //!   the error that this revision is compacted, if it is (`Watcher::canceled`). [`check_notifications`] creates a new
 //!   checker for it.
 //! - *bookmarkable*: a progress notification of a revision comes after all events up to there (`Watcher::progress`).
-//!   That there are such notifications while nothing changes is the promise `progress`, checked by
-//!   `world/final_phase.rs` and `world/controllers.rs`.
+//!   It never takes a watcher back (`workload/watcher.rs`). That there are such notifications while nothing changes is
+//!   the promise `progress`, checked by `world/final_phase.rs` and `world/controllers.rs`.
 //! - *prev_kv*: an event has the previous key-value pair if requested, and only then (`Watcher::compare`).
 //! - *is-create*: an event has the create revision and the version of the store (`Watcher::compare`).
 //! - *filter*: a watcher gets all events in its range that its filters do not drop, and no others

@@ -77,7 +77,7 @@ impl WatchConnection {
             }
             -1 if self.is_checked && is_progress => {
                 if self.is_live() {
-                    self.watcher.progress(header);
+                    self.watcher.progress(header)?;
                 }
             }
             _ => return Err(format!("a message to no watcher of the stream: {response:?}")),

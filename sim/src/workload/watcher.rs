@@ -406,7 +406,7 @@ impl WatchClient {
                 if !watcher.live || watcher.finished {
                     continue;
                 }
-                watcher.progress(header);
+                watcher.progress(header)?;
             }
             return Ok((header, bytes));
         }
@@ -540,8 +540,7 @@ impl Watcher {
             return Ok(());
         }
         if response.events.is_empty() {
-            self.progress(header);
-            return Ok(());
+            return self.progress(header);
         }
         self.partial.extend(response.events);
         if !response.fragment {
@@ -554,8 +553,14 @@ impl Watcher {
         Ok(())
     }
 
-    pub(super) fn progress(&mut self, revision: Revision) {
+    /// etcd's clients resume after the revision of a progress notification. From an earlier one they would get events
+    /// that they have already, or did not ask for.
+    pub(super) fn progress(&mut self, revision: Revision) -> Result<(), String> {
+        if let Some(next) = self.next.filter(|next| revision.next() < *next) {
+            return Err(format!("progress to {revision} for a watcher that waits for {next}"));
+        }
         self.notifications.push(Notification::Progress(revision));
-        self.next = self.next.max(Some(revision.next()));
+        self.next = Some(revision.next());
+        Ok(())
     }
 }
