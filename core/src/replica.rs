@@ -511,6 +511,7 @@ impl Replica {
     pub fn check_deep(&self) {
         self.raft.check_deep();
         self.leases.check_deep();
+        assert!(!self.leases.is_leading() || self.has_applied_own_term(), "lease timers run on an old state");
         self.reads.check_deep(self.applied);
     }
 

@@ -57,6 +57,10 @@ impl Leases {
         self.expiry.promote(now);
     }
 
+    pub(super) fn is_leading(&self) -> bool {
+        self.expiry.is_leading()
+    }
+
     pub(super) fn demote(&mut self) {
         self.expiry.demote();
         (self.revocations, self.searched) = (BTreeMap::new(), LogIndex(0));
