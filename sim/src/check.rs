@@ -10,6 +10,7 @@
 //! | `terms` | members that talk to each other agree on the term | `check/terms.rs` |
 //! | `committed` | the committed entry at an index is the same for all members, for ever | `check/consensus.rs` |
 //! | `completeness` | a leader's log has all entries that were committed in earlier terms | `check/consensus.rs` |
+//! | `durable` | the disk has what a member takes for durable | `check/consensus.rs` |
 //! | `matched` | a follower durably has the entries up to the leader's match index | `check/consensus.rs` |
 //! | `replication` | a leader credits a follower only with what that has acknowledged in its term, and sends it what it lacks | `check/replication.rs` |
 //! | `quorum` | a majority of the voters durably has what a leader commits | `check/membership.rs` |

@@ -7,6 +7,7 @@
 //! - `state`: after the same index, all members have the same state.
 //! - `matched`: a leader's match index of a follower's incarnation never falls, and the follower's disk has the leader's
 //!   entry there.
+//! - `durable`: the disk of a member has the entry that the member takes for its last durable one.
 //!
 //! `membership.rs` checks that a quorum has what is committed, since it knows the voters.
 
@@ -269,6 +270,19 @@ fn digest(entry: &Entry) -> u64 {
         other => digest.text(&format!("{other:?}")),
     };
     digest.get()
+}
+
+/// A member has had a turn. `log`: what its disk has synced.
+///
+/// # Errors
+/// That lacks the entry that the member takes for durable.
+pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
+    let (index, term) = (raft.durable(), raft.entry(raft.durable()).map(|entry| entry.term));
+    if log.holds(index, term) {
+        return Ok(());
+    }
+    let text = format!("member {member} takes entry {index} of term {term:?} for durable, and its disk has none such");
+    Err(Violation::new("durable", text))
 }
 
 #[cfg(test)]

@@ -143,6 +143,9 @@ impl World {
             self.consensus.check_status(member, id, &status)?;
             let is_new_leader = self.consensus.terms_led() > terms_led;
             self.membership.check_candidate(now, id, &status)?;
+            if status.role == Role::Candidate {
+                self.may_reconnect_stalled_leader(now);
+            }
             if status.role == Role::Leader {
                 self.machines[member].has_led = true;
                 self.may_disrupt_leader(now, member, status.term);

@@ -73,6 +73,26 @@ impl World {
         let longest = ISOLATED_ELECTIONS_MAX * self.setup.knobs.election;
         self.record_fault(now, Fault::Partition { side: 1 << leader, span: longest });
         self.events.push(now + longest, queue::NEMESIS, Event::EndFault(FaultEnd::LeaderIsolation(now)));
+        self.may_stall_disk(now, leader, longest);
+    }
+
+    /// Sometimes the disk of an isolated leader stalls, too. Then it may still be writing the entries that a later
+    /// leader replaces.
+    fn may_stall_disk(&mut self, now: Nanos, member: usize, longest: Nanos) {
+        let rng = &mut self.leader_isolation.rng;
+        if rng.chance(1, 8) {
+            let fault = Fault::DiskStall { member, span: longest / 12 * (4 + rng.below(12)) };
+            self.record_fault(now, fault);
+            self.apply_fault(now, fault);
+        }
+    }
+
+    /// A member asks for votes. An isolated leader whose disk stalls comes back now, in time for the first entry of the
+    /// next leader: it could not answer heartbeats, and so would be sent nothing later.
+    pub(super) fn may_reconnect_stalled_leader(&mut self, now: Nanos) {
+        if self.leader_isolation.away.is_some_and(|(member, _)| now < self.machines[member].syncs_stalled_until) {
+            self.reconnect_former_leader(now);
+        }
     }
 
     /// No other leader has been isolated since: reconnects the member that was.

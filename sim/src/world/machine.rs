@@ -19,6 +19,7 @@ use super::nemesis::CrashKind;
 use super::reseed::reseeded;
 use super::transitions::Stage;
 use crate::backend::SimBackends;
+use crate::check::consensus::check_durable;
 use crate::check::{Verdict, Violation, memory};
 use crate::clock::{Clock, WallClock};
 use crate::disk::SimDisk;
@@ -368,6 +369,7 @@ impl World {
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
         }
+        check_durable(member, raft, &self.machines[member].disk.durable_log())?;
         memory::check_commands(member, process)?;
         if is_deep {
             process.replica().check_deep();
