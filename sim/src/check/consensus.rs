@@ -1,7 +1,8 @@
 //! The promises of Raft (Raft figure 3), checked from outside:
 //! - `leader`: a term has at most one leader.
 //! - `committed`: the committed entry at an index is the same for all members and never changes; no member has a state
-//!   that depends on entries that were never committed.
+//!   that depends on entries that were never committed. A leader commits entries of earlier terms only together with one
+//!   of its own. (Raft §5.4.2)
 //! - `completeness`: the log of a leader has all entries that were committed in earlier terms.
 //! - `apply`: a member applies the entries one by one, without gaps, and never goes back.
 //! - `state`: after the same index, all members have the same state.
@@ -34,8 +35,16 @@ pub struct Consensus {
     states: BTreeMap<LogIndex, (u64, usize)>,
     /// The next entry that each member has to apply.
     next: BTreeMap<usize, LogIndex>,
-    /// Per leader: its term, and its match indexes.
-    matched: BTreeMap<usize, (Term, BTreeMap<NodeId, MatchIndex>)>,
+    /// For each member that has led.
+    leading: BTreeMap<usize, Leading>,
+}
+
+/// What a leader was last seen with.
+#[derive(Debug, Default)]
+struct Leading {
+    term: Term,
+    commit: LogIndex,
+    matched: BTreeMap<NodeId, MatchIndex>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +64,7 @@ impl Default for Consensus {
             committed: Sequence::new(1),
             states: BTreeMap::new(),
             next: BTreeMap::new(),
-            matched: BTreeMap::new(),
+            leading: BTreeMap::new(),
         }
     }
 }
@@ -163,13 +172,14 @@ impl Consensus {
     /// A member leads. Checks its log (Raft §5.4) and its match indexes. `all`: every running member, and its log on disk.
     ///
     /// # Errors
-    /// Its log lacks an entry that was committed in an earlier term, a match index of the same incarnation has fallen,
-    /// or a follower does not have the entries up to its match index durably.
+    /// Its log lacks an entry that was committed in an earlier term, it has committed up to an entry of an earlier
+    /// term, a match index of the same incarnation has fallen, or a follower does not have the entries up to its match
+    /// index durably.
     pub fn check_leader(&mut self, member: usize, raft: &Raft, all: &[Option<(&Raft, DurableLog)>]) -> Verdict {
-        let term = raft.status().term;
-        let (since, matched) = self.matched.entry(member).or_default();
-        if *since != term {
-            (*since, *matched) = (term, BTreeMap::new());
+        let Status { term, commit, .. } = *raft.status();
+        let leading = self.leading.entry(member).or_default();
+        if leading.term != term {
+            *leading = Leading { term, commit, matched: BTreeMap::new() };
             if let Some((last, known)) = self.committed.rfind(|committed| committed.known_in < term) {
                 let index = LogIndex(last);
                 let held = raft.entry(index).map(|entry| entry.term);
@@ -185,12 +195,19 @@ impl Consensus {
                 }
             }
         }
+        if commit > std::mem::replace(&mut leading.commit, commit)
+            && let Some(entry) = raft.entry(commit).filter(|entry| entry.term != term)
+        {
+            let text =
+                format!("in term {term} member {member} commits up to {commit}, an entry of term {}", entry.term);
+            return Err(Violation::new("committed", text));
+        }
         for now in raft.match_indexes() {
             let MatchIndex { member: follower, incarnation, index, .. } = now;
             // The leader resets the match index whenever it hears another incarnation, even an earlier one, whose
             // message is late.
             let is_continued = |it: &MatchIndex| (it.incarnation, it.resets) == (incarnation, now.resets);
-            let before = matched.insert(follower, now).filter(is_continued);
+            let before = leading.matched.insert(follower, now).filter(is_continued);
             if let Some(before) = before.map(|before| before.index).filter(|before| index < *before) {
                 let text =
                     format!("in term {term} member {member} lowered {follower}'s match index from {before} to {index}");
