@@ -7,6 +7,7 @@
 //! | oracle | promise | checked in |
 //! |---|---|---|
 //! | `leader` | a term has at most one leader | `check/consensus.rs` |
+//! | `votes` | a leader has the votes of a quorum in its own term | `check/votes.rs` |
 //! | `terms` | members that talk to each other agree on the term | `check/terms.rs` |
 //! | `committed` | the committed entry at an index is the same for all members, for ever | `check/consensus.rs` |
 //! | `completeness` | a leader's log has all entries that were committed in earlier terms | `check/consensus.rs` |
@@ -68,6 +69,7 @@ pub mod space;
 pub mod starvation;
 pub mod terms;
 pub mod validation;
+pub mod votes;
 pub mod watch;
 
 /// A broken promise.

@@ -23,6 +23,7 @@ use crate::check::replication::Replication;
 use crate::check::space::Space;
 use crate::check::starvation::Starvation;
 use crate::check::terms::Terms;
+use crate::check::votes::Votes;
 use crate::check::{Verdict, Violation};
 use crate::clock::{Clock, WallClock};
 use crate::disk::SimDisk;
@@ -114,6 +115,7 @@ pub struct World {
     replication: Replication,
     starvation: Starvation,
     terms: Terms,
+    votes: Votes,
     /// `None` if members come and go.
     reads: Option<Reads>,
     /// States of diverged members: the index of the last applied entry, and the hash after it.
@@ -246,6 +248,7 @@ impl World {
             replication: Replication::new(setup.knobs.heartbeat),
             starvation: Starvation::new(setup.knobs.heartbeat),
             terms: Terms::default(),
+            votes: Votes::default(),
             diverged_states: BTreeSet::new(),
             leases: Leases::new(setup.knobs.election),
             locks: Locks::default(),

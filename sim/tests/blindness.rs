@@ -11,7 +11,7 @@ const SEEDS_MAX: u64 = 400;
 /// A mutant in an oracle, a mutant that this oracle notices, the duration of runs in seconds, and a seed in which no
 /// other oracle notices it.
 const CASES: [(Mutant, Mutant, u64, u64); 18] = [
-    (Mutant::AcceptTwoLeaders, Mutant::CountPreVotes, 10, 0),
+    (Mutant::AcceptTwoLeaders, Mutant::GiveUpOwnVote, 10, 0),
     (Mutant::AcceptIncompleteLeaderLog, Mutant::VoteForStaleLog, 10, 6),
     (Mutant::AcceptWrongMatchIndex, Mutant::AckBeforeDurable, 10, 8),
     (Mutant::AcceptMinorityCommit, Mutant::CountOwnUnsyncedEntries, 10, 0),

@@ -142,9 +142,16 @@ impl World {
             let terms_led = self.consensus.terms_led();
             self.consensus.check_status(member, id, &status)?;
             let is_new_leader = self.consensus.terms_led() > terms_led;
+            if is_new_leader {
+                self.votes.check_election(id, &status)?;
+            }
             self.membership.check_candidate(now, id, &status)?;
             if status.role == Role::Candidate {
                 self.may_reconnect_stalled_leader(now);
+                if self.has_late_frames() {
+                    let late = self.machines[member].late_frames.after_campaign();
+                    self.deliver_late(now, member, late);
+                }
             }
             if status.role == Role::Leader {
                 self.machines[member].has_led = true;

@@ -2,6 +2,7 @@
 //! delays hardly ever hit these moments:
 //! - Replies to a member's former process come when the next one has sent its first request. Each process numbers its
 //!   requests from the start.
+//! - Votes for a former candidate come when it campaigns again.
 //! - Acknowledgements to a former leader come when it leads again.
 //! - A forwarded proposal comes again after hundreds of later ones.
 //! - Appends that a follower has missed come while it stores the snapshot that replaces them.
@@ -29,6 +30,8 @@ pub(super) struct LateFrames {
     replies: Vec<Event>,
     former_replies: Vec<Event>,
     /// The last one from each machine.
+    votes: BTreeMap<usize, Event>,
+    /// The last one from each machine.
     acknowledgements: BTreeMap<usize, Event>,
     appends: VecDeque<Event>,
     forward: Option<Event>,
@@ -49,6 +52,9 @@ impl LateFrames {
         match summary {
             Summary::Short(ReadIndexReply { .. } | LeaderReply { .. }) if self.replies.len() < REPLIES_MAX => {
                 self.replies.push(frame());
+            }
+            Summary::Short(Raft(Message { body: Body::VoteReply { granted: true, .. }, .. })) => {
+                self.votes.insert(from, frame());
             }
             Summary::Short(Raft(Message { body: Body::Accepted { .. }, .. })) => {
                 self.acknowledgements.insert(from, frame());
@@ -76,6 +82,11 @@ impl LateFrames {
         let is_request =
             matches!(summary, Summary::Short(ReadIndex { .. } | FollowersReadIndex { .. } | LeaderRequest { .. }));
         if is_request { std::mem::take(&mut self.former_replies) } else { Vec::new() }
+    }
+
+    /// The frames that arrive when the process has become candidate.
+    pub(super) fn after_campaign(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.votes).into_values().collect()
     }
 
     /// The frames that arrive when the process has become leader.

@@ -113,6 +113,13 @@ impl World {
             Summary::Short(PeerMessage::Raft(Message { body: Body::Stale, .. })) => {
                 self.terms.observe_stale_sent(from, receiver)
             }
+            Summary::Short(PeerMessage::Raft(Message {
+                term, body: Body::VoteReply { granted: true, .. }, ..
+            })) => {
+                if let Some(voter) = self.machines[from].id {
+                    self.votes.observe_vote(voter, receiver, term);
+                }
+            }
             Summary::Append => self.replication.observe_sent(from, receiver, None),
             Summary::Chunk(ref chunk) => self.replication.observe_sent(from, receiver, Some(chunk.snapshot)),
             _ => {}

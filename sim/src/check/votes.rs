@@ -1,0 +1,77 @@
+//! `votes`: a member leads a term only if a quorum has voted for it in that term. (Raft §5.2)
+//!
+//! Otherwise a term may have two leaders, or one that lacks committed entries, but only if several rare things coincide.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::raft::Status;
+use quorate_core::{NodeId, Term};
+
+use super::{Verdict, Violation};
+
+/// For a candidate and a term: who has sent it a vote.
+#[derive(Debug, Default)]
+pub struct Votes(BTreeMap<(NodeId, Term), BTreeSet<NodeId>>);
+
+impl Votes {
+    /// `voter` sends its vote of this term to `candidate`.
+    pub fn observe_vote(&mut self, voter: NodeId, candidate: NodeId, term: Term) {
+        self.0.entry((candidate, term)).or_default().insert(voter);
+    }
+
+    /// The member `id` has just become leader.
+    ///
+    /// # Errors
+    /// Too few of the voters, or of the outgoing ones, have voted for it.
+    pub fn check_election(&mut self, id: NodeId, status: &Status) -> Verdict {
+        let mut votes = self.0.remove(&(id, status.term)).unwrap_or_default();
+        votes.insert(id);
+        let sets = [&status.config.voters, &status.config.outgoing];
+        let mut sets = sets.into_iter().filter(|voters| !voters.is_empty());
+        if sets.all(|voters| voters.keys().filter(|voter| votes.contains(voter)).count() > voters.len() / 2) {
+            return Ok(());
+        }
+        let text = format!("{id} leads term {} with the votes of {votes:?}, in {:?}", status.term, status.config);
+        Err(Violation::new("votes", text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::entry::{Configuration, RecoveryState};
+    use quorate_core::raft::Role;
+    use quorate_core::{Incarnation, LogIndex};
+
+    use super::*;
+
+    /// Whether member 1 may lead term 2 among these voters, after these votes: by whom, for whom, in which term.
+    fn is_elected(voters: &[u64], outgoing: &[u64], sent: &[(u64, u64, u64)]) -> bool {
+        let set = |ids: &[u64]| ids.iter().map(|id| (NodeId(*id), Incarnation(1))).collect();
+        let status = Status {
+            term: Term(2),
+            role: Role::Leader,
+            leader: Some(NodeId(1)),
+            recovery_state: RecoveryState::Normal,
+            commit: LogIndex(9),
+            last: LogIndex(9),
+            config: Configuration { voters: set(voters), outgoing: set(outgoing), ..Configuration::default() },
+        };
+        let mut votes = Votes::default();
+        for (voter, candidate, term) in sent {
+            votes.observe_vote(NodeId(*voter), NodeId(*candidate), Term(*term));
+        }
+        votes.check_election(NodeId(1), &status).is_ok()
+    }
+
+    #[test]
+    fn a_leader_needs_a_quorum_of_votes_for_itself_in_its_term() {
+        assert!(is_elected(&[1], &[], &[]));
+        assert!(is_elected(&[1, 2, 3], &[], &[(2, 1, 2)]));
+        assert!(!is_elected(&[1, 2, 3], &[], &[(2, 1, 1)]), "of an earlier term");
+        assert!(!is_elected(&[1, 2, 3], &[], &[(2, 3, 2)]), "for another member");
+        assert!(!is_elected(&[1, 2, 3], &[], &[(4, 1, 2)]), "of no voter");
+        assert!(!is_elected(&[1, 2, 3, 4], &[], &[(2, 1, 2), (2, 1, 2)]), "half is no majority");
+        assert!(!is_elected(&[1, 2, 3], &[1, 4, 5], &[(2, 1, 2)]), "none of the outgoing voters");
+        assert!(is_elected(&[1, 2, 3], &[1, 4, 5], &[(2, 1, 2), (5, 1, 2)]));
+    }
+}
