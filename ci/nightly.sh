@@ -28,7 +28,7 @@ part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
 # Failures still come down to stories, and the matrix counts right.
 part cargo test --release --locked -p quorate-sim --features mutants
 # Every planted mistake is still noticed, on the rest of the day's seeds: one try each. The slowest need about 200 CPU
-# seconds, so the default of 600 would fail by chance every few nights. A row that takes all its time runs some 4000 seeds.
+# seconds, so the default of 600 would fail by chance every few nights. A row that takes all its time runs some 5000 seeds.
 part cargo run --release --locked -p quorate-sim --features mutants -- mutants --tries 1 --cpu 1800 --from "$((day * 10000 + 4000))"
 part documented_example
 part env CHECK_PERF=1 QUORATE_CI=1 ci/etcdctl.sh
