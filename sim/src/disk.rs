@@ -266,7 +266,7 @@ impl SimDisk {
         if misplaced && other != file.current[from..to] {
             file.current[from..to].copy_from_slice(&other);
         } else {
-            file.current[offset] ^= bit;
+            file.flip(offset, bit);
         }
         file.durable.clone_from(&file.current);
         true
@@ -514,6 +514,22 @@ mod tests {
             }
         }
         assert!(kept > 5 && lost > 5, "{kept} {lost}");
+    }
+
+    #[test]
+    fn rot_does_not_repair_earlier_rot() {
+        for seed in 0..20 {
+            let (mut disk, name) = (SimDisk::new(), "0000000000000001.wal");
+            disk.create(name, 0).unwrap();
+            for offset in [0, 128] {
+                disk.write_at(name, offset, &[7; 128]).unwrap();
+                disk.sync(name).unwrap();
+            }
+            for _ in 0..2 {
+                assert!(disk.corrupt(&mut Rng::new(seed)));
+                assert_ne!(disk.read(name).unwrap(), [7; 256]);
+            }
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! A file of the simulated disk: what programs read, what is durable, and what a power cut makes of the difference.
 
+use std::collections::BTreeSet;
+
 use quorate_core::rng::Rng;
 
 pub(super) const PAGE: usize = 4_096;
@@ -29,6 +31,8 @@ pub(super) struct File {
     pub(super) followed: usize,
     /// The frames up to here are in the [`DurableLog`]. A start writes the last ones again.
     pub(super) logged: usize,
+    /// The bits that have rotted, as offset and mask.
+    flipped: BTreeSet<(usize, u8)>,
 }
 
 impl File {
@@ -58,6 +62,12 @@ impl File {
             }
             Self::apply(&mut self.durable, &change);
         }
+    }
+
+    /// Flips this bit, or the next one of its byte that has not been flipped yet: a second flip would repair the first.
+    pub(super) fn flip(&mut self, offset: usize, bit: u8) {
+        let unflipped = (0..u8::BITS).map(|by| bit.rotate_left(by)).find(|bit| self.flipped.insert((offset, *bit)));
+        self.current[offset] ^= unflipped.unwrap_or(bit);
     }
 
     /// A sync fails. Any pages may be durable, and the system does not write the others again by itself.
