@@ -53,6 +53,8 @@ pub mod audit;
 mod blindness;
 pub mod cache;
 pub mod consensus;
+#[cfg(test)]
+mod fixtures;
 pub mod header;
 pub mod leadership;
 pub mod lease;

@@ -92,23 +92,8 @@ impl Leadership {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::Incarnation;
-    use quorate_core::entry::{Configuration, RecoveryState};
-
     use super::*;
-
-    fn leader_of(voters: &[u64], outgoing: &[u64]) -> Status {
-        let set = |ids: &[u64]| ids.iter().map(|id| (NodeId(*id), Incarnation(1))).collect();
-        Status {
-            term: Term(2),
-            role: Role::Leader,
-            leader: Some(NodeId(1)),
-            recovery_state: RecoveryState::Normal,
-            commit: LogIndex(9),
-            last: LogIndex(9),
-            config: Configuration { voters: set(voters), outgoing: set(outgoing), ..Configuration::default() },
-        }
-    }
+    use crate::check::fixtures::leader_of;
 
     #[test]
     fn a_leader_must_step_down_without_a_quorum_of_each_set_of_voters() {

@@ -38,29 +38,16 @@ impl Votes {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::entry::{Configuration, RecoveryState};
-    use quorate_core::raft::Role;
-    use quorate_core::{Incarnation, LogIndex};
-
     use super::*;
+    use crate::check::fixtures::leader_of;
 
     /// Whether member 1 may lead term 2 among these voters, after these votes: by whom, for whom, in which term.
     fn is_elected(voters: &[u64], outgoing: &[u64], sent: &[(u64, u64, u64)]) -> bool {
-        let set = |ids: &[u64]| ids.iter().map(|id| (NodeId(*id), Incarnation(1))).collect();
-        let status = Status {
-            term: Term(2),
-            role: Role::Leader,
-            leader: Some(NodeId(1)),
-            recovery_state: RecoveryState::Normal,
-            commit: LogIndex(9),
-            last: LogIndex(9),
-            config: Configuration { voters: set(voters), outgoing: set(outgoing), ..Configuration::default() },
-        };
         let mut votes = Votes::default();
         for (voter, candidate, term) in sent {
             votes.observe_vote(NodeId(*voter), NodeId(*candidate), Term(*term));
         }
-        votes.check_election(NodeId(1), &status).is_ok()
+        votes.check_election(NodeId(1), &leader_of(voters, outgoing)).is_ok()
     }
 
     #[test]
