@@ -9,21 +9,13 @@ use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::quorate::peer::v1::MembersRequest;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 
-use crate::process::{Node, cluster, joiner};
+use crate::process::{Node, cluster, joiner, wait_for};
 
 fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
     let mut nodes = cluster(folder.path(), size);
     nodes.iter_mut().for_each(Node::start);
     nodes.iter_mut().for_each(|node| node.wait_ready(1));
     nodes
-}
-
-async fn wait_for(what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !holds().await {
-        assert!(Instant::now() < until, "{what}:\n{}", node.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 async fn put(node: &Node, key: &str, value: &str) {
@@ -218,7 +210,16 @@ async fn compacted(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
     nodes.iter_mut().for_each(|node| node.wait_ready(1));
     for n in 0..20 {
         put(&nodes[0], &format!("k{n}"), "v").await;
-        tokio::time::sleep(Duration::from_millis(50)).await; // It is flushed, one flush at a time.
+    }
+    for node in &nodes {
+        node.flush().await;
+    }
+    // A member compacts its log when it applies the next entry, and has synced that when it applies the one after.
+    for key in ["compacts", "syncs"] {
+        put(&nodes[0], key, "v").await;
+        for node in &nodes {
+            node.catch_up().await;
+        }
     }
     nodes
 }

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::process::{Node, cluster, try_http_get};
+use crate::process::{Node, cluster, try_http_get, wait_for};
 
 fn started(folder: &tempfile::TempDir, flags: &[(&str, &str)]) -> Vec<Node> {
     let mut nodes = cluster(folder.path(), 3);
@@ -47,19 +47,10 @@ async fn alarms(node: &Node) -> Vec<pb::AlarmMember> {
 }
 
 async fn hash(node: &Node) -> (u32, i64) {
-    // What was acknowledged before is applied there, too.
-    node.kv().await.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    node.catch_up().await;
     let mut client = MaintenanceClient::new(node.channel().await);
     let reply = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
     (reply.hash, reply.hash_revision)
-}
-
-async fn wait_for(what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !holds().await {
-        assert!(Instant::now() < until, "{what}:\n{}", node.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// `diverged` is excluded, rebuilt and readmitted; then it has what the others have, and no alarm is on.
@@ -139,11 +130,8 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     for n in 0..5 {
         nodes[0].kv().await.put(put("k", format!("v{n}"))).await.unwrap();
     }
-    // It is flushed in the background, one flush at a time, when something is applied.
-    for _ in 0..4 {
-        tokio::time::sleep(Duration::from_millis(400)).await;
-        nodes[2].kv().await.put(put("other", "v")).await.unwrap();
-    }
+    // Or it would apply the last puts again when it starts, over the spoilt values.
+    nodes[2].flush().await;
     nodes[2].kill();
     spoil(&nodes[2]);
     nodes[2].start();
@@ -267,10 +255,7 @@ async fn flip_a_bit(nodes: &[Node], damaged: usize) {
     };
     let value: Vec<u8> = (0..400_000).map(|_| byte()).collect();
     nodes[0].kv().await.put(put("k", value)).await.unwrap();
-    for _ in 0..4 {
-        tokio::time::sleep(Duration::from_millis(500)).await; // It is flushed.
-        nodes[0].kv().await.put(put("other", "v")).await.unwrap();
-    }
+    nodes[damaged].flush().await;
     assert!(!nodes[damaged].log().contains("damaged"), "{}", nodes[damaged].log());
     let (size, path) = largest(&generation(&nodes[damaged]));
     assert!(size > 300_000, "{}: {size} bytes", path.display());

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get, joiner, run};
+use crate::process::{Node, cluster, http_get, joiner, run, wait_for};
 
 fn started(folder: &tempfile::TempDir) -> Node {
     let mut node = cluster(folder.path(), 1).remove(0);
@@ -246,6 +246,12 @@ async fn leases_are_granted_and_renewed_and_delete_their_keys_when_they_end() {
     assert_eq!(refusal(gone), (Code::NotFound, "etcdserver: requested lease not found".to_owned()));
 }
 
+/// Waits until a client has put `key`, its place in the queue of a lock or an election.
+async fn is_queued(node: &Node, key: &'static str) {
+    let exists = async || node.kv().await.range(get(key)).await.unwrap().into_inner().count == 1;
+    wait_for("it does not queue up", node, exists).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_elections_queue_up() {
     let folder = tempfile::tempdir().unwrap();
@@ -259,6 +265,7 @@ async fn locks_and_elections_queue_up() {
     assert_eq!(&held.key[..], b"l/1");
     let mut second = lock.clone();
     let waiting = tokio::spawn(async move { second.lock(LockRequest { name: "l".into(), lease: 2 }).await });
+    is_queued(&node, "l/2").await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(!waiting.is_finished(), "the lock is held");
     lock.unlock(UnlockRequest { key: held.key }).await.unwrap();
@@ -266,7 +273,7 @@ async fn locks_and_elections_queue_up() {
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 3 }).await.unwrap();
     let mut third = lock.clone();
     let waiting = tokio::spawn(async move { third.lock(LockRequest { name: "l".into(), lease: 3 }).await });
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    is_queued(&node, "l/3").await;
     lease.lease_revoke(pb::LeaseRevokeRequest { id: 3 }).await.unwrap();
     lock.unlock(UnlockRequest { key: "l/2".into() }).await.unwrap();
     let expired = (Code::Unknown, "mutex: session is expired".to_owned());
@@ -281,6 +288,7 @@ async fn locks_and_elections_queue_up() {
     assert_eq!(&observed.message().await.unwrap().unwrap().kv.unwrap().value[..], b"one");
     let mut second = election.clone();
     let waiting = tokio::spawn(async move { second.campaign(campaign(2, "two")).await });
+    is_queued(&node, "e/2").await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(!waiting.is_finished(), "there is a leader");
     let resigned = election.resign(ResignRequest { leader: Some(leader) }).await.unwrap().into_inner();

@@ -10,7 +10,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::{Channel, Endpoint};
 
 /// One member: where it is reached and what it is started with.
@@ -129,7 +131,7 @@ impl Node {
     }
 
     /// Starts will join a cluster of `members`, in which this one has `id`.
-    pub(crate) fn joins(&mut self, members: &[quorate_api::etcdserverpb::Member], id: u64) {
+    pub(crate) fn joins(&mut self, members: &[pb::Member], id: u64) {
         let own = format!("{}={}", self.name, self.peer_url());
         let others = members.iter().filter(|member| member.id != id);
         let others = others.map(|member| format!("{}={}", member.name, member.peer_ur_ls[0]));
@@ -313,11 +315,31 @@ impl Node {
     pub(crate) async fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel().await)
     }
+
+    /// Waits until it has applied every write that was acknowledged, by a linearizable read.
+    pub(crate) async fn catch_up(&self) {
+        self.kv().await.range(pb::RangeRequest { key: "any".into(), ..Default::default() }).await.unwrap();
+    }
+
+    /// Waits until every write that was acknowledged is in its tables on disk: a defragmentation flushes first.
+    pub(crate) async fn flush(&self) {
+        self.catch_up().await;
+        MaintenanceClient::new(self.channel().await).defragment(pb::DefragmentRequest {}).await.unwrap();
+    }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
+    }
+}
+
+/// Waits until `holds` says so. After a minute it fails with `what` and the log of `node`.
+pub(crate) async fn wait_for(what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
+    let until = Instant::now() + Duration::from_secs(60);
+    while !holds().await {
+        assert!(Instant::now() < until, "{what}:\n{}", node.log());
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
