@@ -94,7 +94,11 @@ async fn each_reason_why_an_endpoint_cannot_be_used_is_told_apart() {
             "{endpoint} {flag}: {found}{error}"
         );
     }
-    assert_eq!(run(&plain.endpoint, &["doctor", "--user=root:right"]).0, Some(0));
+    // With the right password nothing is found, except that a busy machine is slow.
+    let (code, found, error) = run(&plain.endpoint, &["doctor", "-w", "json", "--user=root:right"]);
+    let findings = found.matches(r#""kind":""#).count();
+    assert_eq!(findings, found.matches(r#""kind":"slow-"#).count(), "{found}{error}");
+    assert_eq!(code, Some(i32::from(findings > 0)), "{found}{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
