@@ -79,6 +79,9 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
             return Ok(Some(anomaly));
         }
     }
+    if verdict.too_old > 0 {
+        eprintln!("{}: reads and watchers too old to judge: {}", file.display(), verdict.too_old);
+    }
     Ok(verdict.finish())
 }
 

@@ -20,8 +20,9 @@ const CHECK_ENTRIES: usize = 20_000;
 /// A write of unknown outcome may take effect for so long: while its member was stopped, or its entry was in the log of
 /// a member without a quorum. No fault lasts nearly as long.
 const LOST_AFTER_NANOS: u64 = 120_000_000_000;
-/// Nobody asks for older revisions than that before the newest one that an operation may have known.
-const REVISIONS_BACK: i64 = 2_000;
+/// So many revisions are kept for reads and watchers that are behind. No number is enough, since a member may lag by
+/// any: what is further behind is counted, and not judged.
+const REVISIONS_KEPT: i64 = 100_000;
 /// No client uses a lease for longer.
 const LEASE_USE_NANOS: u64 = 600_000_000_000;
 /// So many other calls that ran at the same time are shown with those of an anomaly.
@@ -35,8 +36,10 @@ pub(crate) struct Verdict {
     watchers: BTreeMap<u64, WatcherState>,
     /// The newest revision that may have been compacted.
     compacted: Revision,
-    /// Revisions that had been reached, and when, newest last.
-    reached: VecDeque<(u64, Revision)>,
+    /// [`REVISIONS_KEPT`]
+    revisions_kept: i64,
+    /// The oldest revision that the checker still has.
+    oldest: Revision,
     /// Until when each lease may be in use.
     leases: BTreeMap<LeaseId, u64>,
     unchecked: usize,
@@ -44,14 +47,20 @@ pub(crate) struct Verdict {
     /// Operations and watch events so far.
     pub(crate) operations: u64,
     pub(crate) events: u64,
+    /// Reads and watchers that were not judged, because the checker had discarded their revision.
+    pub(crate) too_old: u64,
 }
 
 #[derive(Debug)]
 struct WatcherState {
+    /// Without one it begins after the revision that its member has, which may be far behind.
+    start: Option<Revision>,
     watcher: Watcher,
     /// Responses that were not checked yet.
     waiting: VecDeque<watch::Response>,
     is_open: bool,
+    /// It begins at a revision that the checker has discarded.
+    is_too_old: bool,
 }
 
 /// A promise that a server broke, for people.
@@ -71,12 +80,14 @@ impl Default for Verdict {
             checker: Checker::default(),
             watchers: BTreeMap::new(),
             compacted: Revision(-1),
-            reached: VecDeque::new(),
+            revisions_kept: REVISIONS_KEPT,
+            oldest: Revision(1),
             leases: BTreeMap::new(),
             unchecked: 0,
             now: 0,
             operations: 0,
             events: 0,
+            too_old: 0,
         }
     }
 }
@@ -102,13 +113,17 @@ impl Verdict {
             Event::Answer { operation, reply } => {
                 let op = self.operation(*operation)?;
                 let response = wire::decode(&op, reply.clone());
-                self.reached(response.revision());
                 self.leases.extend(match (&op, &response) {
                     (_, Response::LeaseGrant(lease, _)) => Some((lease.id, at + LEASE_USE_NANOS)),
                     (Op::LeaseRevoke(lease), _) => Some((*lease, at)),
                     _ => None,
                 });
-                self.history.complete(OpId(*operation), at, response);
+                if past_read(&op, &response).is_some_and(|revision| revision < self.oldest) {
+                    self.too_old += 1;
+                    self.history.fail(OpId(*operation), at);
+                } else {
+                    self.history.complete(OpId(*operation), at, response);
+                }
             }
             Event::Refuse { operation, message } => {
                 self.operation(*operation)?;
@@ -126,9 +141,16 @@ impl Verdict {
                 self.history.unknown(OpId(*operation));
             }
             Event::Watch { watcher, request } => {
-                let create = pb::WatchCreateRequest::decode(request.clone())?;
-                let state =
-                    WatcherState { watcher: Watcher::new(asked(create)), waiting: VecDeque::new(), is_open: true };
+                let request = asked(pb::WatchCreateRequest::decode(request.clone())?);
+                let is_too_old = request.start.is_some_and(|start| start < self.oldest);
+                self.too_old += u64::from(is_too_old);
+                let state = WatcherState {
+                    start: request.start,
+                    watcher: Watcher::new(request),
+                    waiting: VecDeque::new(),
+                    is_open: true,
+                    is_too_old,
+                };
                 self.watchers.insert(*watcher, state);
             }
             Event::Notify { watcher, response } => {
@@ -159,9 +181,9 @@ impl Verdict {
         }
     }
 
-    fn reached(&mut self, revision: Revision) {
-        if self.reached.back().is_none_or(|(_, newest)| *newest < revision) {
-            self.reached.push_back((self.now, revision));
+    fn observe(&mut self, observation: Observation) {
+        if observation.revision() >= self.oldest {
+            self.history.observe(self.now, observation);
         }
     }
 
@@ -175,14 +197,20 @@ impl Verdict {
             } else {
                 Observation::Put(kv)
             };
-            self.history.observe(self.now, observation);
+            self.observe(observation);
         }
         self.events += message.events.len() as u64;
         if message.events.is_empty() && !message.created && !message.canceled {
-            self.history.observe(self.now, Observation::Revision(revision));
+            self.observe(Observation::Revision(revision));
         }
-        self.reached(revision);
         let state = self.watchers.get_mut(&watcher).with_context(|| format!("watcher {watcher} was not requested"))?;
+        if message.created && !message.canceled && state.start.is_none() && revision.next() < self.oldest {
+            state.is_too_old = true;
+            self.too_old += 1;
+        }
+        if state.is_too_old {
+            return Ok(());
+        }
         state.waiting.push_back(watch::Response {
             revision,
             created: message.created,
@@ -217,7 +245,7 @@ impl Verdict {
                 let response = state.waiting.pop_front().expect("just seen");
                 state.watcher.receive(truth, &response).map_err(violation)?;
             }
-            if is_end && state.is_open {
+            if is_end && state.is_open && !state.is_too_old {
                 state.watcher.must_have(truth, known).map_err(violation)?;
             }
         }
@@ -229,18 +257,23 @@ impl Verdict {
     fn checkpoint(&mut self, witness: Witness) {
         let oldest_waiting = self.history.operations().find(|(_, operation)| operation.completed.is_none());
         let since = oldest_waiting.map_or(self.now, |(_, operation)| operation.invoked.time).min(self.now);
-        while self.reached.get(1).is_some_and(|(at, _)| *at < since) {
-            self.reached.pop_front();
-        }
-        let asked = self.reached.front().map_or(Revision(1), |(_, revision)| Revision(revision.0 - REVISIONS_BACK));
-        let watched = self.watchers.values().map(|state| state.watcher.next().unwrap_or(Revision(1)));
+        let kept = Revision(witness.kv.revision().0 - self.revisions_kept);
+        self.oldest = self.oldest.max(self.mentioned().fold(kept, Revision::min));
         // A watcher with previous values mentions the revision before its next one.
-        let oldest_revision = Revision(watched.fold(asked, Revision::min).0 - 1).max(Revision(1));
+        let oldest_revision = Revision(self.oldest.0 - 1).max(Revision(1));
         let lost_before = self.now.saturating_sub(LOST_AFTER_NANOS);
         self.leases.retain(|_, until| *until >= since.min(lost_before));
         let is_lease_over = &|lease, _| !self.leases.contains_key(&lease);
         let watermarks = Watermarks { oldest_revision, lost_before, is_lease_over };
         self.checker.checkpoint(&mut self.history, witness, &watermarks);
+    }
+
+    /// The revisions that the next check may look at: it judges the end of the history again, and goes on with watchers.
+    fn mentioned(&self) -> impl Iterator<Item = Revision> {
+        let read = self.history.operations().filter_map(|(_, call)| past_read(&call.op, call.response()?));
+        let observed = self.history.observations().iter().map(Observation::revision);
+        let watchers = self.watchers.values().filter(|state| !state.is_too_old);
+        read.chain(observed).chain(watchers.map(|state| state.watcher.next().unwrap_or(Revision(1))))
     }
 
     fn anomaly(&self, text: String, offending: &[OpId]) -> Anomaly {
@@ -260,6 +293,12 @@ impl Verdict {
         };
         Anomaly { text, at: self.now, calls: calls.into_iter().map(span).collect() }
     }
+}
+
+/// The revision that a read has seen, if that may be any in the past: it named one, or it is serializable.
+fn past_read(op: &Op, response: &Response) -> Option<Revision> {
+    let Op::Range(range) = op else { return None };
+    range.revision.filter(|named| named.0 > 0).or_else(|| range.serializable.then(|| response.revision()))
 }
 
 fn asked(create: pb::WatchCreateRequest) -> watch::Request {
@@ -282,111 +321,4 @@ fn event(event: &mvccpb::Event) -> watch::Event {
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_core::Blob;
-    use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
-
-    use super::*;
-
-    /// A history that is written down entry by entry, a microsecond apart.
-    #[derive(Default)]
-    struct Script {
-        entries: Vec<Event>,
-        operations: u32,
-    }
-
-    impl Script {
-        fn call(&mut self, op: &Op, reply: impl prost::Message) {
-            let (path, request) = (wire::path(op).to_owned(), wire::encode(op));
-            self.entries.push(Event::Invoke { client: 1, path, request });
-            self.entries.push(Event::Answer { operation: self.operations, reply: reply.encode_to_vec().into() });
-            self.operations += 1;
-        }
-
-        fn put(&mut self, value: &'static str, revision: i64) {
-            let put = PutRequest {
-                key: "a".into(),
-                value: value.into(),
-                lease: None,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            };
-            self.call(&Op::Put(put), pb::PutResponse { header: header(revision), prev_kv: None });
-        }
-
-        fn delete(&mut self, revision: i64) {
-            let delete = DeleteRangeRequest { range: key(), prev_kv: false };
-            let reply = pb::DeleteRangeResponse { header: header(revision), deleted: 1, prev_kvs: Vec::new() };
-            self.call(&Op::DeleteRange(delete), reply);
-        }
-
-        fn watch(&mut self, from: i64, events: Vec<mvccpb::Event>) {
-            let create = pb::WatchCreateRequest { key: "a".into(), start_revision: from, ..Default::default() };
-            self.entries.push(Event::Watch { watcher: 0, request: create.encode_to_vec().into() });
-            let created = pb::WatchResponse { header: header(4), created: true, ..Default::default() };
-            let response = pb::WatchResponse { header: header(4), events, ..Default::default() };
-            for response in [created, response] {
-                self.entries.push(Event::Notify { watcher: 0, response: response.encode_to_vec().into() });
-            }
-        }
-
-        /// The anomaly's text, or nothing.
-        fn judge(self) -> String {
-            let mut verdict = Verdict::default();
-            for (event, at) in self.entries.into_iter().zip((0..).step_by(1000)) {
-                let anomaly = verdict.add(&Entry { at, event }).expect("a well-formed entry");
-                assert_eq!(anomaly, None, "too early");
-            }
-            verdict.finish().map_or_else(String::new, |anomaly| anomaly.text)
-        }
-    }
-
-    fn key() -> KeyRange {
-        KeyRange::Key(Blob::from("a"))
-    }
-
-    fn header(revision: i64) -> Option<pb::ResponseHeader> {
-        Some(pb::ResponseHeader { revision, ..Default::default() })
-    }
-
-    fn kv(value: &'static str, created: i64, modified: i64) -> mvccpb::KeyValue {
-        mvccpb::KeyValue {
-            key: "a".into(),
-            value: value.into(),
-            create_revision: created,
-            mod_revision: modified,
-            version: modified - created + 1,
-            lease: 0,
-        }
-    }
-
-    #[test]
-    fn a_read_that_misses_an_acknowledged_put_is_an_anomaly() {
-        for (found, is_right) in [("2", true), ("1", false)] {
-            let mut script = Script::default();
-            script.put("1", 2);
-            script.put("2", 3);
-            let kvs = vec![kv(found, 2, if is_right { 3 } else { 2 })];
-            let reply = pb::RangeResponse { header: header(3), kvs, more: false, count: 1 };
-            script.call(&Op::Range(RangeRequest::new(key())), reply);
-            assert_eq!(script.judge().is_empty(), is_right, "{found}");
-        }
-    }
-
-    #[test]
-    fn a_watcher_that_misses_the_delete_where_it_begins_shows_an_anomaly() {
-        let event = |kv, r#type| mvccpb::Event { r#type, kv: Some(kv), prev_kv: None };
-        let deleted = event(mvccpb::KeyValue { key: "a".into(), mod_revision: 3, ..Default::default() }, 1);
-        let put = event(kv("2", 4, 4), 0);
-        for (events, expected) in [(vec![deleted, put.clone()], ""), (vec![put], "expected the delete at 3")] {
-            let mut script = Script::default();
-            script.put("1", 2);
-            script.delete(3);
-            script.put("2", 4);
-            script.watch(3, events);
-            let anomaly = script.judge();
-            assert!(anomaly.contains(expected) && anomaly.is_empty() == expected.is_empty(), "{anomaly}");
-        }
-    }
-}
+mod tests;

@@ -36,6 +36,8 @@ pub(crate) struct Judgement {
     pub(crate) anomaly: Option<Anomaly>,
     pub(crate) operations: u64,
     pub(crate) events: u64,
+    /// [`Verdict::too_old`]
+    pub(crate) too_old: u64,
 }
 
 /// The thread that writes and judges.
@@ -147,7 +149,7 @@ fn judge_all(
     }
     let anomaly = anomaly.or_else(|| verdict.finish());
     history.file.flush()?;
-    Ok(Judgement { anomaly, operations: verdict.operations, events: verdict.events })
+    Ok(Judgement { anomaly, operations: verdict.operations, events: verdict.events, too_old: verdict.too_old })
 }
 
 /// The recorded history. A long one is a file without its beginning, and the part before.

@@ -75,9 +75,10 @@ impl Report {
     }
 
     fn summary(&self) -> String {
-        let Judgement { operations, events, .. } = self.judgement;
-        let workloads = self.workloads.join(", ");
-        format!("{operations} operations, {events} watch events, {} faults; {workloads}", self.episodes.len())
+        let Judgement { operations, events, too_old, .. } = self.judgement;
+        let (faults, workloads) = (self.episodes.len(), self.workloads.join(", "));
+        let summary = format!("{operations} operations, {events} watch events, {faults} faults; {workloads}");
+        if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to judge: {too_old}") }
     }
 
     /// Curves over time, with the faults as bands.
