@@ -19,7 +19,7 @@ use quorate_node::service::Method;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get};
+use crate::process::{Node, cluster, http_get, wait_for};
 
 /// The status of a call: gRPC's code and etcd's text.
 type Expected = (Code, &'static str);
@@ -501,4 +501,53 @@ async fn a_stream_ends_when_its_signed_token_expires() {
     tokio::time::sleep(std::time::Duration::from_millis(3200)).await; // It is valid until the end of a whole second.
     sender.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     assert_eq!(outcome(renewed.message().await), (INVALID.0, INVALID.1.to_owned()));
+}
+
+/// What the first calls without a token get of a member that is starting: a serializable read, and a watcher.
+async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::WatchResponse, Status>) {
+    wait_for("it does not listen", node, async || node.try_channel().await.is_some()).await;
+    let read =
+        async { outcome(unary(node.channel().await, "", pb::RangeRequest { serializable: true, ..get("a") }).await) };
+    let watch = async {
+        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut responses = WatchClient::new(node.channel().await).watch(tokio_stream::iter([create])).await?;
+        Ok(responses.get_mut().message().await?.expect("a response"))
+    };
+    tokio::join!(read, watch)
+}
+
+/// Regression: it served from its last flush, where authentication was off, and the watcher got all later events.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentication() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 3);
+    let kv = nodes[0].kv().await;
+    for _ in 0..10 {
+        let puts = (0..500).map(|_| async { kv.clone().put(put("a", "0")).await.unwrap() });
+        futures_util::future::join_all(puts).await;
+    }
+    secured(&nodes).await;
+    nodes[2].kill();
+    nodes[2].start();
+    let (read, watch) = first_anonymous_calls(&nodes[2]).await;
+    assert_eq!(read, (ANONYMOUS.0, ANONYMOUS.1.to_owned()));
+    assert!(watch.as_ref().unwrap().cancel_reason.ends_with(ANONYMOUS.1), "{watch:?}");
+}
+
+/// Regression: it said that there is no such key, and created the watcher.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 3);
+    secured(&nodes).await;
+    nodes.iter_mut().for_each(Node::kill);
+    std::fs::remove_dir_all(nodes[2].data_dir()).unwrap();
+    nodes[2].start();
+    let (read, watch) = first_anonymous_calls(&nodes[2]).await;
+    assert_eq!((read.0, outcome(watch).0), (Code::Unavailable, Code::Unavailable), "{read:?}");
+    // It says how it is, though.
+    unary(nodes[2].channel().await, "", pb::StatusRequest {}).await.unwrap();
+    unary(nodes[2].channel().await, "", pb::MemberListRequest { linearizable: false }).await.unwrap();
+    assert!(http_get(nodes[2].client_port, "/livez").starts_with("HTTP/1.1 200"));
 }

@@ -3,6 +3,7 @@
 mod admission;
 mod any_call;
 mod caller;
+mod catch_up;
 mod election;
 pub mod exchange;
 mod health;
@@ -34,6 +35,7 @@ use tonic::server::Grpc;
 
 use self::any_call::{AnyCall, decode};
 pub use self::caller::Caller;
+pub use self::catch_up::CatchUp;
 pub use self::message::Reply;
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
@@ -64,6 +66,8 @@ pub struct Server<S> {
     pub slow: SlowRequests,
     /// Sends a span of each call, if that is on.
     pub spans: Option<Spans>,
+    /// Calls wait for it.
+    pub catch_up: Arc<CatchUp>,
 }
 
 /// The member's state of one moment, kept for as long as it is needed.

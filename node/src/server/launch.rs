@@ -96,6 +96,7 @@ const READY_PAUSE: Duration = Duration::from_millis(10);
 /// A member that serves.
 pub struct Running {
     member: Member<Rows>,
+    catch_up: Arc<grpc::CatchUp>,
     servers: JoinSet<()>,
     helpers: Vec<tokio::task::AbortHandle>,
     directory: Arc<Directory>,
@@ -175,8 +176,16 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
 
     let (settings, slow) = (settings(config), SlowRequests::new(config.slow));
-    let parts = Server { member: member.clone(), settings, metrics, authenticator, slow, spans: spans.clone() };
-    let server = Arc::new(parts);
+    let catch_up = Arc::new(grpc::CatchUp::begin());
+    let server = Arc::new(Server {
+        member: member.clone(),
+        settings,
+        metrics,
+        authenticator,
+        slow,
+        spans: spans.clone(),
+        catch_up: Arc::clone(&catch_up),
+    });
     let mut servers = JoinSet::new();
     let mut helpers = vec![
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
@@ -218,18 +227,19 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
         info!(address = listener.address(), "serving metrics");
         servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
     }
-    Ok(Running { member, servers, helpers, directory, data_dir, spans })
+    Ok(Running { member, catch_up, servers, helpers, directory, data_dir, spans })
 }
 
 impl Running {
     /// Returns once the member has a leader and has answered a linearizable read: it can serve everything. Keeps the
     /// member alive until then, or until it is dropped.
     pub fn ready(&self) -> Boxed<'static, ()> {
-        let member = self.member.clone();
+        let (member, catch_up) = (self.member.clone(), Arc::clone(&self.catch_up));
         Box::pin(async move {
             while member.request(Request::ReadIndex).await.is_err() {
                 tokio::time::sleep(READY_PAUSE).await; // A member whose state is wrong answers at once.
             }
+            catch_up.finish();
             // A learner may be promoted now: the leader counts what it has acknowledged, which is what is durable.
             while member.with_raft(|raft| raft.durable() < raft.status().commit) {
                 tokio::time::sleep(READY_PAUSE).await;

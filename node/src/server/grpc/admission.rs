@@ -19,9 +19,9 @@ pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: 
     let server = Arc::clone(server);
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
         let server = Arc::clone(&server);
-        let (is_snapshot, wants_leader) = (request.uri().path() == stream::SNAPSHOT, wants_leader(request.headers()));
+        let (uri, wants_leader) = (request.uri().clone(), wants_leader(request.headers()));
         async move {
-            match server.admit(is_snapshot, wants_leader).await {
+            match server.admit(uri.path(), wants_leader).await {
                 Err(error) => tonic::Status::from(Status::from(error)).into_http(),
                 Ok(()) => next.run(request).await,
             }
@@ -30,8 +30,10 @@ pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: 
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    async fn admit(&self, is_snapshot: bool, wants_leader: bool) -> Result<(), Error> {
-        service::admit(is_snapshot, &self.snapshot().state())?;
-        self.check_leader(wants_leader).await
+    async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
+        service::admit(path == stream::SNAPSHOT, &self.snapshot().state())?;
+        self.check_leader(wants_leader).await?;
+        // Whatever the reason, clients are to try elsewhere: at "no leader" they end their watches for good.
+        self.caught_up(path).await.map_err(|error| if error == Error::Stopped { error } else { Error::Unhealthy })
     }
 }

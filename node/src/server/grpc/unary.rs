@@ -102,6 +102,7 @@ impl<S: Rows + Send + Sync + 'static> tonic::server::UnaryService<Bytes> for Una
             let request = request.into_inner();
             metrics.received(request.len());
             leader.map_err(Status::from)?;
+            server.caught_up(METHODS[method].0).await.map_err(Status::from)?;
             let (call, subject) = decode(request, caller.is_anonymous())?;
             let reply = server.answer(&caller, method, subject, call).await?;
             metrics.sent(reply.encoded_len());
