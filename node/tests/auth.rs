@@ -19,7 +19,7 @@ use quorate_node::service::Method;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::process::{Node, cluster, http_get};
 
 /// The status of a call: gRPC's code and etcd's text.
 type Expected = (Code, &'static str);
@@ -505,7 +505,7 @@ async fn a_stream_ends_when_its_signed_token_expires() {
 
 /// What the first calls without a token get of a member that is starting: a serializable read, and a watcher.
 async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::WatchResponse, Status>) {
-    wait_for("it does not listen", node, async || node.try_channel().await.is_some()).await;
+    node.wait_listening().await;
     let read =
         async { outcome(unary(node.channel().await, "", pb::RangeRequest { serializable: true, ..get("a") }).await) };
     let watch = async {
@@ -517,7 +517,7 @@ async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::Watch
     tokio::join!(read, watch)
 }
 
-/// Regression: it served from its last flush, where authentication was off, and the watcher got all later events.
+/// Regression: it served from its last flush, where authentication was off.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentication() {
     let folder = tempfile::tempdir().unwrap();

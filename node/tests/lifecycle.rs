@@ -12,7 +12,7 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::StreamExt as _;
 
-use crate::process::{Node, cluster, http_get, joiner, wait_for};
+use crate::process::{Node, cluster, http_get, joiner};
 
 async fn members(node: &Node) -> Vec<pb::Member> {
     let mut client = ClusterClient::new(node.channel().await);
@@ -162,7 +162,7 @@ async fn a_member_that_starts_without_a_quorum_serves_what_its_log_has_committed
     put("its log says that the others are committed".into()).await;
     nodes.iter_mut().for_each(Node::kill);
     nodes[0].start();
-    wait_for("it does not listen", &nodes[0], async || nodes[0].try_channel().await.is_some()).await;
+    nodes[0].wait_listening().await;
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), serializable: true, ..Default::default() };
     assert_eq!(nodes[0].kv().await.range(all).await.unwrap().into_inner().count, 5000);
 }
@@ -178,12 +178,8 @@ async fn a_watch_that_wants_a_leader_waits_for_a_starting_member() {
         node.terminate();
     }
     nodes[0].start();
-    let channel = loop {
-        if let Some(channel) = nodes[0].try_channel().await {
-            break channel;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
+    nodes[0].wait_listening().await;
+    let channel = nodes[0].channel().await;
     let watch = tokio::spawn(async move {
         loop {
             let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };

@@ -168,7 +168,7 @@ async fn a_restored_cluster_begins_with_a_majority_and_the_last_member_joins() {
     restored(&nodes, &file);
     // Alone it serves what it was restored with.
     nodes[0].start();
-    nodes[0].wait_log("serving client traffic");
+    nodes[0].wait_listening().await;
     let old = pb::RangeRequest { key: "old".into(), serializable: true, ..Default::default() };
     assert_eq!(nodes[0].kv().await.range(old).await.unwrap().into_inner().count, 1);
     started(&mut nodes[1..2], 1);

@@ -169,6 +169,11 @@ impl Node {
         Endpoint::from_shared(format!("http://127.0.0.1:{}", self.client_port)).unwrap().connect().await.ok()
     }
 
+    /// Waits until its client port takes connections, which is before it serves.
+    pub(crate) async fn wait_listening(&self) {
+        wait_for("it does not listen", self, async || self.try_channel().await.is_some()).await;
+    }
+
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.folder.join(format!("{}.etcd", self.name))
     }
