@@ -267,9 +267,9 @@ impl Backend for FjallBackend {
     /// Has the memtable written out; then all tables are merged until each row is there once.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.freeze()?;
-        let (tree, applied) = (Arc::clone(&self.tree), self.applied);
+        let (tree, frozen) = (Arc::clone(&self.tree), self.tree.frozen_count());
         Ok(Box::new(move || {
-            tree.wait_durable(applied)?;
+            tree.wait_flushed(frozen)?;
             tree.defragment()?;
             Ok(tree.disk_bytes())
         }))

@@ -336,6 +336,23 @@ fn a_defragmentation_gives_space_back_at_once() {
     assert!(reported.abs_diff(after) < after / 4, "{reported} bytes are said to be used, {after} are");
 }
 
+/// Regression: a compaction removes rows without a new index, and a defragmentation waited only for the index to be durable.
+#[test]
+fn a_defragmentation_takes_in_batches_at_an_index_that_is_durable_already() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backend = backend(folder.path(), Options::default());
+    let mut state = 1;
+    for applied in (1..=5).map(LogIndex) {
+        let batch: Vec<_> = (0..100).map(|key| put(key, noise(&mut state))).collect();
+        backend.commit(applied, &batch).unwrap();
+        let before = backend.defragment().unwrap()().unwrap();
+        let removals: Vec<_> = batch.into_iter().skip(1).map(|row| RowWrite { value: None, ..row }).collect();
+        backend.commit(applied, &removals).unwrap();
+        let after = backend.defragment().unwrap()().unwrap();
+        assert!(after < before / 10, "{before} bytes for 100 rows, {after} for one");
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Rows and the length of their values; 0 removes them.

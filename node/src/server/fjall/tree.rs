@@ -92,6 +92,9 @@ struct State {
     is_closing: bool,
     /// Why a thread has ended.
     failure: Option<String>,
+    /// Memtables that were frozen, and how many of them are in tables.
+    frozen: u64,
+    flushed: u64,
     /// Defragmentations that were asked for, and how many of them are done.
     asked: u64,
     done: u64,
@@ -209,8 +212,13 @@ impl Tree {
             frozen: std::iter::once(frozen).chain(view.frozen.iter().cloned()).collect(),
             tables: Arc::clone(&view.tables),
         });
-        self.change(|_| ());
+        self.change(|state| state.frozen += 1);
         Ok(())
+    }
+
+    /// How many memtables were frozen so far.
+    pub(super) fn frozen_count(&self) -> u64 {
+        self.state().frozen
     }
 
     /// Writes memtables out, the oldest first.
@@ -226,7 +234,7 @@ impl Tree {
             let Some(tables) = self.write(rows, 0)? else { return Ok(()) };
             self.install(&[], tables, 0, |frozen| drop(frozen.pop()))?;
             self.set_durable(frozen.applied);
-            self.change(|_| ());
+            self.change(|state| state.flushed += 1);
         }
         Ok(())
     }
@@ -400,9 +408,10 @@ impl Tree {
         state.done == state.asked
     }
 
-    /// Waits until everything up to `applied` is in tables, or the tree is being closed.
-    pub(super) fn wait_durable(&self, applied: LogIndex) -> Result<(), BackendError> {
-        match self.wait(|_, _| (self.durable() >= applied).then_some(())) {
+    /// Waits until the first `count` memtables are in tables, or the tree is being closed. [`Tree::durable`] does not tell:
+    /// a compaction commits its batches at an index that may be durable already.
+    pub(super) fn wait_flushed(&self, count: u64) -> Result<(), BackendError> {
+        match self.wait(|_, state| (state.flushed >= count).then_some(())) {
             Some(()) => Ok(()),
             None => self.check(),
         }
