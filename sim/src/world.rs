@@ -69,6 +69,7 @@ mod nemesis;
 mod operators;
 pub(crate) mod reseed;
 mod script;
+mod snapshot_allowance;
 mod traffic;
 mod transitions;
 
@@ -132,6 +133,7 @@ pub struct World {
     /// When the nemesis last injected a fault that can delay members.
     last_disruption: Nanos,
     final_phase: final_phase::FinalPhase,
+    snapshot_allowance: snapshot_allowance::SnapshotAllowance,
     /// Counters of what happened.
     pub totals: Totals,
     /// What a process asked for. `None` while it is being performed.
@@ -262,6 +264,7 @@ impl World {
             links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
             last_disruption: 0,
             final_phase: final_phase::FinalPhase::default(),
+            snapshot_allowance: snapshot_allowance::SnapshotAllowance::default(),
             totals: Totals::default(),
             actions: None,
             client_actions: recording.client_actions.then(Vec::new),

@@ -3,7 +3,7 @@
 use quorate_sim::run::run;
 use quorate_sim::schedule;
 use quorate_sim::swarm::Setup;
-use quorate_sim::time::SECOND;
+use quorate_sim::time::{MILLI, SECOND};
 
 fn expect_no_violation(setup: Setup, lines: &str) {
     let file = schedule::parse(lines).expect("an accepted schedule");
@@ -46,4 +46,19 @@ fn divergence_is_skipped_in_clusters_with_an_operator() {
             "3000000us state-bit-rot member=0\n4000000us divergence member=1\n6000000us divergence member=2",
         );
     }
+}
+
+/// The state has hundreds of chunks, and each takes several turns of a slow applier.
+#[test]
+fn a_snapshot_may_take_longer_than_all_other_recovery() {
+    let is_plain = |setup: &Setup| {
+        let has_others = setup.churn.is_some() || setup.contest.is_some() || setup.control_plane.is_some();
+        setup.members == 3 && setup.late_start.is_none() && !setup.policies.has_operator() && !has_others
+    };
+    let mut setup = (0..).map(seed).find(is_plain).expect("one in many");
+    (setup.latencies.apply, setup.knobs.apply_inputs_max, setup.knobs.history_bytes_max) = (20 * MILLI, 1_000, 1 << 20);
+    (setup.knobs.slices.chunk_bytes, setup.knobs.slices.batch_entries, setup.mix.compactions) = (1, 2_048, 0);
+    (setup.knobs.catchup_entries, setup.knobs.flush_batches, setup.knobs.election) = (1, 1, SECOND);
+    (setup.knobs.heartbeat, setup.mix.puts) = (100 * MILLI, 100);
+    expect_no_violation(setup, "9900000us wipe member=2 down=1000us");
 }

@@ -267,7 +267,8 @@ impl World {
                 }
                 self.check_installed_snapshot(member, index, hash)?;
             }
-            replica::Input::SnapshotWritten { .. } => {
+            replica::Input::SnapshotWritten { sequence, .. } => {
+                self.allow_time_for_chunk(member, sequence);
                 self.extend_idle_read(now);
                 self.may_disrupt_transition(now, member, 20);
             }

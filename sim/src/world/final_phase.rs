@@ -130,6 +130,11 @@ impl FinalPhase {
         self.deadline = until;
     }
 
+    /// Moves the deadline of the present step by `span`.
+    pub(super) fn extend_deadline(&mut self, span: Nanos) {
+        self.deadline += span;
+    }
+
     /// Whether the present step has taken too long.
     pub(super) fn is_late(&self, now: Nanos) -> bool {
         now > self.deadline
