@@ -56,7 +56,7 @@ pub(super) struct Progress {
     pub(super) is_heard: bool,
     /// A snapshot is being sent to it: no other one is started.
     pub(super) is_sending_snapshot: bool,
-    /// Log entries after this index are kept for it, to be sent after the snapshot.
+    /// Log entries after this index are kept for it, from the start of a snapshot until it has caught up.
     pub(super) kept_after: Option<LogIndex>,
     /// Bytes of the snapshot that it has stored so far.
     pub(super) snapshot_bytes: u64,
@@ -200,9 +200,12 @@ impl Progress {
             }
             _ => {}
         }
-        if self.state == ProgressState::Replicate && self.kept_after.is_some_and(|kept| kept <= self.matched) {
-            self.kept_after = None;
-        }
+    }
+
+    /// The leader has applied the log up to `applied`. Stops keeping the entries that the follower has, and stops keeping
+    /// any once it has caught up. Until then it needs the entries that were written while its snapshot was sent.
+    pub(super) fn release_kept_entries(&mut self, applied: LogIndex) {
+        self.kept_after = self.kept_after.filter(|_| self.matched < applied).map(|kept| kept.max(self.matched));
     }
 
     /// The follower's log does not agree with ours at `prev`, but may agree at `hint`.
@@ -261,7 +264,7 @@ impl Progress {
     pub(super) fn snapshot_ended(&mut self, index: Option<LogIndex>) {
         self.is_sending_snapshot &= index.is_none() && mutant::is_on(Mutant::KeepSendingFailedSnapshot);
         reach!(SnapshotFailed if index.is_none());
-        if index.is_none() || self.kept_after.is_some_and(|kept| kept <= self.matched) {
+        if index.is_none() {
             self.kept_after = None;
         }
         if self.state == ProgressState::Snapshot {

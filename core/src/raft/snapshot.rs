@@ -9,7 +9,7 @@ use crate::entry::{Configuration, Record, RecoveryState};
 use crate::mutant::{self, Mutant};
 use crate::{Generation, LogIndex, NodeId, Term};
 
-/// For a follower that is receiving a snapshot, at most this many times [`super::Config::catchup_bytes`] are kept...
+/// For a follower that catches up through a snapshot, at most this many times [`super::Config::catchup_bytes`] are kept...
 const KEPT_CATCHUPS_MAX: u64 = 4;
 /// ...and this many times the bytes of the snapshot that it has stored so far. Without the latter, a large snapshot
 /// would never be of use while clients write. One that arrives at less than half the rate at which the log grows is of
@@ -28,8 +28,11 @@ impl Raft {
             return; // Likewise, since nothing is applied on top of a snapshot before that is durable.
         }
         self.log.set_applied(index);
+        for progress in self.leader.iter_mut().flat_map(|leader| leader.peers.values_mut()) {
+            progress.release_kept_entries(index);
+        }
         let config = &self.config;
-        // Entries after a snapshot that is being sent are kept, unless its receiver is gone or memory runs short.
+        // Entries after a snapshot are kept until its receiver has caught up, unless it is gone or memory runs short.
         // Sending a snapshot is given up when it makes no progress; until then a follower that pauses for a moment need
         // not start over.
         let is_active = |it: &Progress| it.is_sending_snapshot || it.is_recently_active(self.now, config);
