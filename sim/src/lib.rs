@@ -40,6 +40,7 @@ pub mod schedule;
 pub mod script;
 pub mod shrink;
 pub mod swarm;
+pub mod text_file;
 pub mod time;
 pub mod timeline;
 pub mod trace;

@@ -1,6 +1,6 @@
 //! `quorate-sim`: runs one seed and explains it, or many seeds until the first that fails.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,6 +17,7 @@ use quorate_sim::run::{run, run_recorded};
 use quorate_sim::schedule;
 use quorate_sim::shrink::{Shrunk, shrink};
 use quorate_sim::swarm::Setup;
+use quorate_sim::text_file;
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::timeline;
 
@@ -237,7 +238,8 @@ fn drawn(arguments: &Arguments, seed: u64) -> Setup {
 fn setup(arguments: &Arguments, seed: u64) -> anyhow::Result<Setup> {
     let mut setup = drawn(arguments, seed);
     if let Some(path) = &arguments.schedule {
-        let text = fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+        let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
+        let text = text.with_context(|| format!("reading {}", path.display()))?;
         let file = schedule::parse(&text).with_context(|| format!("in {}", path.display()))?;
         if let Some(other) = file.seed.filter(|other| *other != seed) {
             anyhow::bail!(

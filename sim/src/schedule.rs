@@ -7,7 +7,7 @@ use crate::time::{MICRO, Nanos};
 
 mod file;
 
-pub use file::{ParseError, ScheduleFile, parse};
+pub use file::{FILE_BYTES_MAX, ParseError, ScheduleFile, parse};
 
 /// What is wrong with a [straggler](Fault::Straggler).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

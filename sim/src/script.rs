@@ -18,8 +18,10 @@ use crate::call::Rpc;
 use crate::time::{MICRO, Nanos};
 use crate::wire;
 use crate::workload::Token;
+use crate::workload::client::{ClientRequest, lease_request};
 use crate::workload::credentials::Credentials;
 use crate::workload::operator::Task;
+use crate::workload::watcher::Watcher;
 
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,6 +115,19 @@ pub enum RequestKind {
     TimeToLive(LeaseId),
 }
 
+impl RequestKind {
+    /// The request as a simulated client sends it.
+    fn encode(self) -> Bytes {
+        let request = match self {
+            Self::Task(Task::Op(op)) => return wire::encode(&op).1,
+            Self::Task(Task::Background(task)) => ClientRequest::Background(task),
+            Self::KeepAlive(lease) => ClientRequest::KeepAlive(lease),
+            Self::TimeToLive(lease) => ClientRequest::TimeToLive(lease),
+        };
+        lease_request(&request).expect("not an operation").1
+    }
+}
+
 /// The methods that a script may name.
 const METHODS: [Rpc; 30] = [
     Rpc::Range,
@@ -203,8 +218,8 @@ impl FromStr for ClientAction {
     type Err = String;
 
     fn from_str(line: &str) -> Result<Self, String> {
-        let line = line.split_once('#').map_or(line, |(action, _comment)| action);
-        let mut words = line.split_whitespace();
+        // A comment begins with a word. Inside a word, `#` is an error.
+        let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         let at = span(words.next().unwrap_or_default())?;
         let verb = words.next().unwrap_or_default();
         let (mut client, mut member, mut patience, mut request, mut new) = (None, None, None, None, Vec::new());
@@ -226,7 +241,8 @@ impl FromStr for ClientAction {
                 }
                 "new" if matches!(verb, "watch" | "watch-more") => {
                     let create = unhex(value)?;
-                    pb::WatchCreateRequest::decode(create.clone()).map_err(|error| format!("{word}: {error}"))?;
+                    let watcher = Watcher::from_create(create.clone()).map_err(|error| format!("{word}: {error}"))?;
+                    check_unchanged(word, &create, &watcher.create().encode_to_vec())?;
                     new.push(create);
                     false
                 }
@@ -234,9 +250,9 @@ impl FromStr for ClientAction {
                     let method = METHODS.iter().find(|method| verb == "ask" && format!("{method:?}") == name);
                     let rpc = method.ok_or_else(|| format!("{verb} has no {name}="))?;
                     let bytes = unhex(value)?;
-                    if decode_request(*rpc, &bytes).is_none() {
-                        return Err(format!("{value} is no request of {name}"));
-                    }
+                    let decoded =
+                        decode_request(*rpc, &bytes).ok_or_else(|| format!("{value} is no request of {name}"))?;
+                    check_unchanged(word, &bytes, &decoded.encode())?;
                     request.replace((*rpc, bytes)).is_some()
                 }
             };
@@ -282,6 +298,11 @@ pub fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
             None => RequestKind::Task(Task::Background(wire::background_task(rpc, bytes)?)),
         },
     })
+}
+
+/// Clients decode a request of a script and encode it again. That must not drop or change a field.
+fn check_unchanged(word: &str, written: &[u8], sent: &[u8]) -> Result<(), String> {
+    if written == sent { Ok(()) } else { Err(format!("{word}: a simulated client would send {} instead", Hex(sent))) }
 }
 
 fn span(text: &str) -> Result<Nanos, String> {
@@ -461,6 +482,21 @@ mod tests {
             ("5us ask client=1 member=1 patience=1us fry=00", "ask has no fry="),
             ("5us ask client=1 member=1 patience=1us Put=0", "0 is not hex"),
             ("5us ask client=1 member=1 patience=1us Put=ff", "ff is no request of Put"),
+            ("5us ask client=1 member=1 patience=1us Put=0a016b#1201", "0a016b#1201 is not hex"),
+            // A physical compaction, a request with an unknown field, and a watcher with an unknown filter.
+            (
+                "5us ask client=1 member=1 patience=1us Compact=08021001",
+                "Compact=08021001: a simulated client would send 0802 instead",
+            ),
+            (
+                "5us ask client=1 member=1 patience=1us Put=0a016b7801",
+                "Put=0a016b7801: a simulated client would send 0a016b instead",
+            ),
+            (
+                "5us watch-more client=1 new=0a016b2a0107",
+                "new=0a016b2a0107: a simulated client would send 0a016b instead",
+            ),
+            ("5us ask client=1 member=1 patience=1us Alarm=0802", "0802 is no request of Alarm"),
             ("5us watch client=1 client=1 member=2", "client= twice"),
             ("5us progress member=1", "progress has no member="),
             ("soon progress client=1", "soon is not a span in us"),

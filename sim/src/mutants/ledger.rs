@@ -2,14 +2,18 @@
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::str::FromStr;
 
 use quorate_core::mutant::Mutant;
 
 use super::Effort;
+use crate::text_file;
 use crate::trace::Digest;
+
+/// Maximum size of a ledger: about a million tries.
+const LEDGER_BYTES_MAX: u64 = 64 << 20;
 
 /// One try to kill a mutant.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +60,7 @@ impl FromStr for Line {
         fn read<T: FromStr>(word: &str) -> Option<T> {
             word.parse().ok()
         }
+        let seconds = |word: &str| read(word).filter(|seconds: &f64| seconds.is_finite() && *seconds >= 0.0);
         let read_words = || {
             let words: Vec<&str> = line.split_whitespace().collect();
             let [build, from, cpu_seconds_max, mutant, number, oracle, seeds, seed, cpu_seconds] = words[..] else {
@@ -67,10 +72,10 @@ impl FromStr for Line {
                 oracle: (oracle != "-").then(|| oracle.into()),
                 seeds: read(seeds)?,
                 seed: read(seed)?,
-                cpu_seconds: read(cpu_seconds)?,
+                cpu_seconds: seconds(cpu_seconds)?,
             };
             let build = u64::from_str_radix(build, 16).ok()?;
-            Some(Self { build, from: read(from)?, cpu_seconds_max: read(cpu_seconds_max)?, made })
+            Some(Self { build, from: read(from)?, cpu_seconds_max: seconds(cpu_seconds_max)?, made })
         };
         read_words().ok_or_else(|| format!("{line:?} is no line of a ledger of this version: name another file"))
     }
@@ -99,14 +104,17 @@ impl Ledger {
 
     fn read(path: &Path, build: u64) -> io::Result<Self> {
         let no_ledger = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
-        let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
-        let mut text = String::new();
-        file.read_to_string(&mut text)?;
+        let file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
+        let text = text_file::read(&file, LEDGER_BYTES_MAX)?;
         // Lines are written as a whole. One without its end is what an interrupted write has left.
         let (whole, torn) = text.split_at(text.rfind('\n').map_or(0, |end| end + 1));
         let mut lines = whole.lines().map(str::parse).collect::<Result<Vec<Line>, _>>().map_err(no_ledger)?;
-        if !torn.bytes().take(16).all(|byte| byte.is_ascii_hexdigit()) {
-            // It is not the beginning of a ledger's line either.
+        // Without a whole line, only the ID of this build shows that the file is a ledger, and may be truncated.
+        let is_of_a_ledger = match whole {
+            "" => torn.bytes().zip(format!("{build:016x} ").bytes()).all(|(found, expected)| found == expected),
+            _ => torn.bytes().take(16).all(|byte| byte.is_ascii_hexdigit()),
+        };
+        if !is_of_a_ledger {
             return Err(no_ledger(format!("{torn:?} is no line of a ledger: name another file")));
         }
         file.set_len(whole.len() as u64)?;
@@ -161,7 +169,12 @@ mod tests {
             let line = Line { build: 9, from: u64::MAX, cpu_seconds_max: 0.1, made: Try { oracle, ..made() } };
             assert_eq!(line.to_string().parse(), Ok(line));
         }
-        for line in ["R01 2", "R01 2 completeness 7 200006 1.25", "x 0 600 R01 2 completeness 7 200006 1.25"] {
+        for line in [
+            "R01 2",
+            "R01 2 completeness 7 200006 1.25",
+            "x 0 600 R01 2 completeness 7 200006 1.25",
+            "9 0 600 R01 2 - 7 200006 NaN",
+        ] {
             assert!(line.parse::<Line>().is_err(), "{line}");
         }
     }
@@ -199,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_file_that_is_not_a_ledger_is_not_changed() {
-        for text in ["a shopping list", "milk\n", "R01 0 leader 1 0 9.00\n"] {
+        for text in ["a shopping list", "1234", "0123456789abcdef is my key", "milk\n", "R01 0 leader 1 0 9.00\n"] {
             let path = ledger("other", text);
             assert!(Ledger::read(&path, 1).is_err(), "{text}");
             assert_eq!(fs::read_to_string(&path).expect("it is there"), text);

@@ -1,5 +1,6 @@
 //! Schedule files: how their lines are written and parsed.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::mem::discriminant;
 use std::str::FromStr;
@@ -10,6 +11,12 @@ use crate::network::LinkSelector;
 use crate::script::{self, ActionKind, ClientAction};
 use crate::time::{MICRO, Nanos, SECOND};
 
+/// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
+pub const FILE_BYTES_MAX: u64 = 256 << 20;
+/// Maximum length of a line: several times the largest request, which is written in hex.
+const LINE_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of `name=value` fields of a fault: more than any fault has.
+const FIELDS_MAX: usize = 16;
 /// Maximum of all spans: a day, as long as the longest run.
 const SPAN_MAX: Nanos = 86_400 * SECOND;
 /// Maximum factor of a fault that slows something down: ten times what a seed draws.
@@ -71,11 +78,7 @@ pub fn parse(text: &str) -> Result<ScheduleFile, ParseError> {
     // By time, as they are printed. Simultaneous ones keep their order.
     file.faults.sort_by_key(|fault| fault.at);
     file.client_actions.sort_by_key(|action| action.at);
-    for (n, fault) in file.faults.iter().enumerate() {
-        if slowdown(&file.faults[..n], fault) > SLOWDOWN_MAX {
-            return Err(ParseError(format!("{fault}: too slow, together with the faults that have not ended by then")));
-        }
-    }
+    check_slowdowns(&file.faults)?;
     Ok(file)
 }
 
@@ -83,7 +86,10 @@ impl ScheduleFile {
     fn add(&mut self, line: &str) -> Result<(), ParseError> {
         match line {
             "" => {}
-            _ if line.starts_with('#') => match (self.seed, seed_of(line)) {
+            _ if line.len() > LINE_BYTES_MAX => {
+                return Err(ParseError(format!("it is longer than the limit of {LINE_BYTES_MAX} bytes")));
+            }
+            _ if line.starts_with('#') => match (self.seed, seed_of(line)?) {
                 (Some(seed), Some(other)) if seed != other => {
                     return Err(ParseError(format!("it is for seed {other}, and a line before it for seed {seed}")));
                 }
@@ -109,23 +115,33 @@ impl ScheduleFile {
     }
 }
 
-/// How many times as long things take once `fault` is injected, together with the faults before it.
-fn slowdown(before: &[ScheduledFault], fault: &ScheduledFault) -> u64 {
-    let slow = |fault: Fault| match fault {
-        Fault::SlowDisk { member, factor, .. } => Some((false, member, factor)),
-        Fault::SlowApply { member, factor, .. } => Some((true, member, factor)),
-        _ => None,
-    };
-    let Some((kind, member, factor)) = slow(fault.fault) else { return 1 };
-    let is_active =
-        |other: &&ScheduledFault| (other.at..other.at.saturating_add(other.fault.span())).contains(&fault.at);
-    let others = before.iter().filter(is_active).filter_map(|other| slow(other.fault));
-    others.filter(|other| (other.0, other.1) == (kind, member)).fold(factor, |all, other| all.saturating_mul(other.2))
+/// Checks that the faults which slow a disk or an applier down at the same time stay within [`SLOWDOWN_MAX`]. `faults` are
+/// in the order of their times.
+fn check_slowdowns(faults: &[ScheduledFault]) -> Result<(), ParseError> {
+    // The end and the factor of each fault that lasts, by its kind and its member.
+    let mut lasting: BTreeMap<(bool, usize), Vec<(Nanos, u64)>> = BTreeMap::new();
+    for fault in faults {
+        let (target, factor) = match fault.fault {
+            Fault::SlowDisk { member, factor: factor @ 2.., .. } => ((false, member), factor),
+            Fault::SlowApply { member, factor: factor @ 2.., .. } => ((true, member), factor),
+            _ => continue,
+        };
+        let lasting = lasting.entry(target).or_default();
+        lasting.retain(|(end, _)| *end > fault.at);
+        lasting.push((fault.at.saturating_add(fault.fault.span()), factor));
+        if lasting.iter().map(|(_, factor)| *factor).fold(1, u64::saturating_mul) > SLOWDOWN_MAX {
+            return Err(ParseError(format!("{fault}: too slow, together with the faults that have not ended by then")));
+        }
+    }
+    Ok(())
 }
 
-/// The seed that a schedule was printed for. Its first comment begins with it.
-fn seed_of(comment: &str) -> Option<u64> {
-    comment.strip_prefix("# seed ")?.split(':').next()?.parse().ok()
+/// The seed that a schedule was printed for, if the comment is `# seed N` or begins with `# seed N:`.
+fn seed_of(comment: &str) -> Result<Option<u64>, ParseError> {
+    let word = comment.strip_prefix("# seed ").and_then(|rest| rest.split(':').next()).map(str::trim);
+    let is_meant_as_seed = |word: &&str| !word.contains(' ') && word.contains(|char: char| char.is_ascii_digit());
+    let parse = |word: &str| word.parse().map_err(|_| ParseError(format!("{word} is not a seed")));
+    word.filter(is_meant_as_seed).map(parse).transpose()
 }
 
 impl fmt::Display for Setting {
@@ -334,6 +350,9 @@ impl FromStr for ScheduledFault {
             None => Err(ParseError(format!("{word} is no name=value"))),
         });
         let fields = Fields(fields.collect::<Result<_, _>>()?);
+        if fields.0.len() > FIELDS_MAX {
+            return Err(ParseError(format!("{name} has more than {FIELDS_MAX} fields")));
+        }
         for (n, (key, _)) in fields.0.iter().enumerate() {
             if fields.0[..n].iter().any(|(other, _)| other == key) {
                 return Err(ParseError(format!("{key}= twice")));
@@ -405,7 +424,7 @@ impl FromStr for ScheduledFault {
         let fault = Self { at, fault };
         // A field that the fault does not have is missing when it is printed.
         let printed = fault.to_string();
-        let unknown = fields.0.iter().find(|(key, _)| !printed.split([' ', '=']).any(|word| word == *key));
+        let unknown = fields.0.iter().find(|(key, _)| !printed.contains(&format!(" {key}=")));
         match unknown {
             Some((key, _)) => Err(ParseError(format!("{name} has no {key}="))),
             None => Ok(fault),
@@ -496,6 +515,34 @@ mod tests {
         assert_eq!((file.seed, file.settings), (Some(7), vec![Setting::Variation(9)]));
         let faults: Vec<String> = file.faults.iter().map(|fault| fault.fault.to_string()).collect();
         assert_eq!(faults, lines.map(|(_, current)| current));
+    }
+
+    #[test]
+    fn no_part_of_a_line_is_ignored() {
+        let wrong = [
+            ("# seed 18446744073709551616: 3 members", "18446744073709551616 is not a seed"),
+            ("# seed 7x", "7x is not a seed"),
+            ("5us kill member=1 down=1us kill=3", "kill has no kill="),
+            ("5us kill member=1 down=1us 1=2", "kill has no 1="),
+        ];
+        for (line, because) in wrong {
+            assert_eq!(parse(line), Err(ParseError(format!("line 1: {because}"))));
+        }
+    }
+
+    #[test]
+    fn long_lines_are_refused() {
+        assert!(parse(&"#".repeat(LINE_BYTES_MAX)).is_ok());
+        assert!(parse(&"#".repeat(LINE_BYTES_MAX + 1)).unwrap_err().0.contains("longer than the limit"));
+        let fields: String = (0..=FIELDS_MAX).map(|n| format!(" f{n}=1")).collect();
+        assert_eq!(parse(&format!("5us kill{fields}")), Err(ParseError("line 1: kill has more than 16 fields".into())));
+    }
+
+    #[test]
+    fn only_slowdowns_that_overlap_multiply() {
+        let slow = |at: u64| format!("{at}us slow-disk member=0 factor=10000 span=10us\n");
+        assert!(parse(&[0, 5, 10].map(slow).concat()).is_ok());
+        assert!(parse(&[0, 5, 9].map(slow).concat()).unwrap_err().0.contains("too slow"));
     }
 
     #[test]
