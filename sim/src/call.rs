@@ -54,6 +54,10 @@ pub enum Rpc {
     MemberRemove,
     MemberUpdate,
     MemberPromote,
+    Status,
+    Hash,
+    Downgrade,
+    MoveLeader,
 }
 
 /// Why a call brought no reply.
@@ -153,6 +157,10 @@ pub fn decode_call(rpc: Rpc, request: Bytes, is_anonymous: bool) -> Result<Box<d
         Rpc::RoleGet => boxed::<pb::AuthRoleGetRequest>(request, is_anonymous),
         Rpc::RoleList => boxed::<pb::AuthRoleListRequest>(request, is_anonymous),
         Rpc::Alarm => boxed::<pb::AlarmRequest>(request, is_anonymous),
+        Rpc::Status => boxed::<pb::StatusRequest>(request, is_anonymous),
+        Rpc::Hash => boxed::<pb::HashRequest>(request, is_anonymous),
+        Rpc::Downgrade => boxed::<pb::DowngradeRequest>(request, is_anonymous),
+        Rpc::MoveLeader => boxed::<pb::MoveLeaderRequest>(request, is_anonymous),
         Rpc::HashKv => boxed::<pb::HashKvRequest>(request, is_anonymous),
         Rpc::Defragment => boxed::<pb::DefragmentRequest>(request, is_anonymous),
     }

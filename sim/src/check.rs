@@ -18,6 +18,7 @@
 //! | `apply` | a member applies each entry once and in order | `check/consensus.rs` |
 //! | `state` | after an index all members have the same state; no member is called diverged that is not | `check/consensus.rs`, `world/divergence.rs` |
 //! | `leadership` | a leader that hears no quorum steps down | `check/leadership.rs` |
+//! | `transfer` | the answer to a request to transfer leadership is true | `check/transfer.rs` |
 //! | `reads` | a linearizable read is confirmed only by what a majority sent after it came | `check/reads.rs` |
 //! | `membership` | records and configurations follow from the log; removed members have no influence | `check/membership.rs`, `world/membership.rs` |
 //! | `level` | the feature level only rises, and only to what all members support | `check/level.rs`, `world/machine.rs` |
@@ -40,6 +41,8 @@
 //! | `backend` | a member can store its applied state, and keeps the one that its durable log continues | `world/machine.rs` |
 //! | `codec` | a member can decode what another one sends | `world/actions.rs` |
 //! | `liveness` | a healed majority makes progress, whatever is wrong with the others; after all are healed, everything works; both in bounded time | `world/final_phase.rs` |
+//! | `availability` | on a healed cluster every kind of call succeeds and has its effect, while a client writes | `world/drills/calls.rs` |
+//! | `load` | a follower that needs a snapshot, and a watcher that is behind, catch up while a client writes | `world/drills.rs`, `world/drills/snapshot.rs` |
 //! | `starvation` | a leader that serves later requests leaves no earlier one to time out | `check/starvation.rs` |
 //! | `memory` | a member keeps neither requests that have timed out nor old versions of its rows | `check/memory.rs` |
 //! | `idle` | while nobody writes, a member that follows the leader answers a read within an election timeout, also after a restart | `world/idle_reads.rs` |
@@ -70,6 +73,7 @@ pub mod sequence;
 pub mod space;
 pub mod starvation;
 pub mod terms;
+pub mod transfer;
 pub mod validation;
 pub mod votes;
 pub mod watch;

@@ -31,6 +31,7 @@ use quorate_node::wal;
 use quorate_node::wire::{Limits, Responder};
 
 use crate::backend::{SimBackends, SimSnapshot};
+use crate::check::transfer::TransferAnswer;
 use crate::disk::SimDisk;
 use crate::swarm::policies::Policies;
 use crate::swarm::{Churn, Knobs};
@@ -39,8 +40,8 @@ use crate::workload::Token;
 mod calls;
 mod watches;
 
-use calls::ActiveCall;
 pub(crate) use calls::hash_password;
+use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
@@ -109,6 +110,8 @@ pub struct Actions {
     pub watch_decisions: Vec<WatchDecision>,
     /// Reads of history, each for a task of its own.
     pub history: Vec<HistoryRead<SimSnapshot>>,
+    /// Answers to [`Process::transfer`].
+    pub transfers: Vec<TransferAnswer>,
     /// What consensus said of itself.
     pub changed: Vec<raft::Status>,
     /// What the applier reports to consensus.
@@ -147,6 +150,9 @@ pub struct Process {
     settings: Settings,
     encoder: Encoder,
     calls: BTreeMap<RequestId, ActiveCall>,
+    compaction_waiters: CompactionWaiters,
+    /// The unanswered requests of [`Process::transfer`], each with its target.
+    transfers: BTreeMap<RequestId, NodeId>,
     /// How many requests were brought to the driver.
     requests: u64,
     /// How many of them it has answered.
@@ -292,6 +298,8 @@ impl Process {
             settings,
             encoder: Encoder::new(responder, knobs.fragment_bytes),
             calls: BTreeMap::new(),
+            compaction_waiters: CompactionWaiters::default(),
+            transfers: BTreeMap::new(),
             requests: 0,
             responses: 0,
             streams: BTreeMap::new(),
@@ -382,6 +390,12 @@ impl Process {
         self.requests += 1;
         self.events.push(driver::Event::Request(RequestId(self.requests), request));
         RequestId(self.requests)
+    }
+
+    /// Asks it to transfer leadership to `to`. The answer comes in [`Actions::transfers`].
+    pub fn transfer(&mut self, to: NodeId) {
+        let id = self.ask(replica::Request::Transfer(to));
+        self.transfers.insert(id, to);
     }
 
     /// Gives space on disk back.
@@ -486,7 +500,10 @@ impl Process {
     /// The calls and watch streams that break if the process dies now.
     #[must_use]
     pub fn connections(&self) -> (Vec<CallId>, Vec<Subscription>) {
-        (self.calls.values().map(|call| call.id).collect(), self.stream_ids.keys().copied().collect())
+        (
+            self.calls.values().chain(self.compaction_waiters.calls()).map(|call| call.id).collect(),
+            self.stream_ids.keys().copied().collect(),
+        )
     }
 
     /// One turn of the driver.
@@ -516,9 +533,11 @@ impl Process {
         }
         for (id, answer) in std::mem::take(&mut effects.responses) {
             self.responses += 1;
-            // Nobody waits for the answers to the nemesis's requests.
             if let Some(call) = self.calls.remove(&id) {
                 actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
+            } else if let Some(to) = self.transfers.remove(&id) {
+                let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
+                actions.transfers.push(TransferAnswer { to, answer, statuses });
             } else {
                 self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
             }
@@ -588,7 +607,9 @@ impl Process {
             }
         }
         actions.history.append(&mut effects.history);
-        effects.compacted = None;
+        if let Some(revision) = effects.compacted.take() {
+            actions.resumed_calls.extend(self.compaction_waiters.release(revision));
+        }
         if let Some(job) = effects.defragment.take() {
             job().map_err(OpenError::Backend)?;
         }
@@ -636,8 +657,7 @@ fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
             inflight_messages_max: knobs.inflight_messages_max,
             inflight_bytes_max: knobs.inflight_bytes_max,
             catchup_entries: knobs.catchup_entries,
-            // About as much again in bytes: logs are cut above snapshots being sent, too.
-            catchup_bytes: knobs.catchup_entries << 10,
+            catchup_bytes: knobs.catchup_bytes(),
             feature_level_max: start.level,
         },
         boot_id: Incarnation(rng.next_u64()),

@@ -77,6 +77,10 @@ totals! {
         stragglers "stragglers",
         commands_compared "commands compared",
         alarms_raised "alarms raised",
+        corrupt_refusals "writes refused as corrupt",
+        extreme_requests "extreme requests",
+        required_calls "required calls",
+        snapshots_under_load "snapshots under load",
     }
     audit: audit::Counters {
         logins "logins",

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_core::rng::Rng;
 use quorate_node::applier::Slices;
 
+use crate::call::Rpc;
 use crate::clock::DRIFT_PPM_MAX;
 use crate::network::{LinkSelector, Quality};
 use crate::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
@@ -47,6 +48,9 @@ pub enum Stream {
     Contender = 60,
     Controller = 80,
     Upgrade = 100,
+    Drill = 110,
+    Alarm,
+    Extremes,
     IdleRestart = 120,
     LateStart = 140,
 }
@@ -139,6 +143,15 @@ pub struct Knobs {
     pub slices: Slices,
     /// All members start within this time.
     pub start_spread: Nanos,
+}
+
+impl Knobs {
+    /// Bytes of log entries kept for lagging followers. That is about as much as [`Knobs::catchup_entries`], so logs are
+    /// also cut above snapshots that are being sent.
+    #[must_use]
+    pub fn catchup_bytes(&self) -> u64 {
+        self.catchup_entries << 10
+    }
 }
 
 /// How the membership changes in a run.
@@ -369,6 +382,12 @@ impl Setup {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
+    /// Whether the healed cluster must pass drills (`world/drills.rs`). That is so in half of the seeds.
+    #[must_use]
+    pub fn has_drills(&self) -> bool {
+        stream(self.seed, Stream::Drill, 0).chance(1, 2)
+    }
+
     /// The stream for a purpose and the number of a member, link or client.
     #[must_use]
     pub fn stream(&self, purpose: Stream, number: usize) -> Rng {
@@ -472,7 +491,12 @@ impl Setup {
         for action in self.script.iter().flat_map(|script| script.iter()) {
             let operator = self.clients + self.watchers + 1;
             let (clients, member) = match action.kind {
-                ActionKind::Request { member, .. } if action.client == operator && self.policies.has_operator() => {
+                ActionKind::Request { member, rpc, .. }
+                    if action.client == operator && self.policies.has_operator() =>
+                {
+                    if matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive) {
+                        return Err(format!("{action}: the operator does not send {rpc:?}"));
+                    }
                     (operator + 1, member)
                 }
                 ActionKind::Request { member, .. } => (self.clients, member),

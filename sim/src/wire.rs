@@ -1,6 +1,9 @@
 //! What clients and members send each other, encoded.
 
 use bytes::Bytes;
+use prost::Message as _;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
@@ -26,6 +29,12 @@ pub fn encode(op: &Op) -> (Rpc, Bytes) {
         Op::LeaseRevoke(_) => Rpc::LeaseRevoke,
     };
     (rpc, wire::encode(op))
+}
+
+/// The method and the encoded request for a compaction that is answered once the rows are gone.
+#[must_use]
+pub fn physical_compaction(revision: Revision) -> (Rpc, Bytes) {
+    (Rpc::Compact, pb::CompactionRequest { revision: revision.0, physical: true }.encode_to_vec().into())
 }
 
 /// The error behind a status, found by its text as etcd's clients do.

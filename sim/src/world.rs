@@ -40,7 +40,9 @@ use crate::workload::client::Client;
 use crate::workload::compactor::Compactor;
 use crate::workload::contender::Contender;
 use crate::workload::controller::Controller;
+use crate::workload::corrupt_alarm::CorruptAlarms;
 use crate::workload::credentials::Credentials;
+use crate::workload::extremes::Extremes;
 use crate::workload::members::Admin;
 use crate::workload::observer::Observer;
 use crate::workload::operator::Operator;
@@ -51,6 +53,7 @@ mod clients;
 mod contenders;
 mod controllers;
 mod divergence;
+mod drills;
 mod event;
 mod external_clients;
 mod final_phase;
@@ -134,6 +137,9 @@ pub struct World {
     last_disruption: Nanos,
     final_phase: final_phase::FinalPhase,
     snapshot_allowance: snapshot_allowance::SnapshotAllowance,
+    drills: drills::Drills,
+    corrupt_alarms: CorruptAlarms,
+    extremes: Extremes,
     /// Counters of what happened.
     pub totals: Totals,
     /// What a process asked for. `None` while it is being performed.
@@ -265,6 +271,9 @@ impl World {
             last_disruption: 0,
             final_phase: final_phase::FinalPhase::default(),
             snapshot_allowance: snapshot_allowance::SnapshotAllowance::default(),
+            drills: drills::Drills::default(),
+            corrupt_alarms: CorruptAlarms::draw(&setup),
+            extremes: Extremes::draw(&setup),
             totals: Totals::default(),
             actions: None,
             client_actions: recording.client_actions.then(Vec::new),

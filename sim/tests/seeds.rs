@@ -4,6 +4,8 @@ use quorate_sim::report::Totals;
 use quorate_sim::run::run;
 use quorate_sim::swarm::{Classes, Setup};
 use quorate_sim::time::SECOND;
+use quorate_sim::workload::corrupt_alarm::CorruptAlarms;
+use quorate_sim::workload::extremes::Extremes;
 
 fn run_without_violation(setup: Setup) -> Totals {
     let seed = setup.seed;
@@ -44,4 +46,47 @@ fn a_control_plane_lists_watches_and_writes_conditionally() {
     let caches = totals.caches;
     assert!(caches.lists > 0 && caches.pages > caches.lists, "{totals}");
     assert!(caches.writes_won > 100 && caches.writes_lost > 0 && caches.caches_compared > 1_000, "{totals}");
+}
+
+/// The first seed that `is_wanted`, for a run of this many seconds.
+fn first(seconds: u64, is_wanted: impl Fn(&Setup) -> bool) -> Setup {
+    (0..).map(|seed| Setup::draw_with(seed, Some(seconds * SECOND))).find(is_wanted).expect("one in many")
+}
+
+/// The leader sends one entry at a time, so it must keep the others until the follower has them.
+#[test]
+fn a_follower_catches_up_through_a_snapshot_while_a_client_writes() {
+    let mut setup =
+        first(10, |it| it.has_drills() && it.members == 3 && it.churn.is_none() && !it.policies.has_operator());
+    let knobs = &mut setup.knobs;
+    (knobs.catchup_entries, knobs.flush_batches, knobs.slices.chunk_bytes) = (1, 1, 500);
+    (knobs.inflight_messages_max, knobs.append_bytes_max) = (1, 1);
+    let totals = run_without_violation(setup);
+    assert_eq!(totals.snapshots_under_load, 1, "{totals}");
+}
+
+#[test]
+fn every_kind_of_call_succeeds_on_a_healed_cluster() {
+    for setup in
+        [first(10, |it| it.has_drills() && it.churn.is_some()), first(10, |it| it.has_drills() && it.policies.auth)]
+    {
+        let totals = run_without_violation(setup);
+        assert!(totals.required_calls > 50, "{totals}");
+    }
+}
+
+#[test]
+fn the_corrupt_alarm_of_an_operator_stops_writes() {
+    let mut setup = first(30, |it| CorruptAlarms::draw(it).until > 0 && !it.policies.auth);
+    setup.schedule.clear();
+    let totals = run_without_violation(setup);
+    assert!(totals.corrupt_refusals > 0, "{totals}");
+}
+
+#[test]
+fn clients_send_long_keys_and_large_values() {
+    let totals = run_without_violation(first(10, |it| {
+        Extremes::draw(it).has_large_requests && !it.policies.restricts_clients()
+    }));
+    assert!(totals.extreme_requests > 0, "{totals}");
 }

@@ -2,7 +2,7 @@
 //! - A request is answered only if some state of users and roles during the call allowed it, and denied only if some
 //!   state did not.
 //! - A login fails only with a wrong password, and a session that is in use does not expire.
-//! - Responses about users, roles, alarms and leases are what the log says.
+//! - Responses and refusals about users, roles, alarms and leases are what the log says.
 //! - A put is refused with "database space exceeded" if its member was beyond the quota, by a state that was not
 //!   behind, or if the NOSPACE alarm was on, and only then.
 //! - Members compute the same hash for the same history.

@@ -23,7 +23,7 @@ struct AnyAnswer {
 pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     let AnyAnswer { header } = wire::message(answer.clone());
     let named = header.map(|it| (it.cluster_id, it.member_id, it.raft_term));
-    // The answer to a defragmentation is empty. (etcd)
+    // The answers to Defragment and MoveLeader are empty. (etcd)
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {
         return Ok(());
     }

@@ -88,6 +88,7 @@ pub struct Reference {
     tokens: Vec<String>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
+    is_downgrading: bool,
     /// How long the log lets each lease live.
     pub lifetimes: Lifetimes,
     /// The entries that raise a NOSPACE alarm, and the member that each names.
@@ -140,6 +141,7 @@ impl Reference {
             tokens: Vec::new(),
             alarms: Arc::default(),
             leases: Arc::default(),
+            is_downgrading: false,
             lifetimes: Lifetimes::default(),
             no_space_alarms: Vec::new(),
             deduplication: Deduplication::default(),
@@ -169,6 +171,12 @@ impl Reference {
         let known = from.0.max(self.states.first())..=through.0;
         let empty = (from == LogIndex(0) && !known.contains(&0)).then_some(from);
         empty.into_iter().chain(known.map(LogIndex))
+    }
+
+    /// The store's revision after the entry, and its compacted revision.
+    #[must_use]
+    pub fn revisions(&self, at: LogIndex) -> (Revision, Revision) {
+        (self.state(at).revision, self.state(at).compacted)
     }
 
     /// Users and roles after the entry.
@@ -321,6 +329,11 @@ impl Reference {
                 let outcome = self.model.apply(command)?;
                 self.leases = Arc::new(self.model.leases().keys().copied().collect());
                 Ok(outcome)
+            }
+            Command::Downgrade(Some(_)) if self.is_downgrading => Err(Error::DowngradeInProcess),
+            Command::Downgrade(target) => {
+                self.is_downgrading = target.is_some();
+                Ok(Outcome::Done)
             }
             other => self.model.apply(other),
         }
@@ -530,7 +543,9 @@ impl Reference {
         self.states.get(at.0).unwrap_or_else(|| panic!("the state after {at} is not known yet, or pruned"))
     }
 
-    fn alarms_at(&self, at: LogIndex) -> &BTreeSet<Alarm> {
+    /// The alarms that were on after the entry.
+    #[must_use]
+    pub fn alarms_at(&self, at: LogIndex) -> &BTreeSet<Alarm> {
         &self.state(at).alarms
     }
 }

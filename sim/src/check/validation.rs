@@ -12,8 +12,14 @@ use crate::wire;
 /// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
 pub const TXN_OPS_MAX: usize = 128;
 
-/// A smaller request is not too large. (etcd: `--max-request-bytes`, less what the log adds)
-const REQUEST_BYTES_MAX: usize = (3 << 19) - 64;
+/// A larger write is refused. (etcd: `--max-request-bytes`)
+pub const REQUEST_BYTES_LIMIT: usize = 3 << 19;
+
+/// A smaller request is not too large, even with the bytes that the log adds.
+pub const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_LIMIT - 64;
+
+/// The longest TTL of a lease, in seconds. (etcd: MaxLeaseTTL)
+const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
 /// Checks that `op` was rightly carried out (`refusal` is `None`), or not refused for a defect that it lacks.
 ///
@@ -27,7 +33,17 @@ pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
         Op::Range(range) => of_keys(&range.range, &mut defects),
         Op::DeleteRange(delete) => of_keys(&delete.range, &mut defects),
         Op::Txn(txn) => of_txn(txn, TXN_OPS_MAX, &mut defects),
+        Op::LeaseGrant { ttl, .. } if ttl.0 > LEASE_TTL_MAX => defects.push(Error::LeaseTtlTooLarge),
         Op::Compact(_) | Op::LeaseGrant { .. } | Op::LeaseRevoke(_) => {}
+    }
+    let value_bytes = match op {
+        Op::Put(put) => put.value.len(),
+        Op::Txn(txn) => value_bytes(txn),
+        _ => 0,
+    };
+    // Encoding every operation again would take too long.
+    if value_bytes > REQUEST_BYTES_LIMIT / 2 && wire::encode(op).1.len() > REQUEST_BYTES_LIMIT {
+        defects.push(Error::RequestTooLarge);
     }
     let is_right = match refusal {
         None => defects.is_empty(),
@@ -38,6 +54,7 @@ pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
             | Error::LeaseProvided
             | Error::TooManyOps
             | Error::DuplicateKey
+            | Error::LeaseTtlTooLarge
             | Error::InvalidSortOption),
         ) => defects.contains(error),
         Some(_) => true,
@@ -47,6 +64,16 @@ pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
         None => fail(format!("{op:?} was carried out in spite of {defects:?}")),
         Some(error) => fail(format!("{op:?} was refused with {error:?}; its defects are {defects:?}")),
     }
+}
+
+/// The bytes of all values that `txn` may put.
+fn value_bytes(txn: &TxnRequest) -> usize {
+    let bytes = |op: &RequestOp| match op {
+        RequestOp::Put(put) => put.value.len(),
+        RequestOp::Txn(nested) => value_bytes(nested),
+        RequestOp::Range(_) | RequestOp::DeleteRange(_) => 0,
+    };
+    txn.success.iter().chain(&txn.failure).map(bytes).sum()
 }
 
 fn of_keys(range: &KeyRange, defects: &mut Vec<Error>) {
@@ -145,6 +172,14 @@ mod tests {
         let nested = |ops| vec![RequestOp::Txn(txn(vec![delete("a", "b"); ops], Vec::new()))];
         assert_eq!(verdicts(nested(TXN_OPS_MAX - 1), &Error::TooManyOps), (true, false));
         assert_eq!(verdicts(nested(TXN_OPS_MAX), &Error::TooManyOps), (false, true));
+    }
+
+    #[test]
+    fn a_write_beyond_the_size_limit_must_be_refused() {
+        let RequestOp::Put(small) = put("a") else { unreachable!("it is a put") };
+        let of = |bytes: usize| vec![RequestOp::Put(PutRequest { value: vec![0; bytes].into(), ..small.clone() })];
+        assert_eq!(verdicts(of(REQUEST_BYTES_MAX - 32), &Error::RequestTooLarge), (true, false));
+        assert_eq!(verdicts(of(REQUEST_BYTES_LIMIT), &Error::RequestTooLarge), (false, true));
     }
 
     #[test]

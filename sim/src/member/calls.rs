@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_core::{Instant, RequestId};
+use quorate_core::{Instant, RequestId, Revision};
 use quorate_node::service::authorization::session_author;
 use quorate_node::service::call::{self, Event, Step};
 use quorate_node::status::Status;
@@ -39,10 +39,31 @@ enum Next {
 pub enum CallProgress {
     /// It has ended.
     Answered(Result<Bytes, Status>),
-    /// It waits for consensus.
+    /// It waits for consensus, or for a physical compaction.
     Waiting,
     /// It has sent a part of its reply, and goes on once the client has taken that.
     Streaming(ResumedCall),
+}
+
+/// The calls that wait for a physical compaction.
+#[derive(Default)]
+pub(super) struct CompactionWaiters {
+    /// Every row below this revision is gone.
+    compacted: Option<Revision>,
+    waiting: Vec<(Revision, ActiveCall)>,
+}
+
+impl CompactionWaiters {
+    pub(super) fn calls(&self) -> impl Iterator<Item = &ActiveCall> {
+        self.waiting.iter().map(|(_, call)| call)
+    }
+
+    /// Every row below `compacted` is gone. Returns the calls that waited for no more than that.
+    pub(super) fn release(&mut self, compacted: Revision) -> impl Iterator<Item = ResumedCall> {
+        self.compacted = Some(compacted);
+        let done = self.waiting.extract_if(.., move |(revision, _)| *revision <= compacted);
+        done.map(|(revision, call)| ResumedCall { call, next: Next::Step(Step::AwaitCompaction(revision)) })
+    }
 }
 
 impl ResumedCall {
@@ -108,7 +129,11 @@ impl Process {
                     return CallProgress::Waiting;
                 }
                 Ok(Step::Defragment) => self.defragment(),
-                Ok(Step::AwaitCompaction(_)) => {} // No simulated client waits for physical compaction.
+                Ok(Step::AwaitCompaction(revision)) if self.compaction_waiters.compacted < Some(revision) => {
+                    self.compaction_waiters.waiting.push((revision, call));
+                    return CallProgress::Waiting;
+                }
+                Ok(Step::AwaitCompaction(_)) => {}
                 Ok(Step::Reply) => {
                     let (state, author) = (self.server_state(), || self.author(call.token.as_ref(), now));
                     return match call.call.read_part(&state, &author) {

@@ -52,6 +52,12 @@ impl Policies {
         }
     }
 
+    /// Whether users or a quota restrict what clients may do.
+    #[must_use]
+    pub fn restricts_clients(&self) -> bool {
+        self.auth || self.quota_bytes.is_some()
+    }
+
     /// Whether the cluster has an operator ([`crate::workload::operator`]).
     #[must_use]
     pub fn has_operator(&self) -> bool {

@@ -81,7 +81,9 @@ pub fn background_task(rpc: Rpc, bytes: &Bytes) -> Option<BackgroundTask> {
         Rpc::RoleList => BackgroundTask::RoleList,
         Rpc::Alarm => match read::<pb::AlarmRequest>(bytes)? {
             pb::AlarmRequest { action: 0, .. } => BackgroundTask::Alarms,
-            pb::AlarmRequest { action: 2, member_id, .. } => BackgroundTask::Disarm(NodeId(member_id)),
+            pb::AlarmRequest { action: 1, member_id, alarm: 2 } => BackgroundTask::RaiseCorrupt(NodeId(member_id)),
+            pb::AlarmRequest { action: 2, member_id, alarm: 1 } => BackgroundTask::Disarm(NodeId(member_id)),
+            pb::AlarmRequest { action: 2, member_id, alarm: 2 } => BackgroundTask::ClearCorrupt(NodeId(member_id)),
             _ => return None,
         },
         Rpc::LeaseLeases => BackgroundTask::Leases,

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{Allows, AuthCommand, Permission};
+use quorate_core::command::Command;
+use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LeaseId, NodeId, Revision};
 
 use crate::call::Rpc;
@@ -35,6 +37,10 @@ pub enum BackgroundTask {
     Alarms,
     /// Clears the NOSPACE alarm of a member.
     Disarm(NodeId),
+    /// Raises the CORRUPT alarm for a member.
+    RaiseCorrupt(NodeId),
+    /// Clears the CORRUPT alarm of a member.
+    ClearCorrupt(NodeId),
     /// Asks for all leases.
     Leases,
     /// Asks for a hash of the key history, up to this revision or (`None`) the newest one.
@@ -65,6 +71,12 @@ impl BackgroundTask {
             Self::Disarm(member) => {
                 (Rpc::Alarm, alarm(pb::alarm_request::AlarmAction::Deactivate, member.0, pb::AlarmType::Nospace))
             }
+            Self::RaiseCorrupt(member) => {
+                (Rpc::Alarm, alarm(pb::alarm_request::AlarmAction::Activate, member.0, pb::AlarmType::Corrupt))
+            }
+            Self::ClearCorrupt(member) => {
+                (Rpc::Alarm, alarm(pb::alarm_request::AlarmAction::Deactivate, member.0, pb::AlarmType::Corrupt))
+            }
             Self::Leases => (Rpc::LeaseLeases, pb::LeaseLeasesRequest {}.encode_to_vec()),
             Self::HashKv(revision) => {
                 let revision = revision.map_or(0, |revision| revision.0);
@@ -73,6 +85,17 @@ impl BackgroundTask {
             Self::Defragment => (Rpc::Defragment, pb::DefragmentRequest {}.encode_to_vec()),
         };
         (rpc, bytes.into())
+    }
+
+    /// The command that it proposes, if it raises or clears an alarm.
+    #[must_use]
+    pub fn alarm_command(&self) -> Option<Command> {
+        match *self {
+            Self::Disarm(member) => Some(Command::ClearAlarm(Alarm { kind: AlarmKind::NoSpace, member })),
+            Self::RaiseCorrupt(member) => Some(Command::RaiseAlarm(Alarm { kind: AlarmKind::Corrupt, member })),
+            Self::ClearCorrupt(member) => Some(Command::ClearAlarm(Alarm { kind: AlarmKind::Corrupt, member })),
+            _ => None,
+        }
     }
 }
 
@@ -122,6 +145,13 @@ fn change(command: &AuthCommand) -> (Rpc, Vec<u8>) {
 pub fn listed(bytes: &Bytes) -> Vec<LeaseId> {
     let reply: pb::LeaseLeasesResponse = wire::message(bytes.clone());
     reply.leases.iter().map(|lease| LeaseId(lease.id)).collect()
+}
+
+/// The members with an alarm of this type, in the answer to a request about alarms.
+#[must_use]
+pub fn alarmed(bytes: &Bytes, kind: pb::AlarmType) -> Vec<NodeId> {
+    let reply: pb::AlarmResponse = wire::message(bytes.clone());
+    reply.alarms.iter().filter(|alarm| alarm.alarm() == kind).map(|alarm| NodeId(alarm.member_id)).collect()
 }
 
 /// A permission as the protobuf API has it.

@@ -17,7 +17,7 @@ use super::World;
 use super::event::{Event, queue};
 use crate::call::CallError;
 use crate::check::lease::Requester;
-use crate::check::{Verdict, Violation, header, memory};
+use crate::check::{Verdict, Violation, header, memory, transfer};
 use crate::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
@@ -45,6 +45,9 @@ impl World {
             self.check_status_changes(now, member, &mut actions.changed)?;
         }
         self.check_divergence(now, member, actions)?;
+        if !actions.transfers.is_empty() {
+            actions.transfers.drain(..).try_for_each(|answer| transfer::check(member, &answer))?;
+        }
         if actions.is_other_cluster {
             return Err(Violation::new("recovery", format!("member {member} takes the others for another cluster")));
         }
@@ -262,6 +265,7 @@ impl World {
                 self.totals.snapshot_installs += 1;
                 self.machines[member].has_restored = true;
                 self.audit.observe_restore(member);
+                self.drills.observe_restore(member, index);
                 if let Some(process) = &self.machines[member].process {
                     self.starvation.observe_restore(member, process.last_request());
                 }
@@ -269,6 +273,7 @@ impl World {
             }
             replica::Input::SnapshotWritten { sequence, .. } => {
                 self.allow_time_for_chunk(member, sequence);
+                self.drills.observe_chunk(member, sequence);
                 self.extend_idle_read(now);
                 self.may_disrupt_transition(now, member, 20);
             }

@@ -113,7 +113,10 @@ impl World {
         let is_login = login.is_some();
         let request = match login.map_or_else(|| client.step(now), Step::Background) {
             Step::Background(task) => ClientRequest::Background(task),
-            Step::Op(op) => self.invoke(now, number, op),
+            Step::Op(mut op) => {
+                self.totals.extreme_requests += u64::from(self.extremes.apply(&mut op));
+                self.invoke(now, number, op)
+            }
             Step::KeepAlive(id) => ClientRequest::KeepAlive(id),
             Step::TimeToLive(id) => ClientRequest::TimeToLive(id),
         };
@@ -160,8 +163,14 @@ impl World {
         self.audit.observe_request(now, number, call.call, &request, token.as_ref());
         let token_choice = TokenChoice::of(token.as_ref(), self.credentials.get(number));
         self.record_request(now, call, member, (rpc, &bytes), token_choice, timeout);
-        let rpc = if self.is_streamed(number, &request) { Rpc::RangeStream } else { rpc };
-        self.send_call(now, member, call, (rpc, bytes), token, timeout);
+        let encoded = match request {
+            ClientRequest::Op(_, Op::Compact(at)) if self.extremes.compacts_physically(number) => {
+                wire::physical_compaction(at)
+            }
+            _ if self.is_streamed(number, &request) => (Rpc::RangeStream, bytes),
+            _ => (rpc, bytes),
+        };
+        self.send_call(now, member, call, encoded, token, timeout);
     }
 
     /// Every other client reads as a stream what can be streamed. Not where there are users: a stream is authorized at
@@ -315,6 +324,10 @@ impl World {
                 return Ok(true);
             }
             Some(Err(CallError::Refused)) => self.history.fail(id, now),
+            Some(Err(CallError::Status(status))) if status == Error::Corrupt.into() => {
+                self.totals.corrupt_refusals += 1;
+                self.history.fail(id, now);
+            }
             Some(Err(CallError::Status(status))) => match wire::error(&status) {
                 Some(error) => {
                     validation::check(op, Some(&error))?;

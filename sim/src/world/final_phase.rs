@@ -50,6 +50,8 @@ enum Phase {
     Expiring,
     /// A write and a read on every member, before the power cut and after it.
     Probing { after_power_cut: bool, step: usize },
+    /// In half of the runs, between two rounds of probes: see `drills.rs`.
+    Drills,
     /// Nobody writes. Members restart, and must answer a read at once: see `idle_restarts.rs`.
     Idle,
     /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It ends
@@ -246,6 +248,11 @@ impl World {
             }
             Phase::Preparing => self.prepare_for_probes(now),
             Phase::Probing { after_power_cut, step } => self.probe(now, after_power_cut, step)?,
+            Phase::Drills => {
+                if self.drill_step(now)? {
+                    self.final_phase.phase = self.begin_probing(now);
+                }
+            }
             Phase::Idle => {
                 if self.restart_while_idle(now)? {
                     let leases_until = now + self.begin_leader_rotation(now);
@@ -278,7 +285,8 @@ impl World {
             Phase::Over => {}
         }
         self.set_up_recorded_members(now);
-        self.events.push(now + 20 * MILLI, queue::NEMESIS, Event::FinalPhaseStep);
+        let interval = if self.final_phase.phase == Phase::Drills { self.drill_interval() } else { 20 * MILLI };
+        self.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
         Ok(())
     }
 
@@ -338,6 +346,8 @@ impl World {
             if after_power_cut {
                 self.final_phase.phase = Phase::Idle;
                 self.final_phase.deadline = now + self.recovery_time_max();
+            } else if self.begin_drills() {
+                self.final_phase.phase = Phase::Drills;
             } else {
                 self.trace.event(now, Kind::Fault, 0, 1, &[], || "power cut of all members".into());
                 self.note(now, || TimelineEvent::Fault {
@@ -397,6 +407,9 @@ impl World {
     pub(super) fn probe_answered(&mut self, now: Nanos, call: u64, answer: Option<Answer>) -> Verdict {
         if self.final_phase.phase == Phase::Preparing {
             return self.preparation_answered(now, call, answer);
+        }
+        if self.final_phase.phase == Phase::Drills {
+            return self.drill_answered(now, call, answer);
         }
         let Some((_, id, op)) = self.final_phase.pending.take_if(|(pending, ..)| *pending == call) else {
             return Ok(());

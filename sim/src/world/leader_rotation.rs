@@ -1,8 +1,6 @@
 //! At the end of a run leadership is transferred again and again. Each new leader continues a lease from its last
 //! checkpoint, so leases that nobody renews must expire all the same.
 
-use quorate_core::replica::Request;
-
 use super::World;
 use crate::time::{Nanos, SECOND};
 use crate::trace::Kind;
@@ -60,7 +58,7 @@ impl World {
             && let Some(to) = self.machines[voters[(place + 1) % voters.len()]].id
             && let Some(process) = &mut self.machines[leader].process
         {
-            process.ask(Request::Transfer(to));
+            process.transfer(to);
             self.trace.event(now, Kind::Fault, leader, to.0, &[], || format!("transfers leadership to {to}"));
             self.schedule_turns(now, leader);
         }

@@ -3,7 +3,6 @@
 use quorate_core::FeatureLevel;
 use quorate_core::Term;
 use quorate_core::raft::Role;
-use quorate_core::replica::Request;
 use quorate_core::rng::Rng;
 
 use super::World;
@@ -204,7 +203,7 @@ impl World {
                     if member == leader {
                         process.step_down();
                     } else {
-                        process.ask(Request::Transfer(to));
+                        process.transfer(to);
                     }
                     self.schedule_turns(now, leader);
                 }

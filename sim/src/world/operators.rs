@@ -9,7 +9,7 @@ use quorate_core::auth::AuthCommand;
 use quorate_core::entry::Entry;
 use quorate_core::error::Error;
 use quorate_core::request::DeleteRangeRequest;
-use quorate_core::{Instant, NodeId, Revision};
+use quorate_core::{Instant, Revision};
 use quorate_jepsen::history::{Op, OpId, Response};
 use quorate_node::status::Status;
 
@@ -28,7 +28,7 @@ use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 use crate::wire;
 use crate::workload::Token;
-use crate::workload::background_task::{BackgroundTask, listed};
+use crate::workload::background_task::{BackgroundTask, alarmed, listed};
 use crate::workload::client::{ClientRequest, lease_request};
 use crate::workload::credentials::{Credentials, ROOT, ROOT_PASSWORD};
 use crate::workload::operator::{Operator, Task, everything};
@@ -65,6 +65,10 @@ impl ProbePreparation {
             preparation.tasks.push_back(login());
             preparation.tasks.push_back(Task::Background(BackgroundTask::Change(AuthCommand::Disable)));
         }
+        if policies.restricts_clients() {
+            // The CORRUPT alarm would stop the tasks that follow.
+            preparation.tasks.push_back(Task::Background(BackgroundTask::Alarms));
+        }
         if policies.quota_bytes.is_some() {
             let range = everything();
             preparation.tasks.push_back(Task::Op(Op::DeleteRange(DeleteRangeRequest { range, prev_kv: false })));
@@ -82,11 +86,6 @@ impl ProbePreparation {
 
 fn login() -> Task {
     Task::Background(BackgroundTask::Login { name: ROOT.into(), password: ROOT_PASSWORD.into() })
-}
-
-fn alarmed_members(bytes: &Bytes) -> Vec<NodeId> {
-    let reply: pb::AlarmResponse = wire::message(bytes.clone());
-    reply.alarms.iter().map(|alarm| NodeId(alarm.member_id)).collect()
 }
 
 impl World {
@@ -119,7 +118,8 @@ impl World {
         }
         let login = operator.credentials.login().filter(|_| self.setup.policies.auth);
         let token = if login.is_some() { None } else { operator.credentials.next_token() };
-        let task = login.map_or_else(|| operator.step(newest, members), Task::Background);
+        let task = login.or_else(|| self.corrupt_alarms.step(now));
+        let task = task.map_or_else(|| operator.step(newest, members), Task::Background);
         let request = self.invoke_task(now, link, task);
         let timeout = self.operators[number].request_timeout();
         self.operator_sends(now, link, request, token, timeout);
@@ -191,7 +191,8 @@ impl World {
                 operator.changed(command, answer.as_ref().map(|_| ()));
             }
             (ClientRequest::Background(BackgroundTask::Alarms), Some(Ok(bytes))) => {
-                operator.alarms = alarmed_members(bytes)
+                operator.alarms = alarmed(bytes, pb::AlarmType::Nospace);
+                self.corrupt_alarms.raised = alarmed(bytes, pb::AlarmType::Corrupt);
             }
             (ClientRequest::Background(BackgroundTask::Disarm(member)), Some(Ok(_))) => {
                 operator.alarms.retain(|known| known != member)
@@ -250,9 +251,9 @@ impl World {
                 preparation.token = Some(reply.token.into());
             }
             (Task::Background(BackgroundTask::Alarms), Some(Ok(bytes))) => {
-                preparation.tasks.extend(
-                    alarmed_members(bytes).into_iter().map(|member| Task::Background(BackgroundTask::Disarm(member))),
-                );
+                let no_space = alarmed(bytes, pb::AlarmType::Nospace).into_iter().map(BackgroundTask::Disarm);
+                let corrupt = alarmed(bytes, pb::AlarmType::Corrupt).into_iter().map(BackgroundTask::ClearCorrupt);
+                no_space.chain(corrupt).for_each(|task| preparation.tasks.push_front(Task::Background(task)));
             }
             (Task::Background(BackgroundTask::Leases), Some(Ok(bytes))) => {
                 listed(bytes)
@@ -369,7 +370,7 @@ impl World {
     }
 }
 
-fn encode(request: &ClientRequest) -> (crate::call::Rpc, Bytes) {
+pub(super) fn encode(request: &ClientRequest) -> (crate::call::Rpc, Bytes) {
     match request {
         ClientRequest::Op(_, op) => wire::encode(op),
         other => lease_request(other).expect("not an operation"),

@@ -31,6 +31,8 @@ impl World {
         self.leader_disruption.reseed(sample);
         self.leader_isolation.reseed(sample);
         self.transitions.reseed(sample);
+        self.corrupt_alarms.reseed(sample);
+        self.extremes.reseed(sample);
         self.idle_restarts.reseed(sample);
         self.clients.iter_mut().for_each(|client| client.reseed(sample));
         self.watch_clients.iter_mut().for_each(|client| client.reseed(sample));

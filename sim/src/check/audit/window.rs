@@ -5,7 +5,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::request::{AlarmKind, Lease, RequestOp, TxnRequest};
+use quorate_core::request::{Alarm, AlarmKind, Lease, RequestOp, TxnRequest};
 use quorate_core::{LeaseId, LogIndex};
 use quorate_jepsen::auth::{Access, Monitor};
 use quorate_jepsen::history::Op;
@@ -16,7 +16,7 @@ use super::{Arrival, Call};
 use crate::member::hash_password;
 use crate::wire;
 use crate::workload::Token;
-use crate::workload::background_task::{BackgroundTask, listed, wire_permission};
+use crate::workload::background_task::{BackgroundTask, alarmed, listed, wire_permission};
 use crate::workload::client::ClientRequest;
 
 /// The states by which a call may be answered.
@@ -75,15 +75,51 @@ impl Window<'_> {
                 let is_made = if is_made { Ok(()) } else { Err("the log has no such change".into()) };
                 self.some_state_allows(&Command::Auth(command.clone())).and(is_made)
             }
-            ClientRequest::Background(BackgroundTask::Disarm(member)) => {
-                let alarm = quorate_core::request::Alarm { kind: AlarmKind::NoSpace, member: *member };
-                self.some_state_allows(&Command::ClearAlarm(alarm))
-            }
             ClientRequest::Background(task) => {
+                if let Some(command) = task.alarm_command() {
+                    return self.some_state_allows(&command).and_then(|()| self.check_alarm_change(&command, bytes));
+                }
                 self.allows(now).map_err(|error| format!("it had to be denied: {error}"))?;
                 self.check_read(task, bytes)
             }
         }
+    }
+
+    /// The reply names the alarm that was raised, or that was on and is cleared. Some state since the request shows the
+    /// change.
+    fn check_alarm_change(&self, command: &Command, bytes: &Bytes) -> Result<(), String> {
+        let (Command::RaiseAlarm(alarm) | Command::ClearAlarm(alarm)) = *command else { return Ok(()) };
+        let is_raised = matches!(command, Command::RaiseAlarm(_));
+        let was = |is_on: bool| self.states(self.since()).any(|at| self.reference.has_alarm(alarm, at) == is_on);
+        let named = named_alarms(bytes);
+        let is_named_rightly = if named.is_empty() { !is_raised } else { named == [alarm] && was(true) };
+        if is_named_rightly && was(is_raised) { Ok(()) } else { Err(format!("it names {named:?}, unlike the log")) }
+    }
+
+    /// A refusal that states a fact about alarms, users, roles or revisions is true. The reference checks the refusals of
+    /// commands, and the model those of reads of keys.
+    fn check_reason(&self, status: &Status) -> Result<(), String> {
+        let says = |error: Error| *status == error.into();
+        let (monitor, (newest, compacted)) =
+            (self.reference.monitor(self.applied), self.reference.revisions(self.applied));
+        let is_true = match &self.call.request {
+            request if says(Error::Corrupt) => {
+                matches!(request, ClientRequest::Op(_, op) if command(op).is_some())
+                    && self.states(self.since()).any(|at| self.reference.is_alarmed(AlarmKind::Corrupt, at))
+            }
+            ClientRequest::Background(BackgroundTask::UserGet(name)) if says(Error::UserNotFound) => {
+                !monitor.users.contains_key(name)
+            }
+            ClientRequest::Background(BackgroundTask::RoleGet(role)) if says(Error::RoleNotFound) => {
+                !monitor.roles.contains_key(role)
+            }
+            ClientRequest::Background(BackgroundTask::HashKv(at)) if says(Error::FutureRevision) => *at > Some(newest),
+            ClientRequest::Background(BackgroundTask::HashKv(at)) if says(Error::Compacted { oldest: compacted }) => {
+                at.is_some_and(|at| at <= compacted)
+            }
+            _ => true,
+        };
+        if is_true { Ok(()) } else { Err("the log contradicts that".into()) }
     }
 
     /// The user of the session had this password when the session was opened.
@@ -154,9 +190,9 @@ impl Window<'_> {
                 expect(role == "root" || known == reply.perm)
             }
             BackgroundTask::Alarms => {
-                let reply: pb::AlarmResponse = wire::message(bytes.clone());
-                let is_on = self.reference.is_alarmed(AlarmKind::NoSpace, self.applied);
-                expect(is_on != reply.alarms.is_empty())
+                let alarms = self.reference.alarms_at(self.applied);
+                let is_right = named_alarms(bytes).iter().eq(alarms);
+                if is_right { Ok(()) } else { Err(format!("the log says {alarms:?}")) }
             }
             BackgroundTask::Leases => {
                 let leases = self.reference.leases(self.applied);
@@ -177,12 +213,14 @@ impl Window<'_> {
         if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request {
             self.check_failed_login(name, password, status)?;
         }
+        self.check_reason(status)?;
         let denials = [Error::PermissionDenied, Error::UserEmpty];
         let Some(error) = denials.into_iter().find(|error| *status == error.clone().into()) else { return Ok(()) };
         // A serializable read, or a request that the member answers by itself, may also be denied by an older state.
         let from = match &self.call.request {
             ClientRequest::Op(_, op) if command(op).is_some() || !is_serializable(op) => self.since(),
-            ClientRequest::Background(BackgroundTask::Change(_) | BackgroundTask::Disarm(_)) => self.since(),
+            ClientRequest::Background(BackgroundTask::Change(_)) => self.since(),
+            ClientRequest::Background(task) if task.alarm_command().is_some() => self.since(),
             _ => self.arrival.applied.0.min(self.since()),
         };
         self.any_from(from, |at| self.allows(at) == Err(error.clone())).map_err(|_| "every state allowed it".into())
@@ -259,6 +297,8 @@ impl Window<'_> {
                 | BackgroundTask::RoleList
                 | BackgroundTask::HashKv(_)
                 | BackgroundTask::Defragment
+                | BackgroundTask::RaiseCorrupt(_)
+                | BackgroundTask::ClearCorrupt(_)
                 | BackgroundTask::Disarm(_) => monitor.authorize(user, Access::Root),
                 BackgroundTask::Alarms => monitor.authorize(user, Access::AnyUser),
                 BackgroundTask::Leases => monitor.authorize(user, Access::ReadKeys(&self.reference.all_attached(at))),
@@ -269,6 +309,15 @@ impl Window<'_> {
 
 /// How often a member tries a request again, at least, when users or roles have changed.
 const RETRIES: u64 = 9;
+
+/// The alarms in a reply, in order.
+fn named_alarms(bytes: &Bytes) -> Vec<Alarm> {
+    let kinds = [(AlarmKind::NoSpace, pb::AlarmType::Nospace), (AlarmKind::Corrupt, pb::AlarmType::Corrupt)];
+    let of_kind = |(kind, named)| alarmed(bytes, named).into_iter().map(move |member| Alarm { kind, member });
+    let mut alarms: Vec<Alarm> = kinds.into_iter().flat_map(of_kind).collect();
+    alarms.sort_unstable();
+    alarms
+}
 
 /// Whether the request needs no valid token.
 fn is_open_to_all(request: &ClientRequest) -> bool {

@@ -1,0 +1,52 @@
+//! An operator who raises the CORRUPT alarm by hand, and clears it about a second later.
+
+use quorate_core::NodeId;
+use quorate_core::rng::Rng;
+
+use super::background_task::BackgroundTask;
+use crate::swarm::{Setup, Stream};
+use crate::time::{Nanos, SECOND};
+use crate::world::reseed::reseeded;
+
+/// No alarm is raised this long before healing. Otherwise a request that has timed out could take effect after the last
+/// alarms were cleared.
+const QUIET_TIME: Nanos = 12 * SECOND;
+
+/// The part of an operator that raises and clears CORRUPT alarms.
+#[derive(Clone, Debug)]
+pub struct CorruptAlarms {
+    rng: Rng,
+    /// Alarms are raised before this time.
+    pub until: Nanos,
+    /// The members whose alarm may be on, as far as the operator knows.
+    pub raised: Vec<NodeId>,
+}
+
+impl CorruptAlarms {
+    /// Raises alarms in a third of the runs with users or a quota. Only those runs have no contenders, controllers or
+    /// stragglers, whose checks of progress come before the last alarms are cleared.
+    #[must_use]
+    pub fn draw(setup: &Setup) -> Self {
+        let mut rng = setup.stream(Stream::Alarm, 0);
+        let is_drawn = rng.chance(1, 3) && setup.policies.restricts_clients();
+        let until = if is_drawn { setup.duration.saturating_sub(QUIET_TIME) } else { 0 };
+        Self { rng, until, raised: Vec::new() }
+    }
+
+    /// Replaces the random stream.
+    pub fn reseed(&mut self, sample: u64) {
+        self.rng = reseeded(&self.rng, sample);
+    }
+
+    /// Draws whether the operator's next request raises or clears an alarm. An alarm may name any member, or none.
+    pub fn step(&mut self, now: Nanos) -> Option<BackgroundTask> {
+        if !self.raised.is_empty() && self.rng.chance(1, 15) {
+            return self.raised.pop().map(BackgroundTask::ClearCorrupt);
+        }
+        (now < self.until && self.rng.chance(1, 80)).then(|| {
+            let member = NodeId(self.rng.below(4));
+            self.raised.push(member);
+            BackgroundTask::RaiseCorrupt(member)
+        })
+    }
+}

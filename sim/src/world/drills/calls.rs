@@ -1,0 +1,291 @@
+//! `availability`: on a healed cluster every kind of call succeeds and has its effect, and invalid calls are refused.
+//!
+//! The other oracles accept a timeout or a refusal of most calls, so they would not notice a call that never works.
+//! `requests.rs` lists the calls.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::AuthCommand;
+use quorate_core::error::Error;
+use quorate_core::rng::Rng;
+use quorate_core::rows::Rows as _;
+use quorate_core::{NodeId, Revision};
+use quorate_jepsen::history::Op;
+use quorate_node::status::Status;
+
+use super::requests::{self, Required, encoded, op};
+use super::{KEY, Next};
+use crate::call::{Answer, CallError, Rpc};
+use crate::check::{Verdict, Violation};
+use crate::member::{CallId, peer_url};
+use crate::script::RequestKind;
+use crate::swarm::{MACHINES_MAX, Stream, stream};
+use crate::time::{Nanos, SECOND};
+use crate::timeline::TimelineEvent;
+use crate::wire;
+use crate::workload::background_task::BackgroundTask;
+use crate::workload::caller::pick;
+use crate::workload::client::{ClientRequest, read_all};
+use crate::workload::credentials::ROOT;
+use crate::workload::operator::Task;
+use crate::workload::{TTL_MAX, Token, members};
+use crate::world::World;
+use crate::world::operators::encode;
+use crate::world::script::describe_answer;
+
+/// A call is tried this many times, because even a healed cluster may have an election.
+const ATTEMPTS_MAX: u32 = 3;
+/// The pause between two attempts, beside an election timeout. A member refuses strict changes of the membership for
+/// 5 s after its start, so the last attempt comes later than that.
+const RETRY_PAUSE: Nanos = 3 * SECOND;
+
+/// A call in flight.
+#[derive(Debug)]
+struct Attempt {
+    call: u64,
+    member: usize,
+    /// The request, if other oracles follow it.
+    request: Option<ClientRequest>,
+    /// The voter that MoveLeader names.
+    successor: Option<usize>,
+}
+
+/// The calls that have not succeeded yet.
+#[derive(Debug)]
+pub(super) struct RequiredCalls {
+    rng: Rng,
+    todo: VecDeque<Required>,
+    attempt: Option<Attempt>,
+    /// How often the first of `todo` has failed.
+    failures: u32,
+    retry_at: Nanos,
+    /// The root user's token while authentication is on, and the member that issued it.
+    session: Option<(Token, usize)>,
+    added: Option<NodeId>,
+}
+
+impl World {
+    pub(super) fn plan_required_calls(&self) -> RequiredCalls {
+        let mut todo: VecDeque<Required> = requests::all(self.setup.policies.auth).into();
+        todo.extend(self.membership_calls());
+        todo.extend([Required::MoveLeader, Required::MoveLeader]);
+        let rng = stream(self.setup.seed, Stream::Drill, 2);
+        RequiredCalls { rng, todo, attempt: None, failures: 0, retry_at: 0, session: None, added: None }
+    }
+
+    /// Promotes every learner, updates a member, and adds and removes a learner. Only where members come and go, and all
+    /// of them run.
+    fn membership_calls(&self) -> Vec<Required> {
+        let records = self.membership.latest();
+        let all_run = self.setup.churn.is_some() && records.keys().all(|id| self.machine_of(*id).is_some());
+        let first = records.keys().find_map(|id| Some((*id, self.machine_of(*id)?)));
+        let Some((id, machine)) = first.filter(|_| all_run) else { return Vec::new() };
+        let learners = records.values().filter(|member| member.is_learner);
+        let promotions = learners.map(|learner| members::Task::Promote(learner.id));
+        // Administrators use neither this port nor this machine.
+        let update = members::Task::Update { id, url: peer_url(machine, 2390) };
+        let add = members::Task::Add { machine: MACHINES_MAX, learner: true };
+        promotions.chain([update, add]).map(Required::Members).chain([Required::RemoveAdded]).collect()
+    }
+
+    pub(super) fn required_calls_step(&mut self, now: Nanos, calls: &mut RequiredCalls) -> Next {
+        let Some(required) = calls.todo.front().cloned() else { return Next::Done };
+        if calls.attempt.is_none() && now >= calls.retry_at {
+            calls.attempt = Some(self.send_required(now, calls, required));
+        }
+        Next::Write(0)
+    }
+
+    fn send_required(&mut self, now: Nanos, calls: &mut RequiredCalls, required: Required) -> Attempt {
+        let (link, voters) = (self.link_of_probe(), self.probe_targets());
+        let call = CallId { client: link, call: self.final_phase.next_call() };
+        let (token, issuer) = calls.session.clone().unzip();
+        let leader = self.leader().filter(|_| required.is_for_leader());
+        let member = issuer.or(leader).unwrap_or_else(|| pick(&mut calls.rng, &voters));
+        let mut attempt = Attempt { call: call.call, member, request: None, successor: None };
+        let mut timeout = 8 * SECOND;
+        let mut invoke = |world: &mut Self, request| {
+            let request = world.invoke_request(now, link, request);
+            world.audit.observe_request(now, link, call.call, &request, token.as_ref());
+            encode(attempt.request.insert(request))
+        };
+        let encoded = match required.clone() {
+            Required::Usual(request) => invoke(self, request),
+            Required::RangeStream => (Rpc::RangeStream, invoke(self, op(read_all())).1),
+            Required::PhysicalCompaction => {
+                let revision = self.newest_revision;
+                invoke(self, op(Op::Compact(revision)));
+                timeout += 4 * revision.0.unsigned_abs() * self.drill_interval();
+                wire::physical_compaction(revision)
+            }
+            Required::Status { .. } => encoded(Rpc::Status, &pb::StatusRequest {}),
+            Required::Encoded { rpc, request, .. } => (rpc, request),
+            Required::MoveLeader => {
+                let others: Vec<usize> = voters.into_iter().filter(|voter| *voter != member).collect();
+                let successor = if others.is_empty() { member } else { pick(&mut calls.rng, &others) };
+                attempt.successor = Some(successor);
+                let target_id = self.machines[successor].id.expect("a voter runs there").0;
+                encoded(Rpc::MoveLeader, &pb::MoveLeaderRequest { target_id })
+            }
+            Required::Members(task) => members::encode(&task),
+            Required::RemoveAdded => members::encode(&members::Task::Remove(calls.added.expect("it was added before"))),
+        };
+        self.note(now, || TimelineEvent::RequestSent {
+            client: link,
+            call: call.call,
+            member,
+            text: format!("{required:?}"),
+        });
+        self.send_call(now, member, call, encoded, token, timeout);
+        attempt
+    }
+
+    /// A call was answered, or timed out (`None`).
+    pub(super) fn required_call_answered(
+        &mut self,
+        now: Nanos,
+        calls: &mut RequiredCalls,
+        call: u64,
+        answer: Option<Answer>,
+    ) -> Verdict {
+        let Some(attempt) = calls.attempt.take_if(|attempt| attempt.call == call) else { return Ok(()) };
+        let (client, text) = (self.link_of_probe(), answer.as_ref().map_or("times out".into(), describe_answer));
+        self.note(now, || TimelineEvent::RequestEnded { client, call, text: text.clone() });
+        if let Some(ClientRequest::Op(id, op)) = &attempt.request {
+            self.record_end(now, *id, op, answer.clone())?;
+        }
+        let required = calls.todo.front().expect("it has an attempt").clone();
+        let outcome = match answer {
+            Some(Ok(reply)) => self.check_effect(calls, &required, &attempt, reply),
+            Some(Err(CallError::Status(status))) if self.accepted_refusal(&required).as_ref() == Some(&status) => {
+                Ok(())
+            }
+            _ => Err(text),
+        };
+        let Err(what) = outcome else {
+            calls.todo.pop_front();
+            calls.failures = 0;
+            self.totals.required_calls += 1;
+            return Ok(());
+        };
+        calls.failures += 1;
+        calls.retry_at = now + RETRY_PAUSE + self.setup.knobs.election;
+        if calls.failures < ATTEMPTS_MAX {
+            return Ok(());
+        }
+        let member = attempt.member;
+        let text = format!(
+            "{required:?} has failed {ATTEMPTS_MAX} times on a healed cluster, last on member {member}: {what}"
+        );
+        Err(Violation::new("availability", text))
+    }
+
+    /// The refusal that the call must get, or that means that somebody else has done its work.
+    fn accepted_refusal(&self, required: &Required) -> Option<Status> {
+        match required {
+            Required::Encoded { refusal, .. } => refusal.clone(),
+            Required::PhysicalCompaction => {
+                self.setup.policies.auto_compaction.map(|_| Error::Compacted { oldest: Revision(0) }.into())
+            }
+            Required::Usual(RequestKind::Task(Task::Background(BackgroundTask::Change(AuthCommand::UserAdd {
+                name,
+                ..
+            }))))
+                if name == ROOT =>
+            {
+                Some(Error::UserExists.into())
+            }
+            _ => None,
+        }
+    }
+
+    /// Checks what no other oracle knows of a successful call, and keeps what later calls need of its reply.
+    fn check_effect(
+        &self,
+        calls: &mut RequiredCalls,
+        required: &Required,
+        attempt: &Attempt,
+        reply: Bytes,
+    ) -> Result<(), String> {
+        let expect = |is_right: bool, what: String| if is_right { Ok(()) } else { Err(what) };
+        match (required, &attempt.request) {
+            (Required::Encoded { refusal: Some(_), .. }, _) => Err("it succeeds".into()),
+            (Required::Status { is_downgrading }, _) => {
+                self.check_status(attempt.member, *is_downgrading, &wire::message(reply))
+            }
+            (Required::MoveLeader, _) => {
+                let (leader, successor) = (self.leader(), attempt.successor);
+                expect(
+                    leader == successor,
+                    format!("it succeeds, and member {leader:?} leads instead of {successor:?}"),
+                )
+            }
+            (Required::PhysicalCompaction, Some(ClientRequest::Op(_, Op::Compact(revision)))) => {
+                let left = self.values_before(attempt.member, *revision);
+                expect(
+                    left <= 1,
+                    format!("it succeeds, and {left} values of {KEY} before revision {revision} are stored"),
+                )
+            }
+            (Required::Members(members::Task::Add { .. }), _) => {
+                calls.added = wire::message::<pb::MemberAddResponse>(reply).member.map(|member| NodeId(member.id));
+                expect(calls.added.is_some(), "the reply names no member".into())
+            }
+            (Required::Members(members::Task::Promote(id)), _) => {
+                let leader = self.leader().and_then(|leader| self.machines[leader].process.as_ref());
+                let votes =
+                    leader.is_some_and(|leader| leader.replica().raft().status().config.voters.contains_key(id));
+                expect(votes, "it succeeds, and the member is no voter".into())
+            }
+            (_, Some(ClientRequest::KeepAlive(_))) => {
+                let reply: pb::LeaseKeepAliveResponse = wire::message(reply);
+                expect(reply.ttl == TTL_MAX.0, format!("{reply:?}"))
+            }
+            (_, Some(ClientRequest::TimeToLive(_))) => {
+                let reply: pb::LeaseTimeToLiveResponse = wire::message(reply);
+                expect(reply.granted_ttl == TTL_MAX.0 && reply.ttl > 0, format!("{reply:?}"))
+            }
+            (_, Some(ClientRequest::Background(BackgroundTask::Login { .. }))) => {
+                let reply: pb::AuthenticateResponse = wire::message(reply);
+                calls.session = Some((reply.token.into(), attempt.member));
+                Ok(())
+            }
+            (_, Some(ClientRequest::Background(BackgroundTask::Change(AuthCommand::Disable)))) => {
+                calls.session = None;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Compares the leader's reply to Status with what the simulator knows of that member.
+    fn check_status(&self, member: usize, is_downgrading: bool, reply: &pb::StatusResponse) -> Result<(), String> {
+        let process = self.machines[member].process.as_ref().ok_or("the member is down")?;
+        let raft = process.replica().raft();
+        let is_right = (reply.leader, reply.raft_term) == (raft.identity().member.0, raft.status().term.0)
+            && (1..=reply.raft_index).contains(&reply.raft_applied_index)
+            && reply.raft_index <= raft.status().commit.0
+            && (1..=reply.db_size).contains(&reply.db_size_in_use)
+            && !reply.is_learner
+            && reply.errors.is_empty()
+            && reply.downgrade_info.as_ref().is_some_and(|info| info.enabled == is_downgrading);
+        if is_right { Ok(()) } else { Err(format!("{reply:?}, although it has {:?}", raft.status())) }
+    }
+
+    /// How many values of [`KEY`] from before `revision` the member stores. (`core/src/store/rows.rs`)
+    fn values_before(&self, member: usize, revision: Revision) -> usize {
+        let first = [&[0x20], KEY.as_bytes(), &[0, 0]].concat();
+        let end = [&first[..], &revision.0.to_be_bytes()].concat();
+        let mut values = 0;
+        if let Some(process) = &self.machines[member].process {
+            process.published().rows.scan(&first, &end, &mut |_, _| {
+                values += 1;
+                ControlFlow::Continue(())
+            });
+        }
+        values
+    }
+}
