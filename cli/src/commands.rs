@@ -33,6 +33,7 @@ use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tokio::runtime::Handle;
 
 use crate::client::{Client, Config};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
@@ -453,9 +454,9 @@ pub async fn run(name: &str, args: Vec<Word>, vars: BTreeMap<String, String>) ->
     }
     let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
     if let Some(message) = failure.message {
-        eprintln!("{} {message}", Colour::Red.on_stderr("Error:"));
+        eprintln!("{} {}", Colour::Red.on_stderr("Error:"), escape::on_stderr(&message));
     }
-    advice.iter().for_each(|advice| eprintln!("{} {advice}", Colour::Cyan.on_stderr("Hint:")));
+    advice.iter().for_each(|advice| eprintln!("{} {}", Colour::Cyan.on_stderr("Hint:"), escape::lines(advice)));
     failure.code
 }
 

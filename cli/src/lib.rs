@@ -7,6 +7,7 @@ pub mod commands;
 pub mod connection;
 pub mod doctor;
 pub mod download;
+mod escape;
 pub mod failure;
 pub mod json;
 pub mod log;

@@ -22,9 +22,10 @@ pub use watch::WatchEvents;
 pub(crate) use {endpoint::alarm_name, watch::type_name};
 
 use crate::failure::{Failure, Result};
-use crate::go;
 use crate::json::Object;
 use crate::signals::end_by;
+use crate::terminal::is_read_on;
+use crate::{escape, go};
 
 /// `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,18 +112,22 @@ pub struct Printer {
 }
 
 impl Printer {
-    /// The bytes that `response` is shown as.
+    /// The bytes that `response` is shown as. If a person reads stdout, control characters in names are escaped.
     ///
     /// # Errors
     /// The response does not exist in this format.
     pub fn render(&self, response: &impl Show) -> Result<Vec<u8>> {
-        let mut text = Text::default();
+        let is_escaped = is_read_on(&std::io::stdout());
+        let mut text = Text { bytes: Vec::new(), is_escaped };
         let shown = match self.format {
             Format::Simple => {
                 response.simple(self.style, &mut text);
                 Some(text.bytes)
             }
-            Format::Json => response.json(self.style).map(|json| (json + "\n").into_bytes()),
+            Format::Json => {
+                let json = response.json(self.style).map(|json| if is_escaped { escape::json(&json) } else { json });
+                json.map(|json| (json + "\n").into_bytes())
+            }
             Format::Fields => response.fields(self.style, &mut text).then_some(text.bytes),
             Format::Table => response.table(self.style).map(String::into_bytes),
             Format::Protobuf => response.protobuf(),
@@ -155,15 +160,28 @@ pub fn write_stdout(bytes: &[u8]) -> Result<()> {
     })
 }
 
-/// Lines under construction. Keys and values are written as they are, whether or not they are UTF-8.
+/// Lines under construction. For a program, keys and values are written as they are, whether or not they are UTF-8.
 #[derive(Clone, Debug, Default)]
 pub struct Text {
     bytes: Vec<u8>,
+    /// Whether a person reads the lines.
+    is_escaped: bool,
 }
 
 impl Text {
-    /// Adds a line.
+    /// Adds a line. For a person, control characters in it are escaped.
     pub fn line(&mut self, line: impl AsRef<[u8]>) {
+        if self.is_escaped { self.verbatim(escape::name(line)) } else { self.verbatim(line) }
+    }
+
+    /// Adds a line that starts with a tab.
+    pub(crate) fn indented(&mut self, line: impl AsRef<[u8]>) {
+        self.bytes.push(b'\t');
+        self.line(line);
+    }
+
+    /// Adds a value or a table as it is, and a newline.
+    pub(crate) fn verbatim(&mut self, line: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(line.as_ref());
         self.bytes.push(b'\n');
     }

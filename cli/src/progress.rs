@@ -57,6 +57,7 @@ impl Progress {
 
     /// Writes a line that stays, also where there is no terminal.
     pub fn note(&self, line: &str) {
+        let line = crate::escape::on_stderr(line);
         if self.0.is_hidden() {
             eprintln!("{line}");
         } else {

@@ -3,6 +3,8 @@
 //! Not by the crate comfy-table: it centres headers with the odd space on the left, etcdctl with the odd one on the
 //! right.
 
+use crate::escape;
+
 /// A table with one line per row, unless it holds sentences.
 #[derive(Clone, Debug)]
 pub struct Table {
@@ -24,17 +26,17 @@ impl Table {
         Table { is_left: true, ..self }
     }
 
-    /// Adds a row.
+    /// Adds a row. Control characters are escaped in sentences, and in all cells if a person reads stdout.
     ///
     /// # Panics
     /// If it has more or fewer cells than the table has columns.
     pub fn row(&mut self, cells: Vec<String>) {
         assert!(cells.len() == self.header.len(), "{} cells for {} columns", cells.len(), self.header.len());
         if !self.is_left {
-            self.rows.push(cells);
+            self.rows.push(cells.iter().map(|cell| escape::on_stdout(cell)).collect());
             return;
         }
-        let cells: Vec<Vec<String>> = cells.iter().map(|cell| lines(cell)).collect();
+        let cells: Vec<Vec<String>> = cells.iter().map(|cell| lines(&escape::name(cell))).collect();
         for at in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             self.rows.push(cells.iter().map(|lines| lines.get(at).cloned().unwrap_or_default()).collect());
         }

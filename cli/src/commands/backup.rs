@@ -13,6 +13,7 @@ use crate::cause::why_none;
 use crate::client::{Client, Config};
 use crate::commands::Context;
 use crate::download::{Care, download, is_stream, part_of, stream, verify};
+use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
@@ -131,7 +132,7 @@ impl Schedule {
                 let wait = self.every.min(RETRY);
                 let at = crate::log::timestamp();
                 let wait_text = go::format_duration(Duration::from_secs(wait.as_secs()));
-                eprintln!("{at} The backup failed: {why}. Older backups stay. The next attempt is in {wait_text}.");
+                report!("{at} The backup failed: {why}. Older backups stay. The next attempt is in {wait_text}.");
                 Ok(wait)
             }
         }
@@ -188,7 +189,7 @@ impl Schedule {
         let verified = verified.unwrap_or_else(|error| Err(error.to_string()));
         if let Err(why) = &verified {
             let at = crate::log::timestamp();
-            eprintln!("{at} {} does not count as a backup and is left alone: {why}.", path.display());
+            report!("{at} {} does not count as a backup and is left alone: {why}.", path.display());
         }
         self.read.insert(path.to_owned(), (now, verified.is_ok()));
         verified.is_ok()

@@ -13,6 +13,7 @@ use quorate_api::etcdserverpb::{
 use crate::client::Client;
 use crate::commands::find::{Found, find};
 use crate::commands::{Context, Program, Tool, environment, global, help, kv};
+use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::print::write_stdout;
@@ -83,10 +84,12 @@ pub(super) async fn complete(
         _ => &last,
     };
     let mut text = String::new();
-    for (value, about) in values.iter().filter(|(value, _)| value.starts_with(typed)) {
+    // A shell would insert the escaped form of a name, which names nothing. So such names are not offered.
+    let is_offered = |value: &str| value.starts_with(typed) && !value.contains(escape::is_control);
+    for (value, about) in values.iter().filter(|(value, _)| is_offered(value)) {
         text += value;
         if is_described && !about.is_empty() {
-            text += &format!("\t{about}");
+            text += &format!("\t{}", escape::name(about));
         }
         text.push('\n');
     }
@@ -249,7 +252,7 @@ async fn keys(client: Client, prefix: &str) -> Option<Vec<(String, String)>> {
         RangeRequest { key, range_end, limit: KEYS_MAX, serializable: true, keys_only: true, ..Default::default() };
     let found = client.range(range).await.ok()?.kvs;
     let keys = found.into_iter().filter_map(|kv| String::from_utf8(kv.key.to_vec()).ok());
-    Some(keys.filter(|key| !key.contains(char::is_control)).map(|key| (key, String::new())).collect())
+    Some(keys.map(|key| (key, String::new())).collect())
 }
 
 async fn members(client: Client) -> Option<Vec<(String, String)>> {

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, quantile};
 use crate::download::verify;
+use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
@@ -113,7 +114,7 @@ async fn examine_cluster(
                 let alarms = response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned()));
                 cluster.alarms.extend(alarms);
             }
-            Err(status) => eprintln!("The alarms are not known: {}", status_text(&status)),
+            Err(status) => report!("The alarms are not known: {}", status_text(&status)),
         }
     }
     let mut others = JoinSet::new();
@@ -272,7 +273,7 @@ impl Show for Diagnosis {
     fn simple(&self, style: Style, out: &mut Text) {
         match self.findings.len() {
             0 => out.line(format!("Nothing to act on. Members: {}.", self.members)),
-            _ => out.line(self.table(style).unwrap_or_default().trim_end()),
+            _ => out.verbatim(self.table(style).unwrap_or_default().trim_end()),
         }
     }
 

@@ -9,10 +9,12 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::commands::{Context, client_of};
+use crate::escape::{self, report};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
 use crate::print::{Hashes, Health, HealthList, Statuses, alarm_name, write_stdout};
+use crate::terminal::is_read_on;
 use crate::web;
 
 pub(super) const CLUSTER: Flag = Flag::bool("cluster", "ask every member that the cluster's list names");
@@ -37,7 +39,7 @@ pub(super) async fn health(context: &Context) -> Result<()> {
         list.0.push(check.map_err(|e| Failure::error(e.to_string()))?);
     }
     if context.printer.format == crate::print::Format::Simple {
-        list.0.iter().filter_map(Health::error_line).for_each(|line| eprintln!("{line}"));
+        list.0.iter().filter_map(Health::error_line).for_each(|line| report!("{line}"));
     }
     context.printer.show(&list)?;
     match list.0.iter().all(|h| h.error.is_none()) {
@@ -90,10 +92,12 @@ pub(super) async fn metrics(context: &Context) -> Result<()> {
         match web::fetch(client.config(), endpoint, "/metrics").await {
             Ok(page) => {
                 let heading = if endpoints.len() > 1 { format!("# endpoint {endpoint}\n") } else { String::new() };
-                write_stdout((heading + &page.text).as_bytes())?;
+                let text = heading + &page.text;
+                let text = if is_read_on(&std::io::stdout()) { escape::lines(&text) } else { text };
+                write_stdout(text.as_bytes())?;
             }
             Err(why) => {
-                eprintln!("Failed to get the metrics of endpoint {endpoint} ({why})");
+                report!("Failed to get the metrics of endpoint {endpoint} ({why})");
                 failed = true;
             }
         }
@@ -117,7 +121,7 @@ where
             Ok(answer) => found.push((endpoint, answer)),
             Err(status) => {
                 let why = status_text(&status);
-                eprintln!("Failed to get the {what} of endpoint {endpoint} ({why})");
+                report!("Failed to get the {what} of endpoint {endpoint} ({why})");
                 failure = Some(why);
             }
         }
@@ -135,12 +139,15 @@ pub(super) async fn defrag(context: &Context) -> Result<()> {
         let took = go::format_duration(start.elapsed());
         match result {
             Ok(_) => {
-                let line = format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n");
+                let line = format!(
+                    "Finished defragmenting etcd member[{}]. took {took}\n",
+                    escape::on_stdout(endpoint.as_str())
+                );
                 write_stdout(line.as_bytes())?;
             }
             Err(status) => {
                 let why = status_text(&status);
-                eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
+                report!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
                 failed = true;
             }
         }

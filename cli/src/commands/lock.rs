@@ -13,6 +13,7 @@ use tokio::signal::unix::SignalKind;
 use crate::child::{exit_code, exit_text, start_text};
 use crate::client::Client;
 use crate::commands::{Context, Tool};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::session::{QueueEntry, Session, read};
@@ -70,7 +71,7 @@ async fn warn_if_lost<T>(session: &Session, name: &[u8], program: &[u8], running
         ended = &mut running => return ended,
         () = session.lost(), if terminal::is_enabled() => {}
     }
-    let (name, program) = (String::from_utf8_lossy(name), String::from_utf8_lossy(program));
+    let (name, program) = (escape::name(name), escape::name(program));
     let warning = Colour::Red.on_stderr("Warning:");
     eprintln!("{warning} the lease of lock {name} has expired: others can take the lock while {program} still runs");
     running.await

@@ -7,6 +7,7 @@ use quorate_api::etcdserverpb::{
 };
 
 use crate::commands::Context;
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::print::{Changed, Role, User, write_stdout};
@@ -67,7 +68,7 @@ pub(super) async fn get(context: &Context) -> Result<()> {
     if !context.args.bool("detail") {
         return context.printer.show(&User { name, response });
     }
-    write_stdout(format!("User: {name}\n").as_bytes())?;
+    write_stdout(format!("User: {}\n", escape::on_stdout(&name)).as_bytes())?;
     for role in response.roles {
         write_stdout(b"\n")?;
         let response = client.role_get(AuthRoleGetRequest { role: role.clone() }).await?;

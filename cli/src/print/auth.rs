@@ -148,7 +148,7 @@ impl Show for Role {
             out.line(title);
             let allows = |perm: &&Permission| [wanted as i32, Type::Readwrite as i32].contains(&perm.perm_type);
             for perm in self.response.perm.iter().filter(allows) {
-                out.line(range(perm));
+                out.indented(range(perm));
             }
         }
     }
@@ -184,7 +184,7 @@ impl Show for Role {
 /// One permission's keys on a line.
 fn range(perm: &Permission) -> Vec<u8> {
     let (key, end) = (&perm.key[..], &perm.range_end[..]);
-    let mut line = b"\t".to_vec();
+    let mut line = Vec::new();
     match end {
         [] => line.extend_from_slice(key),
         [0] => line.extend([b"[", key, b", <open ended>"].concat()),

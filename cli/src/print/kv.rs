@@ -14,7 +14,7 @@ impl Text {
         if !style.value_only {
             self.line(shown(&kv.key, style));
         }
-        self.line(shown(&kv.value, style));
+        self.verbatim(shown(&kv.value, style));
     }
 
     /// All about a key; `prefix` stands before each name.

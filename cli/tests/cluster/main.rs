@@ -7,5 +7,6 @@ mod completion;
 mod doctor;
 mod lock;
 mod mirror;
+mod names;
 mod server;
 mod terminal;
