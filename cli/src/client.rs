@@ -14,6 +14,7 @@ use quorate_tls::Connector;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::http::Uri;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
 use crate::connection::{Channel, NOT_SENT, Pings};
@@ -30,7 +31,7 @@ const HEAD_START: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How often a call is sent again because the server did not know the caller any more.
-const REFUSALS_MAX: u32 = 10;
+pub(crate) const REFUSALS_MAX: u32 = 10;
 
 /// etcd closes a connection that pings more often than every five seconds; grpc-go never pings below ten.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
@@ -243,6 +244,10 @@ impl Client {
 
     async fn authenticate(&self, channel: Channel) -> Result<Option<String>, Status> {
         match (&self.config.token, &self.config.user) {
+            // The calls would otherwise be sent without the token.
+            (Some(token), _) if token.parse::<AsciiMetadataValue>().is_err() => {
+                Err(Status::invalid_argument("the token contains control characters"))
+            }
             (Some(token), _) => Ok(Some(token.clone())),
             (None, Some((name, password))) => {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
@@ -317,6 +322,7 @@ impl Client {
     {
         let (mut attempt, mut last_error, mut current) = (0u32, String::new(), None);
         let attempts = async {
+            let mut refusals = 0;
             loop {
                 let connection = &*current.insert(self.connection(&mut last_error).await?);
                 let answer = send(connection.channel.clone(), self.request(connection, message.clone()));
@@ -326,7 +332,11 @@ impl Client {
                 };
                 match answer {
                     Ok(response) => return Ok(response.into_inner()),
-                    Err(status) if attempt < REFUSALS_MAX && self.may_be_known_again(&status) => {
+                    Err(status)
+                        if refusals < REFUSALS_MAX
+                            && self.needs_login(status.message(), connection.token.is_some()) =>
+                    {
+                        refusals += 1;
                         attempt += 1;
                         self.drop_connection(connection);
                     }
@@ -356,12 +366,14 @@ impl Client {
         (attempt, result)
     }
 
-    /// Whether the server refused the caller, and so did not execute the call, but may accept it with a new token, or as it
-    /// is now that users and roles have changed.
-    fn may_be_known_again(&self, status: &Status) -> bool {
-        match status.message() {
-            "etcdserver: invalid auth token" => self.config.user.is_some(),
-            "etcdserver: revision of auth store is old" => true,
+    /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
+    /// after a new login. The error may be the reason of a cancelled watch, which starts with the gRPC code.
+    pub(crate) fn needs_login(&self, error: &str, had_token: bool) -> bool {
+        match error.rsplit_once("etcdserver: ").map(|(_, text)| text) {
+            Some("invalid auth token") => self.config.user.is_some(),
+            // Authentication was enabled after the client connected.
+            Some("user name is empty") => self.config.user.is_some() && !had_token,
+            Some("revision of auth store is old") => true,
             _ => false,
         }
     }

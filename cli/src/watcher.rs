@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::client::Client;
+use crate::client::{Client, REFUSALS_MAX};
 use crate::failure::status_text;
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ impl Watcher {
     pub fn start(client: Arc<Client>) -> (Watcher, mpsc::Receiver<(usize, WatchResponse)>) {
         let (commands, receiver) = mpsc::channel(16);
         let (responses, output) = mpsc::channel(16);
-        tokio::spawn(Stream { client, watches: Vec::new(), responses, leaderless: 0 }.run(receiver));
+        tokio::spawn(Stream { client, watches: Vec::new(), responses, leaderless: 0, logins: 0 }.run(receiver));
         (Watcher { commands }, output)
     }
 
@@ -68,6 +68,8 @@ struct Stream {
     responses: mpsc::Sender<(usize, WatchResponse)>,
     /// How many endpoints in turn have said that they know no leader.
     leaderless: usize,
+    /// How many logins in a row were followed by a refused token.
+    logins: u32,
 }
 
 impl Stream {
@@ -118,10 +120,28 @@ impl Stream {
                 message = stream.message() => match message {
                     Ok(Some(response)) => {
                         self.leaderless = 0;
-                        if response.created && let Some(number) = pending.pop_front() {
-                            numbers.insert(response.watch_id, number);
+                        if response.canceled && self.logs_in_again(&response.cancel_reason) {
+                            return End::Broken;
                         }
-                        if !self.pass_on(response, &numbers).await {
+                        let created = if response.created { pending.pop_front() } else { None };
+                        let receivers = match created {
+                            // A refused watch has no ID.
+                            Some(number) if response.canceled => vec![number],
+                            Some(number) => {
+                                if pending.is_empty() {
+                                    self.logins = 0;
+                                }
+                                numbers.insert(response.watch_id, number);
+                                vec![number]
+                            }
+                            // A progress report for the whole stream carries no watch's ID.
+                            None if response.watch_id == -1 => numbers.values().copied().collect(),
+                            None => numbers.get(&response.watch_id).copied().into_iter().collect(),
+                        };
+                        if response.canceled {
+                            numbers.remove(&response.watch_id);
+                        }
+                        if !self.pass_on(response, receivers).await {
                             return End::Done;
                         }
                     }
@@ -132,15 +152,16 @@ impl Stream {
         }
     }
 
-    /// Passes `response` on to its watches. False if the receiver is gone.
-    async fn pass_on(&mut self, response: WatchResponse, numbers: &BTreeMap<i64, usize>) -> bool {
+    /// Whether `error` calls for a new connection, which logs in again. A stream keeps the token that it was opened with.
+    fn logs_in_again(&mut self, error: &str) -> bool {
+        let again = self.logins < REFUSALS_MAX && self.client.needs_login(error, false);
+        self.logins += u32::from(again);
+        again
+    }
+
+    /// Passes `response` on to the watches with the numbers `receivers`. False if the channel's receiver is gone.
+    async fn pass_on(&mut self, response: WatchResponse, receivers: Vec<usize>) -> bool {
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
-        // A progress report for the whole stream carries no watch's ID.
-        let receivers: Vec<usize> = match numbers.get(&response.watch_id) {
-            Some(number) => vec![*number],
-            None if response.watch_id == -1 => numbers.values().copied().collect(),
-            None => return true,
-        };
         for number in receivers {
             let watch = &mut self.watches[number];
             let last = response.events.last().and_then(|e| e.kv.as_ref());
@@ -159,6 +180,9 @@ impl Stream {
     }
 
     async fn broken(&mut self, status: &Status) -> End {
+        if self.logs_in_again(status.message()) {
+            return End::Broken;
+        }
         let lost = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled);
         // A member that stops says so, and so do others that will be back.
         let is_back_soon = status.code() == Code::Unavailable && status.message() != "etcdserver: no leader";

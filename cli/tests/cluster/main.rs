@@ -6,6 +6,7 @@ mod command;
 mod completion;
 mod doctor;
 mod lock;
+mod login;
 mod mirror;
 mod names;
 mod server;
