@@ -69,7 +69,7 @@ impl User {
     fn answered(&mut self, answer: Bytes) {
         self.is_answered = true;
         if self.op == Op::Txn {
-            let answer = TxnResponse::decode(answer).unwrap_or_default();
+            let answer = TxnResponse::decode(answer).expect("the server answers a transaction with a TxnResponse");
             self.revision = match answer.succeeded {
                 true => answer.header.map_or(0, |h| h.revision),
                 false => found_revision(&answer).unwrap_or(0),

@@ -481,6 +481,7 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         Found::Command(command) if !args.bool("help") => command,
         _ => return Ok(write_stdout(help::text(&program, &found).as_bytes())?),
     };
+    find::check_text_arguments(command, args.words())?;
     let mut style = Style { hex: false, value_only: false };
     if program.tool != Tool::Etcdutl {
         let group = command.name.split(' ').next().unwrap_or_default();

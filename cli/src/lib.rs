@@ -14,6 +14,7 @@ pub mod log;
 pub mod print;
 pub mod progress;
 pub mod prompt;
+mod script;
 pub mod session;
 pub mod signals;
 pub mod table;

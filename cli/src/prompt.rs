@@ -36,13 +36,21 @@ pub fn new_password(name: &str) -> Result<String> {
     Ok(first)
 }
 
-/// The next word of stdin; nothing if there is none on its first line. (Go: fmt.Scanf)
+/// The word on the next line of stdin, which is empty if the line has none.
 ///
 /// # Errors
-/// Stdin is closed.
+/// Stdin is closed, or the line has several words. etcdctl would take the first word for the whole password.
 pub fn word() -> Result<String> {
-    Ok(line(b"\n")?.split_whitespace().next().unwrap_or_default().to_owned())
+    match line(b"\n")?.trim() {
+        words if words.contains(char::is_whitespace) => {
+            Err(failed("with --interactive=false it cannot contain white space: leave that flag out and give it twice"))
+        }
+        word => Ok(word.to_owned()),
+    }
 }
+
+/// The size limit of a line with a password.
+const LINE_MAX: usize = 64 << 10;
 
 /// The exit code of etcdctl when a prompt is interrupted.
 const INTERRUPTED: u8 = 255;
@@ -93,6 +101,9 @@ fn line(ends: &[u8]) -> Result<String> {
             Ok(_) if ends.contains(&byte[0]) => {
                 line.push(byte[0]);
                 break;
+            }
+            Ok(_) if line.len() == LINE_MAX => {
+                return Err(failed(&format!("it is longer than the limit of {LINE_MAX} bytes")));
             }
             Ok(_) => line.push(byte[0]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

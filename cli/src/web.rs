@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
 use hyper::client::conn::{http1, http2};
 use hyper::{Request, Response, StatusCode, body::Incoming, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -14,6 +14,9 @@ use tower_service::Service as _;
 
 use crate::client::Config;
 use crate::go;
+
+/// The size limit of a page. A page of metrics has less than 1 MB.
+const PAGE_MAX: usize = 32 << 20;
 
 /// A page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +52,14 @@ async fn fetch_now(config: &Config, endpoint: &str, path: &str) -> Result<Page, 
         return Err(format!("{path}: {}", response.status()));
     }
     let date = response.headers().get(header::DATE).and_then(|date| parse_date(date.to_str().ok()?));
-    let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
-    Ok(Page { text: String::from_utf8_lossy(&body).into_owned(), date })
+    let body = Limited::new(response.into_body(), PAGE_MAX).collect().await.map_err(|error| match error
+        .is::<LengthLimitError>()
+    {
+        true => format!("{path}: the reply is longer than the limit of {PAGE_MAX} bytes"),
+        false => error.to_string(),
+    })?;
+    let text = String::from_utf8(body.to_bytes().into()).map_err(|_| format!("{path}: the reply is not UTF-8"))?;
+    Ok(Page { text, date })
 }
 
 /// With TLS, the client offers HTTP/2 alone. Without, servers take a connection that begins with HTTP/2 for gRPC.

@@ -1,49 +1,80 @@
 //! Lines of `txn` and `watch -i` taken apart into words.
 
 use crate::flags::Word;
-use crate::go;
+use crate::{go, script};
+
+/// The largest number of words in a line.
+const WORDS_MAX: usize = 4096;
 
 /// The words of `line`: unquoted, in single quotes as they are, or in double quotes with Go's escapes.
 ///
-/// A quote without its partner is left out, and what follows it is unquoted.
-pub fn split(line: &str) -> Vec<Word> {
-    let mut words = Vec::new();
-    let mut rest = line;
-    while let Some(first) = rest.chars().next() {
-        let inside = &rest[first.len_utf8()..];
-        match first {
-            '"' => {
-                if let Some(end) = closing_quote(inside) {
-                    let (quoted, tail) = rest.split_at(1 + end + 1);
-                    words.push(go::unquote(quoted).unwrap_or_default());
-                    rest = tail;
-                    continue;
-                }
-            }
-            '\'' => {
-                if let Some((quoted, tail)) = inside.split_once('\'') {
-                    words.push(quoted.into());
-                    rest = tail;
-                    continue;
-                }
-            }
-            _ if !first.is_whitespace() => {
-                let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-                words.push(rest[..end].into());
-                rest = &rest[end..];
-                continue;
-            }
-            _ => {}
+/// # Errors
+/// A quote is not closed, double quotes contain an invalid escape or bytes that are not UTF-8, or the line has more than
+/// 4096 words.
+pub fn try_split(line: &[u8]) -> Result<Vec<Word>, String> {
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
+    while !rest.is_empty() {
+        if words.len() == WORDS_MAX {
+            return Err(format!("a line has more than the limit of {WORDS_MAX} words: {}", script::shown(line)));
         }
-        rest = inside;
+        let (word, tail) =
+            first_word(rest).map_err(|why| format!("invalid syntax: {} ({why})", script::shown(line)))?;
+        words.push(word);
+        rest = tail.trim_ascii_start();
+    }
+    Ok(words)
+}
+
+/// The words of `line`, for text that is known to be well-formed. Use [`try_split`] for input.
+///
+/// A quote without its partner is left out, and what follows it is unquoted. A word with an invalid escape keeps its
+/// backslashes.
+pub fn split(line: &str) -> Vec<Word> {
+    let (mut words, mut rest) = (Vec::new(), line.as_bytes().trim_ascii_start());
+    while let [first, inside @ ..] = rest {
+        let tail = match (first_word(rest), closing_quote(inside)) {
+            (Ok((word, tail)), _) => {
+                words.push(word);
+                tail
+            }
+            (Err(_), Some(end)) if *first == b'"' => {
+                words.push(inside[..end].to_vec());
+                &inside[end + 1..]
+            }
+            (Err(_), _) => inside,
+        };
+        rest = tail.trim_ascii_start();
     }
     words
 }
 
-/// Where in `text` the double quote stands that no backslash protects.
-fn closing_quote(text: &str) -> Option<usize> {
+/// The word at the start of `text`, and the rest. As in etcdctl, only ASCII white space ends an unquoted word.
+fn first_word(text: &[u8]) -> Result<(Word, &[u8]), &'static str> {
+    const NOT_CLOSED: &str = "a quote is not closed";
+    match text {
+        [b'"', inside @ ..] => {
+            let (quoted, tail) = text.split_at(closing_quote(inside).ok_or(NOT_CLOSED)? + 2);
+            let quoted = str::from_utf8(quoted)
+                .map_err(|_| r"text in double quotes must be UTF-8: write other bytes as \xff, or use single quotes")?;
+            let word = go::unquote(quoted)
+                .ok_or(r"a backslash in double quotes must start an escape: write \\, or use single quotes")?;
+            Ok((word, tail))
+        }
+        [b'\'', inside @ ..] => {
+            let end = inside.iter().position(|byte| *byte == b'\'').ok_or(NOT_CLOSED)?;
+            Ok((inside[..end].to_vec(), &inside[end + 1..]))
+        }
+        _ => {
+            let (word, tail) = text.split_at(text.iter().position(u8::is_ascii_whitespace).unwrap_or(text.len()));
+            Ok((word.to_vec(), tail))
+        }
+    }
+}
+
+/// The position in `text` of the first double quote that is not escaped.
+fn closing_quote(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
-    for (at, byte) in text.bytes().enumerate() {
+    for (at, byte) in text.iter().enumerate() {
         match byte {
             b'"' if !escaped => return Some(at),
             b'\\' => escaped = !escaped,
@@ -68,5 +99,26 @@ mod tests {
         assert_eq!(split("  "), Vec::<String>::new());
         assert_eq!(split("a\"b c"), ["a\"b", "c"]);
         assert_eq!(super::split(r#""\xff""#), [b"\xff"]);
+        assert_eq!(split(r#"del "CORP\jdoe/""#), ["del", r"CORP\jdoe/"]);
+    }
+
+    #[test]
+    fn malformed_words_are_refused() {
+        for (line, reason) in [
+            (&br#"del "CORP\jdoe/" --prefix"#[..], "must start an escape"),
+            (br#"put dir "C:\""#, "not closed"),
+            (b"del 'a b", "not closed"),
+            (b"put a \"caf\xe9\"", "must be UTF-8"),
+            (&b"a ".repeat(4097), "limit of 4096 words"),
+        ] {
+            let error = super::try_split(line).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn words_keep_their_bytes() {
+        let words = super::try_split(b"caf\xe9 '\xff\\' a\xc2\xa0b\x0bc").unwrap();
+        assert_eq!(words, [&b"caf\xe9"[..], b"\xff\\", b"a\xc2\xa0b\x0bc"]);
     }
 }

@@ -8,6 +8,7 @@ mod etcdctl;
 mod load;
 mod offline;
 mod print;
+mod script_differential;
 mod scripts;
 
 #[path = "support/cluster.rs"]

@@ -4,8 +4,9 @@
 use strsim::levenshtein;
 
 use crate::commands::{Command, Program, help};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind, Word};
+use crate::go;
 
 /// The command that a command line names.
 #[derive(Debug)]
@@ -54,8 +55,22 @@ pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<
     Ok((Found::Group(first), raw))
 }
 
+/// Refuses arguments that are not UTF-8 where `command` needs text, such as a user's name or a path. Replacing the bytes
+/// would name another user or file.
+pub(super) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Result<()> {
+    let count = match command.name {
+        "del" | "elect" | "get" | "lock" | "put" | "watch" => 0,
+        "role grant-permission" | "role revoke-permission" => 1,
+        _ => arguments.len(),
+    };
+    match arguments.iter().take(count).find(|word| str::from_utf8(word).is_err()) {
+        Some(word) => Err(Failure::bad_args(format!("an argument is not UTF-8: {}", go::quote(word)))),
+        None => Ok(()),
+    }
+}
+
 /// Where in `raw` the words are that are neither flags nor values of flags.
-fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
+pub(super) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
     let is_switch = |is_it: &dyn Fn(&Flag) -> bool| flags.iter().any(|flag| flag.kind == Kind::Bool && is_it(flag));
     let takes_next = |word: &[u8]| match word {
         [b'-', b'-', name @ ..] => !word.contains(&b'=') && !is_switch(&|flag| flag.name.as_bytes() == name),
@@ -75,7 +90,7 @@ fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
 }
 
 /// The one of `names` that is `typed`, or the only one that begins with it.
-fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+pub(super) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let mut candidates: Vec<&str> = names.filter(|name| name.starts_with(typed)).collect();
     candidates.dedup();
     match candidates.as_slice() {

@@ -66,7 +66,9 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
         if value.is_empty() {
             continue;
         }
-        if args.set(flag, value.clone()).is_err() {
+        // A file with Windows line ends leaves a carriage return after each value.
+        let value = if matches!(flag.kind, Kind::String | Kind::Strings) { value } else { value.trim() };
+        if args.set(flag, value.to_owned()).is_err() {
             log("warn", "malformed environment variable is ignored", &format!("{variable}={value}"));
             if flag.kind == Kind::Bool {
                 args.set(flag, "false".to_owned()).expect("it is a value of switches");
@@ -139,7 +141,7 @@ pub(super) fn config(tool: Tool, args: &Args) -> Result<Config> {
         max_request_bytes: size("max-request-bytes", 2 << 20),
         max_recv_bytes: size("max-recv-bytes", i32::MAX as usize),
         user: user(args)?,
-        token: Some(args.string("auth-jwt-token").to_owned()).filter(|token| !token.is_empty()),
+        token: Some(args.string("auth-jwt-token").trim().to_owned()).filter(|token| !token.is_empty()),
         connector,
         is_secure,
     })

@@ -12,6 +12,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::go;
 use crate::print::{Format, Printer};
+use crate::script::INPUT_MAX;
 use crate::terminal::is_read_on;
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
@@ -48,19 +49,36 @@ pub(super) const DEL_FLAGS: &[Flag] = &[
 
 /// `put`.
 pub(super) async fn put(context: &Context) -> Result<()> {
-    let request = put_request(&context.args, || {
-        let mut value = Vec::new();
-        if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
-            eprintln!("Type the value, and Ctrl-D on a line of its own to end it.");
-        }
-        std::io::stdin().read_to_end(&mut value).map(|_| value)
-    })?;
+    let request = put_request(&context.args, || read_value(&context.args))?;
+    warn_of_extra_arguments(&context.args);
     let response = context.client()?.put(request).await?;
     context.printer.show(&response)
 }
 
+/// Reads a value from stdin.
+fn read_value(args: &Args) -> Result<Vec<u8>> {
+    if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
+        eprintln!("Type the value, and Ctrl-D on a line of its own to end it.");
+    }
+    let limit = args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
+    let mut value = Vec::new();
+    let read = std::io::stdin().take(limit + 1).read_to_end(&mut value);
+    read.map_err(|error| Failure::bad_args(format!("cannot read the value: {}", go::system_error(&error))))?;
+    if value.len() as u64 > limit {
+        return Err(Failure::error(format!("the value is longer than the limit of {limit} bytes")));
+    }
+    Ok(value)
+}
+
+/// Tells a person that `put` and `get` use two arguments at most. Like etcdctl, they accept more.
+fn warn_of_extra_arguments(args: &Args) {
+    if let (Some(extra), true) = (args.words().get(2), is_read_on(&std::io::stderr())) {
+        eprintln!("Warning: arguments from {} on are ignored. Put quotes around text with spaces.", go::quote(extra));
+    }
+}
+
 /// The request of a `put`; a missing value is read by `stdin`.
-pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> std::io::Result<Vec<u8>>) -> Result<PutRequest> {
+pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) -> Result<PutRequest> {
     let needs = || Failure::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
     let (key, value) = match args.words() {
         [_, _, ..] if args.bool("ignore-value") => {
@@ -69,8 +87,8 @@ pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> std::io::Result<V
         // As in etcdctl, further words are ignored, here and in `get`.
         [key, value, ..] => (key, value.clone()),
         [key] if args.bool("ignore-value") => (key, Vec::new()),
-        [key] => match stdin() {
-            Ok(value) if !value.is_empty() => (key, value),
+        [key] => match stdin()? {
+            value if !value.is_empty() => (key, value),
             _ => return Err(needs()),
         },
         _ => return Err(needs()),
@@ -91,6 +109,7 @@ pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> std::io::Result<V
 pub(super) async fn get(context: &Context) -> Result<()> {
     let (args, mut printer) = (&context.args, context.printer);
     let request = range_request(args)?;
+    warn_of_extra_arguments(args);
     if request.count_only && printer.format != Format::Fields {
         return Err(Failure::bad_args("--count-only is only for `--write-out=fields`"));
     }
@@ -136,7 +155,8 @@ pub(super) fn range_request(args: &Args) -> Result<RangeRequest> {
     // Keys come in ascending order anyhow: asking for it would only cost the server a sort.
     let order = if (order, target) == (SortOrder::Ascend, SortTarget::Key) { SortOrder::None } else { order };
     let bounds = |what: &str, name: &str| {
-        let (min, max) = (args.int(&format!("min-{what}-rev")), args.int(&format!("max-{what}-rev")));
+        // As in etcdctl, a negative bound is no bound.
+        let [min, max] = ["min", "max"].map(|end| args.int(&format!("{end}-{what}-rev")).max(0));
         match min > max && max != 0 {
             true => Err(Failure::bad_feature(format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})"))),
             false => Ok((min, max)),

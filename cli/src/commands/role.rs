@@ -10,7 +10,7 @@ use quorate_api::etcdserverpb::{
 
 use crate::commands::{Context, prefix_end};
 use crate::failure::{Failure, Result};
-use crate::flags::Flag;
+use crate::flags::{Flag, Word};
 use crate::print::{Changed, Role};
 
 pub(super) const RANGE_FLAGS: &[Flag] = &[
@@ -48,7 +48,8 @@ pub(super) async fn list(context: &Context) -> Result<()> {
 
 /// `role grant-permission`.
 pub(super) async fn grant_permission(context: &Context) -> Result<()> {
-    let [name, kind, keys @ ..] = context.args.positional() else { return Err(too_few_for_grant()) };
+    let [name, kind, ..] = context.args.positional() else { return Err(too_few_for_grant()) };
+    let keys = &context.args.words()[2..];
     if keys.is_empty() {
         return Err(too_few_for_grant());
     }
@@ -72,7 +73,7 @@ pub(super) async fn revoke_permission(context: &Context) -> Result<()> {
         let text = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::bad_args(text));
     };
-    let (key, range_end) = range(context, &context.args.positional()[1..])?;
+    let (key, range_end) = range(context, &context.args.words()[1..])?;
     let request = AuthRoleRevokePermissionRequest { role: name.clone(), key, range_end: range_end.clone() };
     let response = context.client()?.role_revoke_permission(request).await?;
     let what = match &range_end[..] {
@@ -85,7 +86,7 @@ pub(super) async fn revoke_permission(context: &Context) -> Result<()> {
 }
 
 /// The key and the range end of a permission. An empty key stands for the first of all.
-fn range(context: &Context, keys: &[String]) -> Result<(Bytes, Bytes)> {
+fn range(context: &Context, keys: &[Word]) -> Result<(Bytes, Bytes)> {
     let (prefix, from_key) = (context.args.bool("prefix"), context.args.bool("from-key"));
     let all = Bytes::from_static(&[0]);
     match keys {
@@ -96,7 +97,7 @@ fn range(context: &Context, keys: &[String]) -> Result<(Bytes, Bytes)> {
         [_] if prefix && from_key => Err(Failure::bad_args("--from-key and --prefix flags are mutually exclusive")),
         [_, _, ..] if prefix => Err(Failure::bad_args("unexpected endkey argument with --prefix flag")),
         [_, _, ..] if from_key => Err(Failure::bad_args("unexpected endkey argument with --from-key flag")),
-        [key] if prefix => Ok((Bytes::from(key.clone()), prefix_end(key.as_bytes()).into())),
+        [key] if prefix => Ok((Bytes::from(key.clone()), prefix_end(key).into())),
         [key] if from_key => Ok((Bytes::from(key.clone()), all)),
         [key, end, ..] => Ok((Bytes::from(key.clone()), Bytes::from(end.clone()))),
         [key] => Ok((Bytes::from(key.clone()), Bytes::new())),

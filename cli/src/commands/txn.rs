@@ -7,59 +7,98 @@ use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
-use crate::commands::{COMMANDS, Command, Context, Program, help, kv};
+use crate::commands::{COMMANDS, Command, Context, Program, find, help, kv};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
+use crate::script::{self, INPUT_MAX, Script};
 use crate::{go, words};
 
 pub(super) const FLAGS: &[Flag] = &[Flag::bool("interactive", "ask for the lines").or('i')];
+
+/// The largest number of comparisons or requests in a block. A server accepts 128 by default.
+const BLOCK_LINES_MAX: usize = 100_000;
 
 /// `txn`.
 pub(super) async fn txn(context: &Context) -> Result<()> {
     context.no_arguments("txn command does not accept argument")?;
     let prompts = context.args.bool("interactive");
-    let request = tokio::task::spawn_blocking(move || read(&mut std::io::stdin().lock(), prompts))
+    // As in etcdctl, a password on stdin comes before the script.
+    let client = context.client()?;
+    // An escape such as `\xff` takes four bytes of the script for one byte of the request.
+    let limit = INPUT_MAX.max(client.config().max_request_bytes.saturating_mul(4));
+    let request = tokio::task::spawn_blocking(move || read_stdin(limit, prompts))
         .await
         .map_err(|e| Failure::error(e.to_string()))??;
-    let response = context.client()?.txn(request).await?;
+    let response = client.txn(request).await?;
     context.printer.show(&response)
 }
 
-/// Reads the three blocks, each ended by an empty line.
-fn read(input: &mut impl BufRead, prompts: bool) -> Result<TxnRequest> {
-    let mut block = |prompt: &str| -> Result<Vec<String>> {
-        if prompts {
-            write_stdout(format!("{prompt}:\n").as_bytes())?;
-        }
-        let mut lines = Vec::new();
-        loop {
-            let mut line = String::new();
-            input.read_line(&mut line).map_err(|e| Failure::invalid_input(e.to_string()))?;
-            if !line.ends_with('\n') {
-                return Err(Failure::invalid_input("EOF"));
-            }
-            match line.trim() {
-                "" => return Ok(lines),
-                line => lines.push(line.to_owned()),
-            }
-        }
-    };
-    // Each block is checked before the next is asked for.
-    let compare = block("compares")?.iter().map(|line| compare(line)).collect::<Result<_>>()?;
-    let success = block("success requests (get, put, del)")?.iter().map(|l| operation(l)).collect::<Result<_>>()?;
-    let failure = block("failure requests (get, put, del)")?.iter().map(|l| operation(l)).collect::<Result<_>>()?;
+/// Reads the transaction on stdin. Text after its end is refused, because an extra empty line has then moved requests
+/// into the wrong block.
+fn read_stdin(limit: usize, prompts: bool) -> Result<TxnRequest> {
+    let mut script = Script::on_stdin(limit);
+    let request = read(&mut script, prompts)?;
+    match script.unread_text()? {
+        None => Ok(request),
+        Some(text) => Err(Failure::invalid_input(format!(
+            "text after the end of the transaction: {} (each empty line ends one of the three blocks)",
+            script::shown(&text)
+        ))),
+    }
+}
+
+/// Reads the three blocks.
+fn read(script: &mut Script<impl BufRead>, prompts: bool) -> Result<TxnRequest> {
+    let compare = block(script, prompts.then_some("compares"), compare)?;
+    let success = block(script, prompts.then_some("success requests (get, put, del)"), operation)?;
+    let failure = block(script, prompts.then_some("failure requests (get, put, del)"), operation)?;
     Ok(TxnRequest { compare, success, failure })
 }
 
+/// Parses lines up to the next empty line.
+fn block<T>(script: &mut Script<impl BufRead>, prompt: Option<&str>, parse: fn(&[u8]) -> Result<T>) -> Result<Vec<T>> {
+    if let Some(prompt) = prompt {
+        write_stdout(format!("{prompt}:\n").as_bytes())?;
+    }
+    let mut items = Vec::new();
+    loop {
+        let line = script.line()?;
+        if !line.ends_with(b"\n") {
+            return Err(Failure::invalid_input("EOF"));
+        }
+        match script::trim(&line) {
+            [] => return Ok(items),
+            _ if items.len() == BLOCK_LINES_MAX => {
+                return Err(Failure::invalid_input(format!(
+                    "a block has more than the limit of {BLOCK_LINES_MAX} lines"
+                )));
+            }
+            line => items.push(parse(line)?),
+        }
+    }
+}
+
 /// Reads `target("key") op "value"`.
-fn compare(line: &str) -> Result<Compare> {
+fn compare(bytes: &[u8]) -> Result<Compare> {
+    let line = script::shown(bytes);
     let malformed = |why: String| Failure::invalid_input(format!("malformed comparison: {line}{why}"));
-    let Some((target, rest)) = line.split_once('(') else { return Err(malformed(String::new())) };
-    let (key, op, value) = match parts(rest) {
-        (key, op, Some(value)) => (key, op, value),
-        (key, op, None) => return Err(malformed(format!("; got {target}({}) {op} \"\"", go::quote(&key)))),
+    let text =
+        str::from_utf8(bytes).map_err(|_| malformed(r" (it must be UTF-8: write other bytes as \xff)".into()))?;
+    let Some((target, rest)) = text.split_once('(') else { return Err(malformed(String::new())) };
+    let (key, op, value) = parts(rest);
+    let (target, op) = (&*script::shown(target.as_bytes()), &*script::shown(op.as_bytes()));
+    let Some((value, rest)) = value else {
+        let key = script::shown(go::quote(&key).as_bytes());
+        return Err(malformed(format!("; got {target}({key}) {op} \"\"")));
     };
+    // etcdctl ignores the rest, even if it is a second condition.
+    let is_comment = rest.starts_with(char::is_whitespace) && rest.trim_start().starts_with('#');
+    if !rest.is_empty() && !is_comment {
+        return Err(malformed(
+            r#" (text follows the value: write one comparison per line, and \" for a quote)"#.into(),
+        ));
+    }
     let number = |radix| {
         go::parse_int(&String::from_utf8_lossy(&value), radix)
             .map_err(|_| Failure::invalid_input(format!("invalid txn compare request: {line}")))
@@ -88,43 +127,65 @@ fn compare(line: &str) -> Result<Compare> {
     })
 }
 
+/// The bytes of a quoted string, and the text that follows it.
+type Quoted<'a> = (Vec<u8>, &'a str);
+
 /// Takes `"key") op "value"` apart as far as it goes.
-fn parts(text: &str) -> (Vec<u8>, &str, Option<Vec<u8>>) {
-    let Some((key, rest)) = go::unquote_prefix(text.trim_start()) else { return (Vec::new(), "", None) };
+fn parts(text: &str) -> (Vec<u8>, &str, Option<Quoted<'_>>) {
+    let Some((key, rest)) = quoted(text) else { return (Vec::new(), "", None) };
     let Some(rest) = rest.strip_prefix(')') else { return (key, "", None) };
     let Some(rest) = rest.strip_prefix(char::is_whitespace).map(str::trim_start) else { return (key, "", None) };
     let (op, rest) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
-    let value = go::unquote_prefix(rest.trim_start()).map(|(value, _)| value);
-    (key, op, value)
+    (key, op, quoted(rest))
+}
+
+/// The quoted string at the start of `text`, and the rest. Backquotes keep carriage returns. (Go: `%q` in fmt.Sscanf)
+fn quoted(text: &str) -> Option<Quoted<'_>> {
+    let text = text.trim_start();
+    match text.strip_prefix('`') {
+        Some(raw) => raw.split_once('`').map(|(inside, rest)| (inside.into(), rest)),
+        None => go::unquote_prefix(text),
+    }
 }
 
 /// Reads a `get`, `put` or `del` with its flags.
-fn operation(line: &str) -> Result<RequestOp> {
-    let invalid = || Failure::invalid_input(format!("invalid txn request: {line}"));
-    let mut words = words::split(line);
+fn operation(line: &[u8]) -> Result<RequestOp> {
+    let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::shown(line)));
+    let mut words = words::try_split(line).map_err(Failure::invalid_input)?;
     if words.len() < 2 {
-        return Err(Failure::invalid_input(format!("invalid txn compare request: {line}")));
+        return Err(Failure::invalid_input(format!("invalid txn compare request: {}", script::shown(line))));
     }
-    let command = words.remove(0);
+    // As on the command line, flags may come first and the command may be abbreviated.
+    let typed = words.remove(*find::positions(&[], &words).first().ok_or_else(invalid)?);
+    let command = find::unique(&script::shown(&typed), ["del", "get", "put"].into_iter()).ok_or_else(invalid)?;
     let args = |flags: &'static [Flag]| {
         Args::parse(flags, &words).map_err(|_| {
-            let command = COMMANDS.iter().find(|other| other.name.as_bytes() == command);
+            let command = COMMANDS.iter().find(|other| other.name == command);
             let usage = |it: &Command| help::usage(&Program::named(""), &format!("{} {}", it.name, it.usage), it.flags);
             eprintln!("{}", command.map(usage).unwrap_or_default());
             invalid()
         })
     };
-    let request = match command.as_slice() {
-        b"get" => Request::RequestRange(kv::range_request(&args(kv::GET_FLAGS)?)?),
-        // Stdin holds the transaction's own lines, so no value can come from it.
-        b"put" => Request::RequestPut(kv::put_request(&args(kv::PUT_FLAGS)?, || Ok(Vec::new()))?),
-        b"del" => {
+    let request = match command {
+        "get" => {
+            let args = args(kv::GET_FLAGS)?;
+            let request = kv::range_request(&args)?;
+            script::check_argument_count(args.words(), line)?;
+            Request::RequestRange(request)
+        }
+        "put" => {
+            let args = args(kv::PUT_FLAGS)?;
+            // Stdin holds the transaction's own lines, so no value can come from it.
+            let request = kv::put_request(&args, || Ok(Vec::new()))?;
+            script::check_argument_count(args.words(), line)?;
+            Request::RequestPut(request)
+        }
+        _ => {
             let args = args(kv::DEL_FLAGS)?;
             let request = kv::delete_request(&args)?;
             std::thread::sleep(kv::warn_of_range(&args));
             Request::RequestDeleteRange(request)
         }
-        _ => return Err(invalid()),
     };
     Ok(RequestOp { request: Some(request) })
 }
@@ -132,6 +193,30 @@ fn operation(line: &str) -> Result<RequestOp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn compare(line: &str) -> Result<Compare> {
+        super::compare(line.as_bytes())
+    }
+
+    fn operation(line: &str) -> Result<RequestOp> {
+        super::operation(line.as_bytes())
+    }
+
+    fn read(input: &mut impl BufRead, prompts: bool) -> Result<TxnRequest> {
+        super::read(&mut Script::new(input, INPUT_MAX), prompts)
+    }
+
+    #[test]
+    fn no_part_of_a_line_is_dropped() {
+        for line in [r#"del "CORP\jdoe/" --prefix"#, "put k hello world", "get a b c", r#"del "a --prefix"#] {
+            assert_eq!(operation(line).unwrap_err().code, 3, "{line}");
+        }
+        for line in [r#"mod("a") = "0" && mod("b") = "0""#, r#"val("a") = "{"b":1}""#] {
+            assert!(message(line).contains("text follows the value"), "{line}");
+        }
+        assert_eq!(operation("put k v # why"), operation("put k v"));
+        assert_eq!(compare(r#"mod("a") = "0" # why"#), compare(r#"mod("a") = "0""#));
+    }
 
     fn message(line: &str) -> String {
         compare(line).unwrap_err().message.unwrap()
@@ -167,7 +252,7 @@ mod tests {
         let Some(Request::RequestPut(put)) = &txn.success[0].request else { panic!("no put") };
         assert_eq!((&put.value[..], put.prev_kv), (&b"v 1"[..], true));
         assert_eq!(read(&mut "\n\n".as_bytes(), false).unwrap_err(), Failure::invalid_input("EOF"));
-        assert_eq!(read(&mut "\nput a\n".as_bytes(), false).unwrap_err().message.unwrap(), "EOF");
+        assert_eq!(read(&mut "\nput a b\n".as_bytes(), false).unwrap_err().message.unwrap(), "EOF");
     }
 
     #[test]

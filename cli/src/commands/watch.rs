@@ -12,9 +12,11 @@ use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
 use crate::commands::{Context, kv};
+use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::{WatchEvents, type_name, write_stdout};
+use crate::script::{self, INPUT_MAX, Script};
 use crate::watcher::Watcher;
 use crate::{go, words};
 
@@ -25,6 +27,8 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("progress-notify", "have the server report how far the watch has come"),
     Flag::int("rev", "0", "revision to start at (0: now)"),
 ];
+
+const PREFIX_WITH_END: &str = "`range_end` and `--prefix` are mutually exclusive";
 
 /// A watch, and the command to run for each of its events.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +54,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
     loop {
         tokio::select! {
             line = next_line(&mut lines) => match line {
-                Some(line) => command(context, &watcher, &mut execs, &line).await,
+                Some(line) => command(context, &watcher, &mut execs, &line?).await?,
                 None => return Err(Failure::invalid_input("error reading watch request line: EOF")),
             },
             response = responses.recv() => match response {
@@ -68,12 +72,16 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
 }
 
 /// Lines of stdin, read by a thread of their own: stdin cannot be waited for otherwise.
-fn read_stdin() -> mpsc::Receiver<String> {
-    let (sender, receiver) = mpsc::channel(16);
+fn read_stdin() -> mpsc::Receiver<Result<Vec<u8>>> {
+    let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        for line in std::io::stdin().lines() {
-            let Ok(line) = line else { return };
-            if sender.blocking_send(line).is_err() {
+        let mut script = Script::on_stdin(INPUT_MAX);
+        loop {
+            // The input may be endless, so the limit applies to each line.
+            script.reset_limit();
+            let line = script.line();
+            let has_failed = line.is_err();
+            if line.as_ref().is_ok_and(Vec::is_empty) || sender.blocking_send(line).is_err() || has_failed {
                 return;
             }
         }
@@ -81,35 +89,42 @@ fn read_stdin() -> mpsc::Receiver<String> {
     receiver
 }
 
-async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
+async fn next_line(lines: &mut Option<mpsc::Receiver<Result<Vec<u8>>>>) -> Option<Result<Vec<u8>>> {
     match lines {
         Some(lines) => lines.recv().await,
         None => std::future::pending().await,
     }
 }
 
-/// Carries out a line of `watch -i`.
-async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsString>>, line: &str) {
-    let mut words = words::split(line);
+/// Carries out a line of `watch -i`. As in etcdctl, a syntax error ends the program, and other mistakes are reported.
+async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsString>>, bytes: &[u8]) -> Result<()> {
+    let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+    let (words, line) = (words::try_split(bytes).map_err(Failure::invalid_input)?, script::shown(bytes));
+    let has_key_variable = context.vars.get("ETCDCTL_WATCH_KEY").is_some_and(|key| !key.is_empty());
     match words.first().map(Vec::as_slice) {
-        None => eprintln!("Invalid command: {line} (watch and progress supported)"),
+        None => report!("Invalid command: {line} (watch and progress supported)"),
         Some(b"progress") => watcher.progress().await,
-        Some(b"watch") if words.len() < 2 && !context.vars.contains_key("ETCDCTL_WATCH_KEY") => {
-            eprintln!("Invalid command {line} (command type or key is not provided)");
+        Some(b"watch") if words.len() < 2 && !has_key_variable => {
+            report!("Invalid command {line} (command type or key is not provided)");
         }
         Some(b"watch") => {
-            words.remove(0);
-            let wanted = Args::parse(FLAGS, &words).map_err(Failure::bad_args);
-            match wanted.and_then(|args| self::wanted(&args, &context.vars)) {
+            let args = Args::parse(FLAGS, &words[1..]).map_err(Failure::bad_args)?;
+            let (keys, exec) = args.split_at_dash();
+            let lacks_only_the_key = keys.is_empty() && !has_key_variable && exec.is_some_and(|exec| !exec.is_empty());
+            match wanted(&args, &context.vars) {
                 Ok(wanted) => {
                     execs.push(wanted.exec);
                     watcher.create(wanted.request).await;
                 }
-                Err(failure) => eprintln!("Invalid command {line} ({})", failure.message.unwrap_or_default()),
+                Err(Failure { message: Some(why), .. }) if why == PREFIX_WITH_END || lacks_only_the_key => {
+                    report!("Invalid command {line} ({why})");
+                }
+                Err(failure) => return Err(failure),
             }
         }
-        Some(_) => eprintln!("Invalid command {line} (only support watch)"),
+        Some(_) => report!("Invalid command {line} (only support watch)"),
     }
+    Ok(())
 }
 
 /// The watch that arguments and environment ask for.
@@ -131,12 +146,11 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
             return Err(Failure::bad_args("bad number of arguments (found conflicting environment key)"));
         }
         [key] => (key.as_slice(), &b""[..]),
-        [key, end, ..] => (key.as_slice(), end.as_slice()),
+        [key, end] => (key.as_slice(), end.as_slice()),
+        _ => return Err(Failure::bad_args("bad number of arguments (found more than a key and a range end)")),
     };
     let (key, range_end) = match args.bool("prefix") {
-        true if !end.is_empty() => {
-            return Err(Failure::bad_args("`range_end` and `--prefix` are mutually exclusive"));
-        }
+        true if words.len() == 2 || !end.is_empty() => return Err(Failure::bad_args(PREFIX_WITH_END)),
         true => kv::prefix_range(key),
         false => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end)),
     };
@@ -161,7 +175,7 @@ async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> 
             }
             (reason, _) => reason,
         };
-        eprintln!("watch was canceled ({reason})");
+        report!("watch was canceled ({reason})");
     }
     let revision = response.header.as_ref().map_or(0, |h| h.revision);
     let quiet = response.events.is_empty() && !response.canceled && !response.created;

@@ -5,6 +5,7 @@ mod check;
 mod command;
 mod completion;
 mod doctor;
+mod input;
 mod lock;
 mod login;
 mod mirror;

@@ -1,0 +1,105 @@
+//! Gives the same generated `txn` and `watch -i` scripts to etcdctl 3.7 and to quoratectl, and compares their exit codes and
+//! the requests that they send. Where etcdctl silently drops part of a script, quoratectl must refuse the script.
+//!
+//! etcdctl is looked for in `QUORATE_ETCD`, or else in `PATH`. Without version 3.7 there, nothing is compared, unless
+//! `QUORATE_CI=1`: then `ci/etcd.sh` builds it. `QUORATE_SEEDS=1000..5000` chooses the scripts.
+
+mod generate;
+mod recorder;
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+
+use self::generate::{LAST_KEY, Script};
+use self::recorder::{Recorder, Sent};
+use crate::cluster::{command, quoratectl};
+
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Sent(Vec<Sent>),
+    Refused(Option<i32>),
+}
+
+static ETCDCTL: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+    let directories = std::env::var_os("QUORATE_ETCD").or_else(|| std::env::var_os("PATH")).unwrap_or_default();
+    let found = std::env::split_paths(&directories).map(|directory| directory.join("etcdctl")).find(|path| {
+        let output = command(path, "unix://none", &["version"]).output();
+        output.is_ok_and(|output| output.stdout.starts_with(b"etcdctl version: 3.7."))
+    });
+    found.or_else(|| std::env::var_os("QUORATE_CI").map(|_| build_etcdctl()))
+});
+
+fn build_etcdctl() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let built = Command::new(root.join("ci/etcd.sh")).args(["3.7", "etcdctl"]).current_dir(&root).output().unwrap();
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    root.join(String::from_utf8(built.stdout).unwrap().trim()).join("etcdctl")
+}
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return 0..100 };
+    let (first, end) = text.split_once("..").expect("QUORATE_SEEDS has the form 0..100");
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+async fn run(program: &Path, arguments: &[&str], script: &[u8]) -> Outcome {
+    let mut recorder = Recorder::start().await;
+    let mut command = tokio::process::Command::from(command(program, &recorder.endpoint, arguments));
+    command.arg("--command-timeout=60s").arg("--dial-timeout=60s").kill_on_drop(true);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    stdin.write_all(script).await.unwrap();
+    // The end of the input would end the watches before they are created.
+    let _open = (arguments[0] == "watch").then_some(stdin);
+    let mut sent = Vec::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(request) = recorder.requests.recv() => match request {
+                Sent::Watch(watch) if watch.key == LAST_KEY => return Outcome::Sent(sent),
+                request => sent.push(request),
+            },
+            status = child.wait() => {
+                let code = status.unwrap().code();
+                sent.extend(recorder.requests.try_recv());
+                let has_sent_txn = matches!(sent[..], [Sent::Txn(_)]);
+                return if has_sent_txn { Outcome::Sent(sent) } else { Outcome::Refused(code) };
+            }
+            () = tokio::time::sleep(Duration::from_secs(60)) => panic!("{program:?} hangs on {}", script.escape_ascii()),
+        }
+    }
+}
+
+async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
+    let Some(etcdctl) = &*ETCDCTL else { return eprintln!("skipped: no etcdctl 3.7 in QUORATE_ETCD or PATH") };
+    let (mut different, mut accepted) = (Vec::new(), 0);
+    for seed in seeds() {
+        let Script { text, is_lossy } = generate(seed);
+        let (theirs, ours) = tokio::join!(run(etcdctl, arguments, &text), run(quoratectl(), arguments, &text));
+        accepted += usize::from(matches!(ours, Outcome::Sent(_)));
+        let is_right = if is_lossy { matches!(ours, Outcome::Refused(Some(3 | 4 | 128))) } else { ours == theirs };
+        if !is_right {
+            let text = text.escape_ascii();
+            different.push(format!(
+                "seed {seed}, lossy {is_lossy}: {text}\n  etcdctl:    {theirs:?}\n  quoratectl: {ours:?}"
+            ));
+        }
+    }
+    assert!(different.is_empty(), "{} differences:\n{}", different.len(), different.join("\n"));
+    assert!(accepted >= seeds().count() / 4, "only {accepted} scripts were valid");
+}
+
+#[tokio::test]
+async fn transactions_are_read_as_by_etcdctl() {
+    compare(&["txn"], generate::txn).await;
+}
+
+#[tokio::test]
+async fn watches_are_read_as_by_etcdctl() {
+    compare(&["watch", "-i"], generate::watches).await;
+}
