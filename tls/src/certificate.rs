@@ -1,218 +1,127 @@
 //! Certificates as Go's `crypto/x509` reads them: what it refuses to parse is refused here.
 
-use std::net::IpAddr;
+mod algorithm;
+mod extensions;
 
-use rustls::pki_types::AlgorithmIdentifier;
-use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384, ECDSA_P521, ED25519, RSA_ENCRYPTION};
-use x509_parser::asn1_rs::{Any, Tag};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::{GeneralName, NameConstraints, ParsedExtension};
+use rustls::pki_types::SignatureVerificationAlgorithm;
 use x509_parser::prelude::FromDer as _;
-use x509_parser::x509::{X509Name, X509Version};
+use x509_parser::x509::X509Name;
 
-use crate::refusal::Refusal;
-
-/// Keys that certificates may have. (Go knows no others, apart from shorter ones of RSA)
-const KEYS: [AlgorithmIdentifier; 5] = [RSA_ENCRYPTION, ECDSA_P256, ECDSA_P384, ECDSA_P521, ED25519];
+use self::algorithm::{PublicKey, SignatureKind};
+use self::extensions::Extensions;
+pub(crate) use self::extensions::{Names, Purposes};
+use crate::der::{Der, INTEGER, SEQUENCE, SET, constructed, primitive};
+use crate::refusal::Refusal::{self, Malformed};
 
 /// A certificate that has been parsed, but not verified.
 pub(crate) struct Certificate<'a> {
-    x509: X509Certificate<'a>,
-    /// The content of its AlgorithmIdentifier.
-    signature_algorithm: &'a [u8],
-    /// The content of its AlgorithmIdentifier.
-    key_algorithm: &'a [u8],
-    /// Whether it may sign others, and how many authorities may stand between it and the last certificate.
-    pub(crate) basic_constraints: Option<(bool, Option<u32>)>,
-    /// Whether its key may sign certificates: yes, if it does not say what the key is for.
-    pub(crate) may_sign_certificates: bool,
-    /// What it may be used for, if it says so.
-    pub(crate) purposes: Option<Purposes>,
-    /// Its alternative names; `None` if it has no such extension.
-    pub(crate) names: Option<Names<'a>>,
-    pub(crate) constraints: Option<NameConstraints<'a>>,
-    /// An extension that must not be ignored, and is not known.
-    pub(crate) has_unknown_critical_extension: bool,
-    /// It demands that the certificates below it name a policy.
-    pub(crate) requires_policy: bool,
-}
-
-/// What a certificate may be used for. (X.509: extended key usage)
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Purposes {
-    pub(crate) server: bool,
-    pub(crate) client: bool,
-}
-
-/// The names that a certificate is for. (X.509: subject alternative name)
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Names<'a> {
-    pub(crate) dns: Vec<&'a str>,
-    pub(crate) emails: Vec<&'a str>,
-    pub(crate) uris: Vec<&'a str>,
-    pub(crate) ips: Vec<IpAddr>,
-    /// The extension's bytes.
-    raw: &'a [u8],
+    /// The bytes that are signed.
+    signed: &'a [u8],
+    /// `None` if Go does not know the signature's algorithm.
+    signature: Option<(SignatureKind<'a>, &'a [u8])>,
+    is_version_3: bool,
+    serial: &'a [u8],
+    issuer: &'a [u8],
+    subject: &'a [u8],
+    common_name: Option<String>,
+    validity: (i64, i64),
+    key: PublicKey<'a>,
+    pub(crate) extensions: Extensions<'a>,
 }
 
 impl<'a> Certificate<'a> {
     pub(crate) fn parse(der: &'a [u8]) -> Result<Self, Refusal> {
-        let malformed = Refusal::Malformed;
-        let (rest, x509) = X509Certificate::from_der(der).map_err(|_| malformed("malformed certificate"))?;
-        if !rest.is_empty() {
-            return Err(malformed("trailing data"));
+        let mut input = Der(der);
+        let mut outer = input.read(SEQUENCE).ok_or(Malformed("malformed certificate"))?;
+        let signed = outer.encoded().ok_or(Malformed("malformed tbs certificate"))?;
+        let mut fields = Der(signed).read(SEQUENCE).ok_or(Malformed("malformed tbs certificate"))?;
+        let version = fields.optional(constructed(0), |der| der.read(constructed(0))?.number(INTEGER));
+        let version = version.ok_or(Malformed("malformed version"))?.unwrap_or(0);
+        if !(0..=2).contains(&version) {
+            return Err(Malformed("invalid version"));
         }
-        let signature_algorithm = Self::signature_algorithm(der).ok_or(malformed("malformed algorithm identifier"))?;
-        let key_algorithm = content(x509.tbs_certificate.subject_pki.raw).and_then(content);
-        let tbs = &x509.tbs_certificate;
-        if tbs.signature != x509.signature_algorithm {
-            return Err(malformed("inner and outer signature algorithm identifiers don't match"));
+        let serial = fields.integer(INTEGER).ok_or(Malformed("malformed serial number"))?;
+        if serial[0] >= 0x80 {
+            return Err(Malformed("negative serial number"));
         }
-        if tbs.raw_serial().first().is_none_or(|first| first & 0x80 != 0) {
-            return Err(malformed("negative serial number"));
+        let algorithm = fields.read(SEQUENCE).ok_or(Malformed("malformed signature algorithm identifier"))?;
+        if outer.read(SEQUENCE).ok_or(Malformed("malformed algorithm identifier"))?.0 != algorithm.0 {
+            return Err(Malformed("inner and outer signature algorithm identifiers don't match"));
         }
-        let is_version_3 = tbs.version == X509Version::V3;
-        if tbs.version.0 > X509Version::V3.0 || !(is_version_3 || tbs.extensions().is_empty()) {
-            return Err(malformed("invalid version"));
+        algorithm.algorithm().ok_or(Malformed("malformed algorithm identifier"))?;
+        let issuer = fields.encoded().ok_or(Malformed("malformed issuer"))?;
+        read_name(issuer)?;
+        let validity = fields.read(SEQUENCE).and_then(|mut times| Some((times.time()?, times.time()?)));
+        let validity = validity.ok_or(Malformed("malformed validity"))?;
+        let subject = fields.encoded().ok_or(Malformed("malformed subject"))?;
+        let common_name = read_name(subject)?;
+        let key =
+            fields.encoded().and_then(PublicKey::parse).ok_or(Malformed("malformed or unsupported public key"))?;
+        if version > 0 {
+            let ids = fields.read_or_empty(primitive(1)).and_then(|_| fields.read_or_empty(primitive(2)));
+            ids.ok_or(Malformed("malformed unique identifier"))?;
         }
-        if !is_name(&tbs.issuer) || !is_name(&tbs.subject) {
-            return Err(malformed("invalid string in a name"));
-        }
-        let mut this = Self {
-            signature_algorithm,
-            key_algorithm: key_algorithm.ok_or(malformed("malformed public key"))?,
-            basic_constraints: None,
-            may_sign_certificates: true,
-            purposes: None,
-            names: None,
-            constraints: None,
-            has_unknown_critical_extension: false,
-            requires_policy: false,
-            x509,
+        let list = match version {
+            2 => fields.optional(constructed(3), |der| der.read(constructed(3))?.read(SEQUENCE)),
+            _ => Some(None),
         };
-        this.read_extensions()?;
-        Ok(this)
-    }
-
-    fn read_extensions(&mut self) -> Result<(), Refusal> {
-        let malformed = Refusal::Malformed;
-        let extensions = self.x509.tbs_certificate.extensions().to_vec();
-        for (at, extension) in extensions.iter().enumerate() {
-            if extensions[..at].iter().any(|other| other.oid == extension.oid) {
-                return Err(malformed("certificate contains duplicate extensions"));
-            }
-            match extension.parsed_extension() {
-                ParsedExtension::KeyUsage(usage) => {
-                    self.may_sign_certificates = usage.flags == 0 || usage.key_cert_sign();
-                }
-                ParsedExtension::BasicConstraints(basic) => {
-                    self.basic_constraints = Some((basic.ca, basic.path_len_constraint));
-                }
-                ParsedExtension::ExtendedKeyUsage(usage) => {
-                    let others = [usage.code_signing, usage.email_protection, usage.time_stamping, usage.ocsp_signing];
-                    let is_empty = !usage.server_auth && !usage.client_auth && !others.contains(&true);
-                    let allows_all = usage.any || is_empty && usage.other.is_empty();
-                    if !allows_all {
-                        self.purposes = Some(Purposes { server: usage.server_auth, client: usage.client_auth });
-                    }
-                }
-                ParsedExtension::SubjectAlternativeName(names) => {
-                    let names = Names::read(&names.general_names, extension.value)?;
-                    let is_unknown = names.dns.is_empty() && names.emails.is_empty();
-                    let is_unknown = is_unknown && names.uris.is_empty() && names.ips.is_empty();
-                    self.has_unknown_critical_extension |= extension.critical && is_unknown;
-                    self.names = Some(names);
-                }
-                ParsedExtension::NameConstraints(constraints) => {
-                    self.has_unknown_critical_extension |=
-                        extension.critical && !crate::constraints::are_known(constraints)?;
-                    self.constraints = Some(constraints.clone());
-                }
-                ParsedExtension::PolicyConstraints(policy) => {
-                    self.requires_policy |= policy.require_explicit_policy.is_some();
-                }
-                ParsedExtension::AuthorityKeyIdentifier(_)
-                | ParsedExtension::SubjectKeyIdentifier(_)
-                | ParsedExtension::AuthorityInfoAccess(_)
-                    if extension.critical =>
-                {
-                    return Err(malformed("extension incorrectly marked critical"));
-                }
-                ParsedExtension::AuthorityKeyIdentifier(_)
-                | ParsedExtension::SubjectKeyIdentifier(_)
-                | ParsedExtension::AuthorityInfoAccess(_)
-                | ParsedExtension::CertificatePolicies(_)
-                | ParsedExtension::PolicyMappings(_)
-                | ParsedExtension::CRLDistributionPoints(_)
-                | ParsedExtension::InhibitAnyPolicy(_) => {}
-                // The arc of X.509's own extensions, 2.5.29.
-                ParsedExtension::ParseError { .. } if extension.oid.as_bytes().starts_with(&[0x55, 0x1d]) => {
-                    return Err(malformed("malformed extension"));
-                }
-                _ => self.has_unknown_critical_extension |= extension.critical,
-            }
+        let extensions = Extensions::parse(list.ok_or(Malformed("malformed extensions"))?.unwrap_or_default())?;
+        let (signature, unused_bits) = outer.bits().ok_or(Malformed("malformed signature"))?;
+        if !input.is_empty() {
+            return Err(Malformed("trailing data"));
         }
-        Ok(())
-    }
-
-    fn signature_algorithm(der: &'a [u8]) -> Option<&'a [u8]> {
-        let (after_tbs, _) = Any::from_der(content(der)?).ok()?;
-        content(after_tbs)
-    }
-
-    /// The bytes that are signed.
-    pub(crate) fn signed(&self) -> &[u8] {
-        self.x509.tbs_certificate.as_ref()
+        let signature = SignatureKind::parse(algorithm.0).filter(|_| unused_bits == 0).map(|kind| (kind, signature));
+        let is_version_3 = version == 2;
+        Ok(Self { signed, signature, is_version_3, serial, issuer, subject, common_name, validity, key, extensions })
     }
 
     pub(crate) fn is_version_3(&self) -> bool {
-        self.x509.tbs_certificate.version == X509Version::V3
+        self.is_version_3
     }
 
-    /// Encoded.
+    /// The issuer's encoded name.
     pub(crate) fn issuer(&self) -> &'a [u8] {
-        self.x509.tbs_certificate.issuer.as_raw()
+        self.issuer
     }
 
-    /// Encoded.
+    /// The subject's encoded name.
     pub(crate) fn subject(&self) -> &'a [u8] {
-        self.x509.tbs_certificate.subject.as_raw()
+        self.subject
     }
 
-    /// For people.
+    /// The issuer's name for messages.
     pub(crate) fn issuer_text(&self) -> String {
-        self.x509.tbs_certificate.issuer.to_string()
+        name_text(self.issuer)
     }
 
-    /// For people.
+    /// The subject's name for messages.
     pub(crate) fn subject_text(&self) -> String {
-        self.x509.tbs_certificate.subject.to_string()
+        name_text(self.subject)
     }
 
     /// The common name: the last, if there are several, as Go reads them.
     pub(crate) fn common_name(&self) -> Option<&str> {
-        self.x509.tbs_certificate.subject.iter_common_name().last()?.as_str().ok()
+        self.common_name.as_deref()
     }
 
-    /// Without leading zeros.
+    /// The serial number without leading zeros.
     pub(crate) fn serial(&self) -> &[u8] {
-        trim_serial(self.x509.tbs_certificate.raw_serial())
+        trim_serial(self.serial)
     }
 
     /// Seconds since 1970: the first and the last at which it is valid.
     pub(crate) fn validity(&self) -> (i64, i64) {
-        let validity = &self.x509.tbs_certificate.validity;
-        (validity.not_before.timestamp(), validity.not_after.timestamp())
+        self.validity
     }
 
     /// Its key with the algorithm, encoded.
     pub(crate) fn public_key_info(&self) -> &'a [u8] {
-        self.x509.tbs_certificate.subject_pki.raw
+        self.key.encoded
     }
 
     /// Whether its key is of a kind that certificates may have.
     pub(crate) fn has_known_key(&self) -> bool {
-        KEYS.iter().any(|known| known.as_ref() == self.key_algorithm)
+        self.key.algorithm.is_some()
     }
 
     /// Whether `signature` of `message` was made with this certificate's key by `algorithm`.
@@ -220,101 +129,85 @@ impl<'a> Certificate<'a> {
         &self,
         message: &[u8],
         signature: &[u8],
-        algorithm: &dyn rustls::pki_types::SignatureVerificationAlgorithm,
+        algorithm: &dyn SignatureVerificationAlgorithm,
     ) -> bool {
-        let key = &self.x509.tbs_certificate.subject_pki.subject_public_key;
-        self.has_known_key()
-            && algorithm.public_key_alg_id().as_ref() == self.key_algorithm
-            && algorithm.verify_signature(key.as_ref(), message, signature).is_ok()
+        self.key.algorithm == Some(algorithm.public_key_alg_id())
+            && algorithm.verify_signature(self.key.bytes, message, signature).is_ok()
     }
 
     /// Whether the key of `parent` has signed this certificate.
     pub(crate) fn is_signed_by(&self, parent: &Certificate<'_>) -> bool {
-        let algorithms = crate::provider_algorithms().all.iter();
-        algorithms
-            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == self.signature_algorithm)
-            .any(|algorithm| parent.has_signed(self.signed(), self.x509.signature_value.as_ref(), *algorithm))
+        let Some((kind, signature)) = self.signature else { return false };
+        let mut algorithms = crate::provider_algorithms().all.iter();
+        let algorithm = algorithms.find(|algorithm| {
+            parent.key.algorithm == Some(algorithm.public_key_alg_id())
+                && SignatureKind::parse(&algorithm.signature_alg_id()) == Some(kind)
+        });
+        algorithm.is_some_and(|algorithm| parent.has_signed(self.signed, signature, *algorithm))
     }
 
     /// Whether both stand for the same authority, although they may have been signed by different ones.
     pub(crate) fn is_same_entity(&self, other: &Certificate<'_>) -> bool {
-        let names = |certificate: &Certificate<'_>| certificate.names.as_ref().map(|names| names.raw.to_vec());
-        self.subject() == other.subject()
-            && self.public_key_info() == other.public_key_info()
-            && names(self) == names(other)
+        self.subject == other.subject
+            && self.key.encoded == other.key.encoded
+            && self.extensions.names == other.extensions.names
     }
 }
 
-impl<'a> Names<'a> {
-    fn read(general_names: &[GeneralName<'a>], raw: &'a [u8]) -> Result<Self, Refusal> {
-        let mut names = Self { raw, ..Self::default() };
-        let malformed = Err(Refusal::Malformed("invalid subject alternative name"));
-        for name in general_names {
-            match name {
-                GeneralName::DNSName(name) if name.is_ascii() => names.dns.push(name),
-                GeneralName::RFC822Name(name) if name.is_ascii() => names.emails.push(name),
-                GeneralName::URI(name) if is_uri(name) => names.uris.push(name),
-                GeneralName::IPAddress(bytes) => match ip(bytes) {
-                    Some(ip) => names.ips.push(ip),
-                    None => return malformed,
-                },
-                GeneralName::DNSName(_) | GeneralName::RFC822Name(_) | GeneralName::URI(_) => return malformed,
-                GeneralName::Invalid(Tag(1 | 2 | 6), _) => return malformed,
-                _ => {}
-            }
-        }
-        Ok(names)
-    }
-}
-
-fn ip(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-/// Without the leading zeros of its encoding.
+/// A serial number without the leading zeros of its encoding.
 pub(crate) fn trim_serial(serial: &[u8]) -> &[u8] {
     &serial[serial.iter().take_while(|byte| **byte == 0).count()..]
 }
 
-/// What is inside of the first element of `der`.
-pub(crate) fn content(der: &[u8]) -> Option<&[u8]> {
-    Any::from_der(der).ok().map(|(_, element)| element.data)
+fn name_text(name: &[u8]) -> String {
+    X509Name::from_der(name).map_or_else(|_| name.escape_ascii().to_string(), |(_, name)| name.to_string())
 }
 
-/// Whether the URI has a scheme and no characters that it must escape.
-fn is_uri(text: &str) -> bool {
-    let Some((scheme, rest)) = text.split_once(':') else { return false };
-    let mut letters = scheme.bytes();
-    let is_scheme = letters.next().is_some_and(|first| first.is_ascii_alphabetic())
-        && letters.all(|letter| letter.is_ascii_alphanumeric() || b"+-.".contains(&letter));
-    let escapes_are_right = rest.split('%').skip(1).all(|part| {
-        part.len() >= 2 && part.is_char_boundary(2) && part.bytes().take(2).all(|digit| digit.is_ascii_hexdigit())
+/// Checks an encoded name, and returns its last common name.
+fn read_name(name: &[u8]) -> Result<Option<String>, Refusal> {
+    const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+    let attributes = Der(name).read(SEQUENCE).and_then(|sets| {
+        sets.all(|sets| {
+            sets.read(SET)?.all(|set| {
+                let mut attribute = set.read(SEQUENCE)?;
+                Some((attribute.oid()?, attribute.any()?))
+            })
+        })
     });
-    is_scheme && escapes_are_right && rest.bytes().all(|letter| letter.is_ascii_graphic())
+    let mut common_name = None;
+    for (oid, (tag, value)) in attributes.ok_or(Malformed("invalid RDNSequence"))?.into_iter().flatten() {
+        let text = decode_string(tag, value).ok_or(Malformed("invalid string in a name"))?;
+        if oid == COMMON_NAME {
+            common_name = Some(text);
+        }
+    }
+    Ok(common_name)
 }
 
-/// Whether every part is a string of a kind that may stand in names.
-fn is_name(name: &X509Name<'_>) -> bool {
-    let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
-    name.iter_attributes().all(|attribute| {
-        let value = attribute.attr_value();
-        match value.tag() {
-            Tag::PrintableString => value.data.iter().all(is_printable),
-            Tag::Utf8String => std::str::from_utf8(value.data).is_ok(),
-            Tag::Ia5String => value.data.is_ascii(),
-            Tag::NumericString => value.data.iter().all(|byte| byte.is_ascii_digit() || *byte == b' '),
-            Tag::T61String => true,
-            Tag::BmpString => {
-                let characters = value
-                    .data
-                    .chunks(2)
-                    .map(|two| (two.len() == 2).then(|| u16::from(two[0]) << 8 | u16::from(two[1])));
-                characters
-                    .clone()
-                    .all(|it| it.is_some_and(|it| !matches!(it, 0xd800..=0xdfff | 0xfdd0..=0xfdef | 0xfffe | 0xffff)))
-            }
-            _ => false,
+/// The text of a string whose type may occur in names.
+fn decode_string(tag: u8, bytes: &[u8]) -> Option<String> {
+    const UTF8: u8 = 12;
+    const NUMERIC: u8 = 18;
+    const PRINTABLE: u8 = 19;
+    const T61: u8 = 20;
+    const IA5: u8 = 22;
+    const BMP: u8 = 30;
+    let latin1_if = |is_valid: bool| is_valid.then(|| bytes.iter().copied().map(char::from).collect());
+    match tag {
+        UTF8 => String::from_utf8(bytes.to_vec()).ok(),
+        NUMERIC => latin1_if(bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' ')),
+        PRINTABLE => {
+            latin1_if(bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)))
         }
-    })
+        T61 => latin1_if(true),
+        IA5 => latin1_if(bytes.is_ascii()),
+        BMP => {
+            let character = |two: &[u8]| match u16::from_be_bytes(two.try_into().ok()?) {
+                0xfdd0..=0xfdef | 0xfffe | 0xffff => None,
+                code => char::from_u32(code.into()),
+            };
+            bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).chunks(2).map(character).collect()
+        }
+        _ => None,
+    }
 }

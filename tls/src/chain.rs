@@ -1,10 +1,12 @@
 //! Chains from a certificate to a trusted one, by the rules of Go's `crypto/x509`.
 
+use std::collections::BTreeSet;
+
 use rustls::pki_types::CertificateDer;
 
 use crate::certificate::{Certificate, Purposes};
-use crate::constraints;
 use crate::refusal::Refusal;
+use crate::{constraints, policy};
 
 #[cfg(test)]
 mod tests;
@@ -14,23 +16,29 @@ const ISSUERS_MAX: u32 = 100;
 
 /// Certificates that are trusted: authorities, or certificates that stand for themselves alone.
 #[derive(Debug, Default)]
-pub(crate) struct Authorities(Vec<(CertificateDer<'static>, Vec<u8>)>);
+pub(crate) struct Authorities {
+    /// Each certificate with its subject's encoded name, in the order of the file.
+    list: Vec<(CertificateDer<'static>, Vec<u8>)>,
+    encodings: BTreeSet<Vec<u8>>,
+}
 
 impl Authorities {
-    /// Trusts `der` as well.
+    /// Trusts `der` as well. A repeated certificate counts once.
     pub(crate) fn add(&mut self, der: CertificateDer<'static>) -> Result<(), Refusal> {
         let subject = Certificate::parse(&der)?.subject().to_vec();
-        self.0.push((der, subject));
+        if self.encodings.insert(der.to_vec()) {
+            self.list.push((der, subject));
+        }
         Ok(())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     /// The encoded names of all.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().map(|(_, subject)| subject.as_slice())
+        self.list.iter().map(|(_, subject)| subject.as_slice())
     }
 }
 
@@ -43,7 +51,7 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     fn is_allowed(self, certificate: &Certificate<'_>) -> bool {
-        certificate.purposes.is_none_or(|Purposes { server, client }| match self {
+        certificate.extensions.purposes.is_none_or(|Purposes { server, client }| match self {
             Self::Server => server,
             Self::Client => client,
         })
@@ -61,12 +69,12 @@ pub(crate) fn verify(
     now: i64,
 ) -> Result<(), Refusal> {
     check_certificate(leaf, now)?;
-    if authorities.0.iter().any(|(trusted, _)| trusted.as_ref() == der) {
+    if authorities.encodings.contains(der) {
         return if purpose.is_allowed(leaf) { Ok(()) } else { Err(Refusal::OtherPurpose) };
     }
     let is_wanted = |subject: &[u8]| leaf.issuer() == subject || others.iter().any(|other| other.issuer() == subject);
-    let trusted = authorities.0.iter().filter(|(_, subject)| is_wanted(subject));
-    let trusted: Vec<_> = trusted.filter_map(|(der, _)| Certificate::parse(der).ok()).collect();
+    let trusted = authorities.list.iter().filter(|(_, subject)| is_wanted(subject));
+    let trusted = trusted.map(|(der, _)| Certificate::parse(der)).collect::<Result<Vec<_>, _>>()?;
     let mut search =
         Search { trusted: &trusted, others, purpose, now, tried: 0, hint: None, refused: None, invalid: None };
     if search.extend(&mut vec![leaf]) {
@@ -78,7 +86,7 @@ pub(crate) fn verify(
 
 /// What is asked of every certificate.
 fn check_certificate(certificate: &Certificate<'_>, now: i64) -> Result<(), Refusal> {
-    if certificate.has_unknown_critical_extension {
+    if certificate.extensions.has_unknown_critical {
         return Err(Refusal::UnknownCriticalExtension);
     }
     let (first, last) = certificate.validity();
@@ -109,13 +117,17 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Whether `chain` can be extended to a good one.
-    fn extend(&mut self, chain: &mut Vec<&Certificate<'a>>) -> bool {
+    fn extend(&mut self, chain: &mut Vec<&'a Certificate<'a>>) -> bool {
+        let child = *chain.last().expect("a chain begins with the leaf");
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
-        for (issuer, is_trusted) in trusted.chain(self.others.iter().map(|issuer| (issuer, false))) {
-            let child = chain.last().expect("a chain begins with the leaf");
-            if issuer.subject() != child.issuer() {
-                continue;
-            }
+        let all = trusted.chain(self.others.iter().map(|issuer| (issuer, false)));
+        let mut issuers: Vec<_> = all.filter(|(issuer, _)| issuer.subject() == child.issuer()).collect();
+        // More issuers than are tried may share a name, so the ones with the right key identifier come first.
+        issuers.sort_by_key(|(issuer, is_trusted)| {
+            let (id, wanted) = (issuer.extensions.key_id, child.extensions.issuer_key_id);
+            (!is_trusted, id != wanted, !id.is_empty() && !wanted.is_empty())
+        });
+        for (issuer, is_trusted) in issuers {
             self.tried += 1;
             if self.tried > ISSUERS_MAX {
                 return false;
@@ -142,8 +154,7 @@ impl<'a> Search<'a> {
 
     /// Checks what depends on the whole chain.
     fn is_good(&mut self, chain: &[&Certificate<'_>]) -> bool {
-        let below_the_trusted = &chain[..chain.len() - 1];
-        let found = if below_the_trusted.iter().any(|certificate| certificate.requires_policy) {
+        let found = if !policy::are_valid(chain) {
             Err(Refusal::Policy)
         } else if !chain.iter().all(|certificate| self.purpose.is_allowed(certificate)) {
             Err(Refusal::OtherPurpose)
@@ -156,12 +167,12 @@ impl<'a> Search<'a> {
 
 /// Checks whether `issuer` may sign certificates, and has signed `child`.
 fn check_signature(issuer: &Certificate<'_>, child: &Certificate<'_>, is_trusted: bool) -> Result<(), Refusal> {
-    let is_authority = match issuer.basic_constraints {
+    let is_authority = match issuer.extensions.basic_constraints {
         Some((is_authority, _)) => is_authority,
         // A certificate of version 1 or 2 cannot say it. As an authority it must be trusted itself.
         None => is_trusted && !issuer.is_version_3(),
     };
-    if !is_authority || !issuer.may_sign_certificates {
+    if !is_authority || issuer.extensions.forbids_signing {
         return Err(Refusal::NoAuthority);
     }
     if child.is_signed_by(issuer) { Ok(()) } else { Err(Refusal::WrongSignature) }
@@ -170,8 +181,8 @@ fn check_signature(issuer: &Certificate<'_>, child: &Certificate<'_>, is_trusted
 /// Checks whether `issuer` is valid with so many authorities between it and the leaf.
 fn check_issuer(issuer: &Certificate<'_>, between: usize, now: i64) -> Result<(), Refusal> {
     check_certificate(issuer, now)?;
-    match issuer.basic_constraints {
-        Some((_, Some(most))) if between > most as usize => Err(Refusal::TooLong),
+    match issuer.extensions.basic_constraints {
+        Some((_, Some(most))) if between as u64 > most => Err(Refusal::TooLong),
         _ => Ok(()),
     }
 }

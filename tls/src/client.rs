@@ -17,9 +17,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer as _;
 
+use crate::certificate::Certificate;
 use crate::files::{Contents, revoked};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
@@ -99,8 +98,8 @@ impl Connector {
             Opened::Plain(_) => Ok(None),
             Opened::Tls(stream) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let parsed = certificate.and_then(|der| X509Certificate::from_der(der).ok());
-                Ok(parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()))
+                let parsed = certificate.map(|der| Certificate::parse(der)).transpose().map_err(io::Error::other)?;
+                Ok(parsed.map(|certificate| certificate.validity().1))
             }
         }
     }

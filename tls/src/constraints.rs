@@ -3,126 +3,130 @@
 
 use std::net::IpAddr;
 
-use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
-
 use crate::certificate::{Certificate, Names};
+use crate::der::{Der, SEQUENCE, constructed};
 use crate::refusal::Refusal;
+use crate::syntax::{self, DNS, EMAIL, IP, URI, is_domain, mailbox};
 
 /// How many comparisons a chain may cost. Whoever needs more wants to keep us busy.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Whether all of `constraints` are of kinds that are checked.
-///
-/// # Errors
-/// One is malformed.
-pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> Result<bool, Refusal> {
-    let mut are_known = true;
-    if constraints.permitted_subtrees.is_none() && constraints.excluded_subtrees.is_none() {
-        return Err(Refusal::Malformed("empty name constraints extension"));
+/// The name constraints of one certificate.
+pub(crate) struct Constraints<'a> {
+    permitted: Subtrees<'a>,
+    excluded: Subtrees<'a>,
+}
+
+/// A list of constraints, by their kind of name.
+#[derive(Default)]
+struct Subtrees<'a> {
+    dns: Vec<&'a str>,
+    emails: Vec<&'a str>,
+    uris: Vec<&'a str>,
+    ips: Vec<Range>,
+    /// The number of constraints, including those of other kinds.
+    count: usize,
+    has_other_kinds: bool,
+}
+
+impl<'a> Constraints<'a> {
+    /// Reads the value of the extension. `None` if it is malformed or empty.
+    pub(crate) fn parse(mut value: Der<'a>) -> Option<Self> {
+        let mut fields = value.read(SEQUENCE)?;
+        let permitted = Subtrees::parse(fields.read_or_empty(constructed(0))?)?;
+        let excluded = Subtrees::parse(fields.read_or_empty(constructed(1))?)?;
+        let this = Self { permitted, excluded };
+        (value.is_empty() && fields.is_empty() && this.count() > 0).then_some(this)
     }
-    for GeneralSubtree { base } in permitted(constraints).iter().chain(excluded(constraints)) {
-        let is_right = match base {
-            GeneralName::DNSName(name) => is_domain(name, true),
-            GeneralName::RFC822Name(name) => match name.split_once('@') {
-                Some(_) => mailbox(name).is_some(),
-                None => is_domain(name, true),
-            },
-            GeneralName::URI(name) => name.parse::<IpAddr>().is_err() && is_domain(name, true),
-            GeneralName::IPAddress(range) => Range::read(range).is_some(),
-            GeneralName::Invalid(..) => false,
-            _ => {
-                are_known = false;
-                true
-            }
-        };
-        if !is_right {
-            return Err(Refusal::Malformed("invalid name constraint"));
+
+    /// Whether all constraints are of kinds that are checked.
+    pub(crate) fn are_all_known(&self) -> bool {
+        !self.permitted.has_other_kinds && !self.excluded.has_other_kinds
+    }
+
+    fn count(&self) -> usize {
+        self.permitted.count + self.excluded.count
+    }
+
+    fn check(&self, names: &Names<'_>) -> Result<(), String> {
+        let Self { permitted, excluded } = self;
+        for ip in &names.ips {
+            // An IPv6 range permits an IPv4-mapped address only if the range is IPv4-mapped too.
+            let matches = |range: &Range, excludes| {
+                range.contains(*ip) && (excludes || ip.to_canonical() == *ip || range.is_mapped())
+            };
+            check_name("IP address", &ip.to_string(), &permitted.ips, &excluded.ips, matches)?;
         }
+        for name in &names.dns {
+            if !is_domain(name, false) {
+                return Err(format!("cannot parse dnsName {name:?}"));
+            }
+            check_name("DNS name", name, &permitted.dns, &excluded.dns, |it, excludes| covers(it, name, excludes))?;
+        }
+        for uri in &names.uris {
+            let host = uri_host(uri).ok_or_else(|| format!("URI {uri:?} has no host name, and cannot be matched"))?;
+            check_name("URI", uri, &permitted.uris, &excluded.uris, |it, excludes| covers(it, &host, excludes))?;
+        }
+        for email in &names.emails {
+            let (local, host) = mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
+            let matches = |constraint: &&str, excludes| match mailbox(constraint) {
+                Some((only, at)) => only == local && at.eq_ignore_ascii_case(host),
+                None => covers(constraint, host, excludes),
+            };
+            check_name("email address", email, &permitted.emails, &excluded.emails, matches)?;
+        }
+        Ok(())
     }
-    Ok(are_known)
+}
+
+impl<'a> Subtrees<'a> {
+    fn parse(list: Der<'a>) -> Option<Self> {
+        let bases = list.all(|list| list.read(SEQUENCE)?.any())?;
+        let mut this = Self { count: bases.len(), ..Self::default() };
+        for (tag, base) in bases {
+            let domain = || syntax::ascii(base).filter(|text| is_domain(text, true));
+            match tag {
+                DNS => this.dns.push(domain()?),
+                EMAIL if base.contains(&b'@') => {
+                    this.emails.push(syntax::ascii(base).filter(|it| mailbox(it).is_some())?)
+                }
+                EMAIL => this.emails.push(domain()?),
+                URI => this.uris.push(domain().filter(|text| text.parse::<IpAddr>().is_err())?),
+                IP => this.ips.push(Range::read(base)?),
+                _ => this.has_other_kinds = true,
+            }
+        }
+        Some(this)
+    }
 }
 
 /// Checks the names of each certificate in `chain`, which begins with the leaf, by the constraints of all that follow.
 pub(crate) fn check(chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
     let mut budget = COMPARISONS_MAX;
     for (at, authority) in chain.iter().enumerate() {
-        let Some(constraints) = &authority.constraints else { continue };
-        for names in chain[..at].iter().filter_map(|certificate| certificate.names.as_ref()) {
-            let subtrees = permitted(constraints).len() + excluded(constraints).len();
-            let count = names.dns.len() + names.emails.len() + names.uris.len() + names.ips.len();
+        let Some(constraints) = &authority.extensions.constraints else { continue };
+        for names in chain[..at].iter().filter_map(|certificate| certificate.extensions.names.as_ref()) {
             budget = budget
-                .checked_sub(subtrees.saturating_mul(count))
+                .checked_sub(constraints.count().saturating_mul(names.count()))
                 .ok_or_else(|| Refusal::Constraint("too many constraints".to_owned()))?;
-            check_names(names, constraints).map_err(Refusal::Constraint)?;
+            constraints.check(names).map_err(Refusal::Constraint)?;
         }
     }
     Ok(())
 }
 
-fn permitted<'a, 'b>(constraints: &'b NameConstraints<'a>) -> &'b [GeneralSubtree<'a>] {
-    constraints.permitted_subtrees.as_deref().unwrap_or_default()
-}
-
-fn excluded<'a, 'b>(constraints: &'b NameConstraints<'a>) -> &'b [GeneralSubtree<'a>] {
-    constraints.excluded_subtrees.as_deref().unwrap_or_default()
-}
-
-fn check_names(names: &Names<'_>, constraints: &NameConstraints<'_>) -> Result<(), String> {
-    for ip in &names.ips {
-        let range = |base: &GeneralName<'_>| match base {
-            GeneralName::IPAddress(range) => Range::read(range),
-            _ => None,
-        };
-        check_name("IP address", &ip.to_string(), constraints, range, |range, _| range.contains(*ip))?;
-    }
-    for name in &names.dns {
-        if !is_domain(name, false) {
-            return Err(format!("cannot parse dnsName {name:?}"));
-        }
-        let domain = |base: &GeneralName<'_>| match base {
-            GeneralName::DNSName(domain) => Some((*domain).to_owned()),
-            _ => None,
-        };
-        check_name("DNS name", name, constraints, domain, |domain, excludes| {
-            is_below(domain, name) || (excludes && wildcard_covers(name, domain))
-        })?;
-    }
-    for uri in &names.uris {
-        let host = uri_host(uri).ok_or_else(|| format!("URI {uri:?} has no host name, and cannot be matched"))?;
-        let domain = |base: &GeneralName<'_>| match base {
-            GeneralName::URI(domain) => Some((*domain).to_owned()),
-            _ => None,
-        };
-        check_name("URI", uri, constraints, domain, |domain, _| is_below(domain, host))?;
-    }
-    for email in &names.emails {
-        let (local, host) = mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
-        let address = |base: &GeneralName<'_>| match base {
-            GeneralName::RFC822Name(address) => Some((*address).to_owned()),
-            _ => None,
-        };
-        check_name("email address", email, constraints, address, |address, _| match address.rsplit_once('@') {
-            Some((only, at)) => only == local && at.eq_ignore_ascii_case(host),
-            None => is_below(address, host),
-        })?;
-    }
-    Ok(())
-}
-
-/// Checks one name by the constraints that `read` knows. `matches` is also told whether the constraint excludes names.
+/// Checks one name by the constraints of its kind. `matches` is also told whether the constraint excludes names.
 fn check_name<T>(
     kind: &str,
     name: &str,
-    constraints: &NameConstraints<'_>,
-    read: impl Fn(&GeneralName<'_>) -> Option<T>,
+    permitted: &[T],
+    excluded: &[T],
     matches: impl Fn(&T, bool) -> bool,
 ) -> Result<(), String> {
-    let mut allowed = permitted(constraints).iter().filter_map(|subtree| read(&subtree.base)).peekable();
-    if allowed.peek().is_some() && !allowed.any(|constraint| matches(&constraint, false)) {
+    if !permitted.is_empty() && !permitted.iter().any(|constraint| matches(constraint, false)) {
         return Err(format!("{kind} {name:?} is not permitted by any constraint"));
     }
-    let mut forbidden = excluded(constraints).iter().filter_map(|subtree| read(&subtree.base));
-    if forbidden.any(|constraint| matches(&constraint, true)) {
+    if excluded.iter().any(|constraint| matches(constraint, true)) {
         return Err(format!("{kind} {name:?} is excluded by a constraint"));
     }
     Ok(())
@@ -144,6 +148,10 @@ impl Range {
         (matches!(bytes.len(), 8 | 32) && is_mask).then(|| Self { address: address.to_vec(), mask: mask.to_vec() })
     }
 
+    fn is_mapped(&self) -> bool {
+        syntax::ip(&self.address).is_some_and(|ip| ip.to_canonical() != ip)
+    }
+
     fn contains(&self, ip: IpAddr) -> bool {
         let bytes = match ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -154,11 +162,9 @@ impl Range {
     }
 }
 
-/// Whether `text` looks like a domain; a constraint may begin with a dot. (Go: domainNameValid)
-fn is_domain(text: &str, is_constraint: bool) -> bool {
-    let labels = if is_constraint { text.strip_prefix('.').unwrap_or(text) } else { text };
-    text.is_empty()
-        || labels.split('.').all(|label| !label.is_empty() && label.bytes().all(|letter| letter.is_ascii_graphic()))
+/// Whether the constraint `domain` applies to `name`. A wildcard is excluded if any name that it stands for is.
+fn covers(domain: &str, name: &str, excludes: bool) -> bool {
+    is_below(domain, name) || (excludes && wildcard_covers(name, domain))
 }
 
 /// Whether `name` is `domain` or a name in it.
@@ -175,27 +181,15 @@ fn wildcard_covers(name: &str, domain: &str) -> bool {
     name.starts_with('*') && parent(name).is_some_and(|below| Some(below) == parent(domain))
 }
 
-/// The parts before and after the `@`. Quoted ones are not read.
-fn mailbox(text: &str) -> Option<(&str, &str)> {
-    let (local, host) = text.split_once('@')?;
-    let is_atom = |part: &str| {
-        !part.is_empty()
-            && part.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~".contains(&letter))
+/// The name of a URI's host, without the port. `None` if the URI has no host, or an address as its host.
+fn uri_host(uri: &str) -> Option<String> {
+    let authority = syntax::uri_host(uri).filter(|host| !host.is_empty() && !host.starts_with('['))?;
+    let host = match authority.rsplit_once(':') {
+        Some((host, _)) if host.contains([':', ']']) => return None,
+        Some((host, _)) => host,
+        None => &authority,
     };
-    (local.split('.').all(is_atom) && is_domain(host, false)).then_some((local, host))
-}
-
-/// The name of a URI's host.
-fn uri_host(uri: &str) -> Option<&str> {
-    let (_, rest) = uri.split_once("://")?;
-    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let host = match host.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => host,
-        _ => host,
-    };
-    let is_name = !host.is_empty() && !host.contains([':', '[', ']']) && host.parse::<IpAddr>().is_err();
-    (is_name && is_domain(host, false)).then_some(host)
+    (host.parse::<IpAddr>().is_err() && is_domain(host, false)).then(|| host.to_owned())
 }
 
 #[cfg(test)]
@@ -233,8 +227,8 @@ mod tests {
 
     #[test]
     fn hosts_of_uris_are_names() {
-        assert_eq!(uri_host("spiffe://example.org/ns/default"), Some("example.org"));
-        assert_eq!(uri_host("https://me@example.org:8443?q"), Some("example.org"));
+        assert_eq!(uri_host("spiffe://example.org/ns/default").as_deref(), Some("example.org"));
+        assert_eq!(uri_host("https://me@example.org:8443?q").as_deref(), Some("example.org"));
         for uri in ["urn:uuid:1", "https://10.0.0.1/", "https://[::1]:80/", "https:///path"] {
             assert_eq!(uri_host(uri), None, "{uri}");
         }

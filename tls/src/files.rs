@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::SupportedProtocolVersion;
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
-use x509_parser::prelude::FromDer as _;
-use x509_parser::revocation_list::CertificateRevocationList;
 
-use crate::certificate::{Certificate, trim_serial};
+use crate::certificate::Certificate;
 use crate::chain::Authorities;
-use crate::{provider, refusal};
+use crate::pem::{self, Block};
+use crate::{provider, refusal, revocation};
+
+/// The size limit of a file with certificates, a key or revocation lists. It holds about 30,000 certificates, or a million
+/// revoked serial numbers.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -209,12 +211,12 @@ impl Contents {
     }
 }
 
-fn unusable(path: &Path, error: &dyn std::error::Error) -> TlsError {
+fn unusable(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
     TlsError::Unusable { path: path.to_owned(), error: error.to_string() }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|error| {
+    pem::read_file(path, FILE_BYTES_MAX).map_err(|error| {
         let error = match error.kind() {
             std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
             std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
@@ -225,13 +227,12 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// Without the mark that some editors put before the text.
-fn without_mark(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)
+fn contains(text: &[u8], word: &str) -> bool {
+    pem::find(text, word.as_bytes()).is_some()
 }
 
-fn contains(pem: &[u8], text: &str) -> bool {
-    pem.windows(text.len()).any(|window| window == text.as_bytes())
+fn blocks(path: &Path, text: &[u8]) -> Result<Vec<Block>, TlsError> {
+    pem::blocks(text).map_err(|error| unusable(path, &error))
 }
 
 /// Go's texts for files that may have been given in place of each other.
@@ -239,10 +240,19 @@ const A_KEY: &str = "tls: failed to find certificate PEM data in certificate inp
                      have been switched";
 const A_CERTIFICATE: &str = "tls: found a certificate rather than a key in the PEM for the private key";
 
-/// At least one certificate.
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(pem)).collect();
-    let found = found.map_err(|error| unusable(path, &error))?;
+/// The certificates in `pem`, at least one. Keys, requests and revocation lists may share the file.
+pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let mut found = Vec::new();
+    for Block { label, der } in blocks(path, pem)? {
+        if ["KEY", "PARAMETERS", "REQUEST", "CRL"].iter().any(|other| label.ends_with(other)) {
+            continue;
+        }
+        if label != "CERTIFICATE" {
+            Certificate::parse(&der)
+                .map_err(|why| unusable(path, &format!("the block {label:?} is not a plain certificate: {why}")))?;
+        }
+        found.push(CertificateDer::from(der));
+    }
     if found.is_empty() && contains(pem, "PRIVATE KEY-----") {
         return Err(TlsError::Unusable { path: path.to_owned(), error: A_KEY.to_owned() });
     }
@@ -256,16 +266,15 @@ fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningK
     if contains(pem, "-----BEGIN ENCRYPTED PRIVATE KEY-----") || contains(pem, "Proc-Type: 4,ENCRYPTED") {
         return Err(TlsError::Encrypted(path.to_owned()));
     }
-    let key = PrivateKeyDer::from_pem_slice(without_mark(pem)).map_err(|error| match error {
-        pem::Error::NoItemsFound if contains(pem, "-----BEGIN CERTIFICATE-----") => {
-            TlsError::Unusable { path: path.to_owned(), error: A_CERTIFICATE.to_owned() }
-        }
-        pem::Error::NoItemsFound => TlsError::Empty { path: path.to_owned(), what: "key" },
-        error => unusable(path, &error),
-    })?;
+    let Some(Block { der, .. }) = blocks(path, pem)?.into_iter().find(|block| block.label.ends_with("PRIVATE KEY"))
+    else {
+        return Err(match contains(pem, "-----BEGIN CERTIFICATE-----") {
+            true => unusable(path, &A_CERTIFICATE),
+            false => TlsError::Empty { path: path.to_owned(), what: "key" },
+        });
+    };
     // The line above a key does not always name its format.
-    let der = key.secret_der().to_vec();
-    let forms = [key, PrivateKeyDer::Pkcs8(der.clone().into()), PrivateKeyDer::Pkcs1(der.clone().into())];
+    let forms = [PrivateKeyDer::Pkcs8(der.clone().into()), PrivateKeyDer::Pkcs1(der.clone().into())];
     let forms = forms.into_iter().chain([PrivateKeyDer::Sec1(der.into())]);
     let loaded = forms.map(|form| provider().key_provider.load_private_key(form));
     loaded.reduce(Result::or).expect("there are forms").map_err(|error| unusable(path, &error))
@@ -274,17 +283,15 @@ fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningK
 /// The serial numbers of revoked certificates in the list at `path`, PEM or DER.
 pub(crate) fn revoked(path: Option<&PathBuf>, contents: &Contents) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let (Some(path), Some(bytes)) = (path, contents.get(3)) else { return Ok(BTreeSet::new()) };
-    let mut lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(without_mark(bytes))
-        .collect::<Result<_, _>>()
-        .map_err(|error| unusable(path, &error))?;
+    let malformed = || unusable(path, &"x509: malformed crl");
+    let mut lists = blocks(path, bytes)?;
+    lists.retain(|block| !block.label.ends_with("CERTIFICATE"));
     if lists.is_empty() {
-        lists.push(CertificateRevocationListDer::from(bytes));
+        return revocation::serials(bytes).map(BTreeSet::from_iter).ok_or_else(malformed);
     }
     let mut serials = BTreeSet::new();
     for list in &lists {
-        let malformed = || TlsError::Unusable { path: path.clone(), error: "x509: malformed crl".to_owned() };
-        let (_, list) = CertificateRevocationList::from_der(list).map_err(|_| malformed())?;
-        serials.extend(list.iter_revoked_certificates().map(|it| trim_serial(it.raw_serial()).to_vec()));
+        serials.extend(revocation::serials(&list.der).ok_or_else(malformed)?);
     }
     Ok(serials)
 }

@@ -8,12 +8,19 @@ mod chain;
 mod cipher;
 mod client;
 mod constraints;
+mod der;
+#[cfg(test)]
+mod differential;
 mod files;
 mod name;
+pub mod pem;
+mod policy;
 mod refusal;
 mod reload;
+mod revocation;
 mod self_signed;
 mod server;
+mod syntax;
 mod verifier;
 
 pub use cipher::CipherSuites;

@@ -29,7 +29,7 @@ pub enum AllowedNames {
 
 impl AllowedNames {
     pub(crate) fn check(&self, certificate: &Certificate<'_>) -> Result<(), Refusal> {
-        let names = certificate.names.clone().unwrap_or_default();
+        let names = certificate.extensions.names.clone().unwrap_or_default();
         let refuse = |text| Err(Refusal::NotAllowed(text));
         match self {
             Self::Any => Ok(()),

@@ -24,7 +24,7 @@ pub(crate) enum Refusal {
     TooLong,
     #[error("x509: certificate specifies an incompatible key usage")]
     OtherPurpose,
-    #[error("x509: a certificate of the chain requires policies, which are not supported")]
+    #[error("x509: no valid chains built: the chain has invalid policies")]
     Policy,
     #[error("x509: a root or intermediate certificate is not authorized to sign for this name: {0}")]
     Constraint(String),

@@ -15,11 +15,16 @@ use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Uni
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
 
-use crate::certificate::{Certificate, content};
+use crate::certificate::Certificate;
 use crate::chain::{self, Authorities, Purpose};
+use crate::der::{Der, SEQUENCE};
 use crate::name::AllowedNames;
 use crate::provider_algorithms;
 use crate::refusal::Refusal;
+
+/// The size limit of the names of certificate authorities in a handshake. TLS has room for 64 KiB, and Java accepts
+/// handshake messages of 32 KiB.
+const HINT_BYTES_MAX: usize = 30_000;
 
 /// Verifies the other side's certificate.
 #[derive(Debug)]
@@ -69,10 +74,14 @@ impl Verifier {
         Self { authorities, revoked, allowed, hints: Vec::new() }
     }
 
-    /// Tells clients whose certificates are accepted.
+    /// Tells clients whose certificates are accepted. If the names are too long, none is sent, so that a client offers
+    /// whichever certificate it has. With a partial list it might offer none.
     pub(crate) fn with_hints(mut self) -> Self {
-        let subjects = self.authorities.iter().flat_map(Authorities::subjects);
-        self.hints = subjects.filter_map(content).map(DistinguishedName::in_sequence).collect();
+        let subjects: BTreeSet<_> = self.authorities.iter().flat_map(Authorities::subjects).collect();
+        if subjects.iter().map(|subject| 2 + subject.len()).sum::<usize>() <= HINT_BYTES_MAX {
+            let contents = subjects.into_iter().map(|name| Der(name).read(SEQUENCE).expect("it has been parsed").0);
+            self.hints = contents.map(DistinguishedName::in_sequence).collect();
+        }
         self
     }
 
@@ -86,7 +95,7 @@ impl Verifier {
         let Some(authorities) = &self.authorities else { return Ok(()) };
         let mut shown = Shown::default();
         let checked = Certificate::parse(leaf).and_then(|certificate| {
-            if let Some(names) = &certificate.names {
+            if let Some(names) = &certificate.extensions.names {
                 shown.ips.clone_from(&names.ips);
                 shown.dns_names = names.dns.iter().map(|name| (*name).to_owned()).collect();
             }
@@ -109,7 +118,7 @@ impl Verifier {
     ) -> Result<(), Refusal> {
         let others = others.iter().map(|other| Certificate::parse(other)).collect::<Result<Vec<_>, _>>()?;
         if let Some(host) = host {
-            leaf.names.clone().unwrap_or_default().check(host)?;
+            leaf.extensions.names.clone().unwrap_or_default().check(host)?;
         }
         let purpose = if host.is_some() { Purpose::Server } else { Purpose::Client };
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
