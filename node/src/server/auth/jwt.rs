@@ -3,17 +3,22 @@
 //!
 //! Any change of users or roles makes all older tokens outdated, and their clients authenticate again.
 
+mod token;
+
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use quorate_core::auth::AuthRevision;
-use serde::Deserialize;
+use quorate_tls::pem::{self, Block};
 use serde_json::json;
+
+use self::token::decode;
+
+/// The size limit of a key file.
+const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// How tokens are signed. (etcd: the options behind `jwt,`)
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,20 +94,6 @@ struct Keys {
     verify: DecodingKey,
 }
 
-/// What a token says. Numbers may be fractional, and there may be no times: other programs sign tokens, too.
-#[derive(Deserialize)]
-struct Claims {
-    username: String,
-    revision: f64,
-    exp: Option<f64>,
-    nbf: Option<f64>,
-}
-
-/// The second that a claim names, since 1970; 0 counts as none. (Go's library)
-fn time(claim: Option<f64>) -> Option<u64> {
-    claim.map(|seconds| seconds as u64).filter(|seconds| *seconds > 0)
-}
-
 /// The content of a token with a valid signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
@@ -147,12 +138,11 @@ impl Jwt {
     /// The content of `token`, if its signature and its time are valid.
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<Signed> {
-        let claims = decode(token, &self.keys().verify, self.options.method).ok()?;
-        if time(claims.nbf).is_some_and(|begins| jsonwebtoken::get_current_timestamp() < begins) {
+        let claims = decode(token, &self.keys().verify, self.options.method)?;
+        if claims.begins.is_some_and(|begins| jsonwebtoken::get_current_timestamp() < begins) {
             return None;
         }
-        let signed =
-            Signed { name: claims.username, revision: AuthRevision(claims.revision as u64), expires: time(claims.exp) };
+        let signed = Signed { name: claims.username, revision: AuthRevision(claims.revision), expires: claims.expires };
         signed.user().is_some().then_some(signed)
     }
 
@@ -175,15 +165,6 @@ impl Jwt {
     }
 }
 
-fn decode(token: &str, key: &DecodingKey, method: Algorithm) -> Result<Claims, jsonwebtoken::errors::Error> {
-    // The library's checks of times would refuse what etcd's takes.
-    let mut validation = Validation::new(method);
-    validation.required_spec_claims.clear();
-    validation.validate_exp = false;
-    validation.validate_aud = false;
-    jsonwebtoken::decode::<Claims>(token, key, &validation).map(|token| token.claims)
-}
-
 fn modified(options: &JwtOptions) -> [Option<SystemTime>; 2] {
     [&options.public_key, &options.private_key]
         .map(|path| std::fs::metadata(path.as_ref()?).and_then(|metadata| metadata.modified()).ok())
@@ -191,17 +172,20 @@ fn modified(options: &JwtOptions) -> [Option<SystemTime>; 2] {
 
 fn read(options: &JwtOptions) -> Result<Keys, String> {
     let bytes = |path: &Option<PathBuf>| match path {
-        Some(path) => std::fs::read(path).map(Some).map_err(|error| format!("{}: {error}", path.display())),
+        Some(path) => {
+            pem::read_file(path, KEY_FILE_BYTES_MAX).map(Some).map_err(|error| format!("{}: {error}", path.display()))
+        }
         None => Ok(None),
     };
     let method = options.method;
     let (public, private) = (bytes(&options.public_key)?, bytes(&options.private_key)?);
     if is_symmetric(method) {
         // One secret for both; etcd takes it from the private key's file.
-        let secret = private.or(public).ok_or("auth: missing key data")?;
+        // Anybody could sign tokens with an empty secret.
+        let secret = private.or(public).filter(|secret| !secret.is_empty()).ok_or("auth: missing key data")?;
         return Ok(Keys { sign: Some(EncodingKey::from_secret(&secret)), verify: DecodingKey::from_secret(&secret) });
     }
-    let wrong = |path: &Option<PathBuf>, error: jsonwebtoken::errors::Error| {
+    let wrong = |path: &Option<PathBuf>, error: KeyError| {
         format!("auth: invalid key for {method:?} in {}: {error}", path.as_deref().unwrap_or("".as_ref()).display())
     };
     let sign = private.map(|pem| signing_key(&pem, method)).transpose();
@@ -210,15 +194,15 @@ fn read(options: &JwtOptions) -> Result<Keys, String> {
         (Some(pem), _) => verifying_key(pem, method).map_err(|error| wrong(&options.public_key, error))?,
         (None, Some(sign)) => Jwk::from_encoding_key(sign, method)
             .and_then(|key| DecodingKey::from_jwk(&key))
-            .map_err(|error| wrong(&options.private_key, error))?,
+            .map_err(|error| wrong(&options.private_key, error.into()))?,
         (None, None) => return Err("auth: missing key data".to_owned()),
     };
     if let Some(sign) = &sign {
         // A key of the wrong kind or size fails only when it is used, and the two keys must belong together.
         let probe = json!({ "username": "", "revision": 0 });
         let token = jsonwebtoken::encode(&Header::new(method), &probe, sign);
-        let token = token.map_err(|error| wrong(&options.private_key, error))?;
-        decode(&token, &verify, method).map_err(|_| {
+        let token = token.map_err(|error| wrong(&options.private_key, error.into()))?;
+        decode(&token, &verify, method).ok_or_else(|| {
             let paths = [&options.public_key, &options.private_key]
                 .map(|path| path.as_deref().unwrap_or("".as_ref()).display());
             format!("auth: public and private keys don't match ({}, {})", paths[0], paths[1])
@@ -227,31 +211,37 @@ fn read(options: &JwtOptions) -> Result<Keys, String> {
     Ok(Keys { sign, verify })
 }
 
-fn signing_key(pem: &[u8], method: Algorithm) -> Result<EncodingKey, jsonwebtoken::errors::Error> {
-    match method {
-        Algorithm::ES256 | Algorithm::ES384 => match sec1(pem) {
-            Some(key) => Ok(EncodingKey::from_ec_der(&pkcs8(&key, method))),
-            None => EncodingKey::from_ec_pem(pem),
-        },
-        Algorithm::EdDSA => EncodingKey::from_ed_pem(pem),
-        _ => EncodingKey::from_rsa_pem(pem),
-    }
+type KeyError = Box<dyn std::error::Error>;
+
+/// The first key in a PEM file. `openssl ecparam -genkey` writes the curve's parameters before it.
+fn first_key(text: &[u8]) -> Result<Block, KeyError> {
+    let block = pem::blocks(text)?.into_iter().find(|block| !block.label.ends_with("PARAMETERS"));
+    Ok(block.ok_or("the file contains no PEM key")?.into_key()?)
 }
 
-fn verifying_key(pem: &[u8], method: Algorithm) -> Result<DecodingKey, jsonwebtoken::errors::Error> {
-    match method {
-        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem),
-        Algorithm::EdDSA => DecodingKey::from_ed_pem(pem),
-        _ => DecodingKey::from_rsa_pem(pem),
-    }
+fn signing_key(text: &[u8], method: Algorithm) -> Result<EncodingKey, KeyError> {
+    let key = first_key(text)?;
+    Ok(match method {
+        // SEC 1, the default form of elliptic keys in OpenSSL. (RFC 5915)
+        Algorithm::ES256 | Algorithm::ES384 if key.label == "EC PRIVATE KEY" => {
+            EncodingKey::from_ec_der(&pkcs8(&key.der, method))
+        }
+        Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_pem(key.encode().as_bytes())?,
+        Algorithm::EdDSA => EncodingKey::from_ed_pem(key.encode().as_bytes())?,
+        _ => EncodingKey::from_rsa_pem(key.encode().as_bytes())?,
+    })
 }
 
-/// The DER of an `EC PRIVATE KEY`, openssl's default form of elliptic keys. (RFC 5915)
-fn sec1(pem: &[u8]) -> Option<Vec<u8>> {
-    let text = std::str::from_utf8(pem).ok()?;
-    let (_, rest) = text.split_once("-----BEGIN EC PRIVATE KEY-----")?;
-    let (body, _) = rest.split_once("-----END EC PRIVATE KEY-----")?;
-    BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()
+fn verifying_key(text: &[u8], method: Algorithm) -> Result<DecodingKey, KeyError> {
+    let key = first_key(text)?;
+    if key.label.ends_with("PRIVATE KEY") {
+        return Err("it is a private key, not a public key".into());
+    }
+    Ok(match method {
+        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(key.encode().as_bytes())?,
+        Algorithm::EdDSA => DecodingKey::from_ed_pem(key.encode().as_bytes())?,
+        _ => DecodingKey::from_rsa_pem(key.encode().as_bytes())?,
+    })
 }
 
 /// A SEC 1 key as PKCS #8, which the library needs. (RFC 5958)
@@ -372,6 +362,49 @@ mod tests {
         {
             assert!(!is_valid(bad.clone()), "{bad}");
         }
+    }
+
+    #[test]
+    fn claims_and_headers_are_read_as_by_gos_library() {
+        use base64::Engine as _;
+        use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+
+        let is_valid = |header: &str, claims: &str| {
+            let claims = format!(r#"{{"username":"alice","revision":7{claims}}}"#);
+            let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
+            let secret = std::fs::read(file("rsa.pem")).unwrap();
+            let key = EncodingKey::from_secret(&secret);
+            let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, Algorithm::HS256).unwrap();
+            let jwt = Jwt::new(parse(&options("HS256", "rsa")).unwrap()).unwrap();
+            jwt.verify(&format!("{signed}.{signature}")).is_some()
+        };
+        let plain = r#"{"alg":"HS256"}"#;
+        for good in [r#","exp":0"#, r#","nbf":-1"#, r#","exp":1,"exp":1e12"#, r#","aud":1,"sub":2,"iss":[3],"iat":"x""#]
+        {
+            assert!(is_valid(plain, good), "{good}");
+        }
+        for time in ["-1", "-3600", "0.5", "null", "\"9999999999\"", "true", "1e19", "9223372036854775807"] {
+            assert!(!is_valid(plain, &format!(r#","exp":{time}"#)), "{time}");
+        }
+        for bad in [r#","nbf":null"#, r#","nbf":"0""#, r#","username":null"#, r#","revision":"7""#] {
+            assert!(!is_valid(plain, bad), "{bad}");
+        }
+        assert!(is_valid(r#"{"alg":"HS256","kid":1,"typ":null,"own":{"a":[]}}"#, ""));
+        for bad in [r#"{"alg":"HS384"}"#, r#"{"alg":"none"}"#, "{}", r#"["HS256"]"#] {
+            assert!(!is_valid(bad, ""), "{bad}");
+        }
+    }
+
+    #[test]
+    fn key_files_are_bounded_and_not_empty() {
+        let error = |text: &str| Jwt::new(parse(text).unwrap()).err().unwrap();
+        assert_eq!(error("sign-method=HS256,priv-key=/dev/null"), "auth: missing key data");
+        assert!(error("sign-method=HS256,priv-key=/dev/zero").contains("longer than the limit of 1048576 bytes"));
+        let folder = tempfile::tempdir().unwrap();
+        let nested = (0..5000).fold(Vec::new(), |inside, _| der(0x30, &inside));
+        let path = folder.path().join("nested.pem");
+        std::fs::write(&path, Block { label: "PUBLIC KEY".to_owned(), der: nested }.encode()).unwrap();
+        assert!(error(&format!("sign-method=RS256,pub-key={}", path.display())).contains("nested more than 32 levels"));
     }
 
     #[test]
