@@ -330,7 +330,10 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
         let is_http2 = request.version() == Version::HTTP_2;
         let mut router = if is_http2 { self.routes.http2.clone() } else { self.routes.http1.clone() };
         match deadline::timeout(request.headers()) {
-            None => ResponseFuture::Unlimited { response: tower_service::Service::call(&mut router, request) },
+            None => match deadline::refuse_malformed(request.headers()) {
+                Some(refusal) => ResponseFuture::WithDeadline { response: Box::pin(std::future::ready(refusal)) },
+                None => ResponseFuture::Unlimited { response: tower_service::Service::call(&mut router, request) },
+            },
             Some(limit) => ResponseFuture::WithDeadline {
                 response: Box::pin(deadline::call(router, request.map(Body::new), limit)),
             },

@@ -52,6 +52,14 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
+/// The reply to a gRPC call whose timeout is malformed. The call would otherwise run without a deadline. (grpc-go)
+pub(crate) fn refuse_malformed(headers: &HeaderMap) -> Option<Response> {
+    let text = headers.get("grpc-timeout")?;
+    let is_grpc = headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
+    (is_grpc && timeout(headers).is_none())
+        .then(|| tonic::Status::internal(format!("malformed grpc-timeout: {text:?}")).into_http())
+}
+
 /// Calls `router`, and cancels the call after `timeout`. (etcd: context deadline exceeded)
 pub(crate) async fn call(mut router: Router, mut request: Request, timeout: Duration) -> Response {
     let deadline = Instant::now() + timeout;
@@ -130,6 +138,17 @@ mod tests {
             assert_eq!(of(bad), None, "{bad:?}");
         }
         assert_eq!(timeout(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn a_malformed_timeout_refuses_a_grpc_call() {
+        let status = |content_type: &str, text: &str| {
+            let headers = [("content-type", content_type), ("grpc-timeout", text)];
+            let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            refuse_malformed(&HeaderMap::from_iter(headers)).map(|reply| reply.headers()["grpc-status"].clone())
+        };
+        assert_eq!(status("application/grpc", "5s").unwrap(), "13");
+        assert_eq!([status("application/grpc", "5S"), status("application/json", "5s")], [None, None]);
     }
 
     #[test]
