@@ -46,7 +46,8 @@ pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
                 version = String::from_utf8_lossy(&value).into_owned();
             }
             if *name == *names::META && [names::SCHEDULED_COMPACTION, names::FINISHED_COMPACTION].contains(&&key[..]) {
-                floor = floor.max(parse_revision_key(&value).map_or(floor, |(main, ..)| main));
+                let malformed = || super::import::malformed(names::META, &key, "not a revision");
+                floor = floor.max(parse_revision_key(&value).ok_or_else(malformed)?.0);
             }
             if *name != *names::KEY {
                 continue;
