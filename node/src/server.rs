@@ -2,6 +2,7 @@
 
 pub mod argv;
 pub mod auth;
+mod bounded;
 pub mod config;
 pub mod datadir;
 pub mod discovery;

@@ -9,6 +9,10 @@ use std::path::Path;
 use super::ConfigError;
 use super::flags::{Flags, Kind};
 use super::yaml::{Node, parse};
+use crate::server::bounded;
+
+/// The size limit of the file in MiB. It is also the limit of a ConfigMap in Kubernetes.
+const MEBIBYTES_MAX: u32 = 1;
 
 /// Flags that stand in a section, by their path.
 #[rustfmt::skip]
@@ -49,11 +53,17 @@ const SECTIONS: &[(&str, &str)] = &[
     ("socket-options.reuse-port", "socket-reuse-port"),
 ];
 
-/// Keys that mean nothing in etcd either: it never asks whether a client connects from an address of its certificate.
-const WITHOUT_EFFECT: [&str; 1] = ["client-transport-security.skip-client-san-verification"];
+/// Keys that are accepted silently. etcd never checks a client's address against its certificate, and gRPC options can
+/// only be set by programs that embed etcd.
+const WITHOUT_EFFECT: [&str; 2] =
+    ["client-transport-security.skip-client-san-verification", "grpc-additional-server-options"];
 
-/// Flags that no file has. etcd's own sample file has `discovery-fallback`, with a value that the flag refuses.
-const NOT_IN_FILES: [&str; 3] = ["config-file", "discovery-fallback", "version"];
+/// Flags that no file has.
+const NOT_IN_FILES: [&str; 2] = ["config-file", "version"];
+
+/// Keys with a value that stands for their default in a file, but not on the command line. (etcd: configFromFile)
+const AS_DEFAULT: [(&str, &str); 4] =
+    [("discovery-fallback", ""), ("initial-cluster-state", ""), ("proxy", ""), ("self-signed-cert-validity", "0")];
 
 /// Reads the flags in the file at `path`; also returns warnings.
 ///
@@ -61,7 +71,7 @@ const NOT_IN_FILES: [&str; 3] = ["config-file", "discovery-fallback", "version"]
 /// The file cannot be read, or a value makes no sense; the text names both.
 pub(super) fn read(path: &Path) -> Result<(Flags, Vec<String>), ConfigError> {
     let name = path.display();
-    let bytes = std::fs::read(path).map_err(|error| match error.kind() {
+    let bytes = bounded::read(path, MEBIBYTES_MAX).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => ConfigError::invalid(format!("open {name}: no such file or directory")),
         _ => ConfigError::invalid(format!("read {name}: {error}")),
     })?;
@@ -69,9 +79,11 @@ pub(super) fn read(path: &Path) -> Result<(Flags, Vec<String>), ConfigError> {
 }
 
 fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), String> {
-    let mut reader = Reader { flags: Flags::default(), warnings: Vec::new() };
+    let (root, warnings) = parse(bytes)?;
+    let warnings = warnings.into_iter().map(|warning| format!("config file: {warning}")).collect();
+    let mut reader = Reader { flags: Flags::default(), warnings };
     reader.flags.is_file = true;
-    match parse(bytes)? {
+    match root {
         Node::Null => {}
         Node::Map(entries) => reader.read("", &entries)?,
         Node::List(_) => return Err("it has no keys, as in \"name: m1\"".to_owned()),
@@ -104,8 +116,9 @@ impl Reader {
                 continue;
             }
             match flag(&key) {
-                // Its value is enforced, and files from old versions may have one that the command line refuses. (etcd)
+                // Its value is enforced, so etcd does not check it in a file.
                 Some((name @ "v2-deprecation", _)) => self.flags.set(name, "write-only")?,
+                Some((name, _)) if matches!(value, Node::Scalar(text) if AS_DEFAULT.contains(&(name, text))) => {}
                 Some((name, kind)) => {
                     if let Some(text) = text(value, kind).map_err(|why| format!("{key}: {why}"))? {
                         let set = match value {
@@ -226,18 +239,14 @@ mod tests {
 
     #[test]
     fn unknown_keys_are_named_with_their_value() {
-        let (flags, warnings) = read(
-            "cert-file: c\nnmae: m1\nproxy: 'off'\ndiscovery-fallback: proxy\npeer-transport-security: {x: [1]}\n",
-        );
+        let (flags, warnings) = read("cert-file: c\nnmae: m1\npeer-transport-security: {x: [1]}\n");
         assert!(!flags.is_set("cert-file"));
         assert_eq!(
             warnings,
             [
                 "config file: cert-file has no effect there, it belongs to client-transport-security.cert-file: c",
-                "config file: discovery-fallback is not known and has no effect: proxy",
                 "config file: nmae is not known and has no effect: m1",
                 "config file: peer-transport-security.x is not known and has no effect: [...]",
-                "config file: proxy is not known and has no effect: off",
             ]
         );
     }

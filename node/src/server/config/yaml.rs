@@ -16,10 +16,20 @@ pub(super) enum Node {
     Map(BTreeMap<String, Node>),
 }
 
-/// Beyond this a file is no configuration. It bounds recursion, and what aliases of aliases can grow to.
+/// The deepest nesting of lists and maps, with aliases expanded.
 const DEPTH_MAX: usize = 32;
+/// The most keys, values, lists and maps in a file, with aliases expanded.
 const NODES_MAX: usize = 10_000;
-const TOO_LARGE: &str = "too large for a configuration";
+/// The most bytes in all keys and values, with aliases expanded.
+const TEXT_BYTES_MAX: usize = 4 << 20;
+
+/// How much of the limits a value uses.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    nodes: usize,
+    text_bytes: usize,
+    depth: usize,
+}
 
 /// A list or a map that has not ended.
 enum Open {
@@ -27,60 +37,112 @@ enum Open {
     Map { entries: BTreeMap<String, Node>, key: Option<String>, merged: Vec<Node> },
 }
 
-/// The first document of a file in UTF-8, or in UTF-16 with a byte order mark.
+/// Parses a file in UTF-8, or in UTF-16 with a byte order mark. Returns its first document, and warnings about parts of
+/// the file that have no effect.
 ///
 /// # Errors
-/// It is not YAML: where and why.
-pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
+/// The line and the reason, if any part of the file is not YAML or exceeds a limit.
+pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
     // Text that was copied from a page may have spaces that YAML does not take for any.
     let text = decode(bytes)?.replace('\u{a0}', " ");
+    // The parser would take a NUL for the end of the file, and silently drop the rest.
+    if let Some(at) = text.find('\0') {
+        let line = text[..at].split('\n').count();
+        return Err(format!(
+            "line {line}: a NUL character: the file is damaged, or is UTF-16 without a byte order mark"
+        ));
+    }
     let failed = |error: ScanError| format!("line {}: {}", error.marker().line(), error.info());
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
     let mut open: Vec<(usize, Open)> = Vec::new();
-    let mut nodes = 0;
+    let (mut total, mut root, mut warnings) = (Size::default(), None, Vec::new());
+    let mut document_line = 1;
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(failed)?;
         let at = |why: &str| format!("line {}: {why}", span.start.line());
-        if open.len() > DEPTH_MAX {
-            return Err(at(TOO_LARGE));
-        }
+        let mut count = |size: Size, depth: usize| total.add(size, depth).map_err(|why| at(&why));
         let (anchor, node) = match event {
-            Event::Scalar(text, style, anchor, _) => (anchor, scalar(&text, style)),
-            Event::Alias(anchor) => (0, anchors.get(&anchor).cloned().ok_or_else(|| at("an alias of itself"))?),
+            Event::Scalar(text, style, anchor, _) => {
+                let node = scalar(&text, style);
+                count(node.size(), open.len())?;
+                (anchor, node)
+            }
+            Event::Alias(anchor) => {
+                let node = anchors.get(&anchor).ok_or_else(|| at("an alias of itself"))?;
+                count(node.size(), open.len())?;
+                (0, node.clone())
+            }
             Event::SequenceStart(anchor, _) => {
+                count(Size::EMPTY_COLLECTION, open.len())?;
                 open.push((anchor, Open::List(Vec::new())));
                 continue;
             }
             Event::MappingStart(anchor, _) => {
+                count(Size::EMPTY_COLLECTION, open.len())?;
                 open.push((anchor, Open::Map { entries: BTreeMap::new(), key: None, merged: Vec::new() }));
                 continue;
             }
             Event::SequenceEnd | Event::MappingEnd => {
                 let (anchor, ended) = open.pop().expect("the parser pairs starts and ends");
-                (anchor, ended.close())
+                (anchor, ended.close().map_err(|why| at(&why))?)
             }
-            Event::DocumentEnd | Event::StreamEnd => break,
-            Event::Nothing | Event::StreamStart | Event::DocumentStart(_) => continue,
+            Event::DocumentStart(is_explicit) => {
+                if root.is_some() && !is_explicit {
+                    return Err(at("text follows the end of the configuration: check the indentation"));
+                }
+                document_line = span.start.line();
+                continue;
+            }
+            Event::StreamEnd => break,
+            Event::Nothing | Event::StreamStart | Event::DocumentEnd => continue,
         };
-        nodes += node.size();
-        if nodes > NODES_MAX {
-            return Err(at(TOO_LARGE));
-        }
         if anchor > 0 {
             anchors.insert(anchor, node.clone());
         }
         match open.last_mut() {
-            Some((_, parent)) => parent.add(node).map_err(|why| at(&why))?,
-            None => return Ok(node),
+            Some((_, parent)) => warnings.extend(parent.add(node).map_err(|why| at(&why))?.map(|warning| at(&warning))),
+            None if root.is_none() => root = Some(node),
+            None if node == Node::Null => {}
+            None => warnings.push(format!("line {document_line}: only the first YAML document is read, not this one")),
         }
     }
-    Ok(Node::Null)
+    Ok((root.unwrap_or(Node::Null), warnings))
+}
+
+impl Size {
+    const EMPTY_COLLECTION: Self = Self { nodes: 1, text_bytes: 0, depth: 1 };
+
+    /// Adds a value that stands inside `depth` lists and maps. Fails if that exceeds a limit.
+    fn add(&mut self, value: Self, depth: usize) -> Result<(), String> {
+        self.include(value, depth);
+        let excess = if self.depth > DEPTH_MAX {
+            format!("{DEPTH_MAX} levels of nesting")
+        } else if self.nodes > NODES_MAX {
+            format!("{NODES_MAX} keys and values")
+        } else if self.text_bytes > TEXT_BYTES_MAX {
+            format!("{} MiB of text after expanding aliases", TEXT_BYTES_MAX >> 20)
+        } else {
+            return Ok(());
+        };
+        Err(format!("more than {excess}: too large for a configuration"))
+    }
+
+    fn include(&mut self, value: Self, depth: usize) {
+        self.nodes += value.nodes;
+        self.text_bytes += value.text_bytes;
+        self.depth = self.depth.max(depth + value.depth);
+    }
+
+    fn of_text(text: &str) -> Self {
+        Self { nodes: 1, text_bytes: text.len(), depth: 0 }
+    }
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes[2..].chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)])).collect();
-        String::from_utf16(&units).map_err(|_| "it is not UTF-16".to_owned())
+        let (pairs, rest) = bytes[2..].as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or_else(|| "it is not UTF-16".to_owned())
     };
     match bytes {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
@@ -103,23 +165,28 @@ fn scalar(text: &str, style: ScalarStyle) -> Node {
 }
 
 impl Open {
-    fn add(&mut self, node: Node) -> Result<(), String> {
+    /// Returns a warning if `node` is a key that the map already has.
+    fn add(&mut self, node: Node) -> Result<Option<String>, String> {
         match self {
             Self::List(items) => items.push(node),
             Self::Map { entries, key, merged } => match (key.take(), node) {
                 (Some(name), node) if name == "<<" => merged.push(node),
                 (Some(name), node) => drop(entries.insert(name, node)),
-                (None, Node::Scalar(name)) => *key = Some(name),
+                (None, Node::Scalar(name)) => {
+                    let warning = entries.contains_key(&name).then(|| format!("{name} replaces an earlier {name}"));
+                    *key = Some(name);
+                    return Ok(warning);
+                }
                 (None, node) => return Err(format!("{node} is no key")),
             },
         }
-        Ok(())
+        Ok(None)
     }
 
-    fn close(self) -> Node {
+    fn close(self) -> Result<Node, String> {
         let Self::Map { mut entries, merged, .. } = self else {
             let Self::List(items) = self else { unreachable!("it is either") };
-            return Node::List(items);
+            return Ok(Node::List(items));
         };
         // `<<: *defaults`, or a list of such. What the map says itself wins.
         let maps = merged.into_iter().flat_map(|node| match node {
@@ -127,23 +194,30 @@ impl Open {
             node => vec![node],
         });
         for node in maps {
-            if let Node::Map(defaults) = node {
-                defaults.into_iter().for_each(|(key, value)| {
-                    entries.entry(key).or_insert(value);
-                });
+            let Node::Map(defaults) = node else { return Err(format!("<< needs a map to merge, not {node}")) };
+            for (key, value) in defaults {
+                entries.entry(key).or_insert(value);
             }
         }
-        Node::Map(entries)
+        Ok(Node::Map(entries))
     }
 }
 
 impl Node {
-    fn size(&self) -> usize {
-        1 + match self {
-            Self::Null | Self::Scalar(_) => 0,
-            Self::List(items) => items.iter().map(Self::size).sum(),
-            Self::Map(entries) => entries.values().map(Self::size).sum(),
+    fn size(&self) -> Size {
+        let mut size = Size::EMPTY_COLLECTION;
+        match self {
+            Self::Null => size = Size::of_text(""),
+            Self::Scalar(text) => size = Size::of_text(text),
+            Self::List(items) => items.iter().for_each(|item| size.include(item.size(), 1)),
+            Self::Map(entries) => {
+                for (key, value) in entries {
+                    size.include(Size::of_text(key), 1);
+                    size.include(value.size(), 1);
+                }
+            }
         }
+        size
     }
 }
 
@@ -164,7 +238,7 @@ mod tests {
 
     fn map(text: &str) -> BTreeMap<String, String> {
         match parse(text.as_bytes()) {
-            Ok(Node::Map(entries)) => entries.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
+            Ok((Node::Map(entries), _)) => entries.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
             other => panic!("{text:?}: {other:?}"),
         }
     }
@@ -191,8 +265,8 @@ mod tests {
         let (little, big): (Vec<_>, Vec<_>) = utf16.map(|unit| (unit.to_le_bytes(), unit.to_be_bytes())).unzip();
         assert_eq!(parse(&little.concat()), parse(b"a: 1\nb: x y"));
         assert_eq!(parse(&big.concat()), parse(b"a: 1\nb: x y"));
-        assert_eq!(parse(b""), Ok(Node::Null));
-        assert_eq!(parse(b"# nothing\n"), Ok(Node::Null));
+        assert_eq!(parse(b""), Ok((Node::Null, vec![])));
+        assert_eq!(parse(b"# nothing\n"), Ok((Node::Null, vec![])));
     }
 
     #[test]
@@ -200,6 +274,43 @@ mod tests {
         assert_eq!(map("a: &n x\nb: *n"), pairs([("a", "x"), ("b", "x")]));
         let merged = map("d: &d {a: 1, b: 2}\nb: 3\n<<: *d\n");
         assert_eq!(merged, pairs([("a", "1"), ("b", "3"), ("d", "{...}")]));
+    }
+
+    #[test]
+    fn no_part_of_a_file_is_dropped_silently() {
+        for (text, line) in [
+            ("  a: 1\nb: 2\n", 2),
+            ("{\"a\": 1}\n{\"b\": 2}\n", 2),
+            ("{\"a\": 1}, \"b\": 2}", 1),
+            ("a: 1\n\0\nb: 2\n", 2),
+            ("a: 1\n...\nb: 2\n", 3),
+            ("a: 1\n---\nb: [\n", 4),
+            ("{a: 1, <<: b}", 1),
+        ] {
+            let refusal = parse(text.as_bytes()).expect_err(text);
+            assert!(refusal.starts_with(&format!("line {line}: ")), "{text:?}: {refusal}");
+        }
+        assert_eq!(parse(b"\xff\xfea\0:\0 \x001\x002"), Err("it is not UTF-16".to_owned()));
+        let warnings = |text: &str| parse(text.as_bytes()).unwrap().1;
+        assert_eq!(warnings("a: 1\n---\nb: 2\n"), ["line 2: only the first YAML document is read, not this one"]);
+        assert_eq!(warnings("a: {x: 1}\na: {y: 2}\n"), ["line 2: a replaces an earlier a"]);
+        assert_eq!(warnings("---\na: 1\n---\n# nothing\n"), [""; 0]);
+    }
+
+    #[test]
+    fn limits_count_what_aliases_expand_to() {
+        let nested = |depth: usize, inner: &str| format!("{}{inner}{}", "[".repeat(depth), "]".repeat(depth));
+        let list = |item: &str, items: usize| format!("[{}]", format!("{item},").repeat(items));
+        let long = "x".repeat(1_000_000);
+        let check = |text: &dyn Fn(usize) -> String, most: usize, limit: &str| {
+            assert!(parse(text(most).as_bytes()).is_ok(), "{limit}");
+            let refusal = parse(text(most + 1).as_bytes()).map(drop).expect_err(limit);
+            assert!(refusal.contains(&format!("more than {limit}")), "{refusal}");
+        };
+        check(&|n| nested(n, "x"), 32, "32 levels of nesting");
+        check(&|n| format!("a: &a {}\nb: {}", nested(20, "x"), nested(n, "*a")), 11, "32 levels of nesting");
+        check(&|n| list("x", n), 9_999, "10000 keys and values");
+        check(&|n| format!("a: &a {long}\nb: {}", list("*a", n)), 3, "4 MiB of text");
     }
 
     #[test]
