@@ -7,6 +7,7 @@ mod file;
 mod flags;
 mod gates;
 mod host;
+mod legacy;
 mod tls;
 mod yaml;
 
@@ -236,10 +237,18 @@ impl Invocation {
                 flags = in_file;
                 warnings
             }
-            None => flags.parse_env(env)?,
+            None => {
+                legacy::check_command_line(&flags)?;
+                flags.parse_env(env)?
+            }
         };
         warnings.extend(flags.without_effect());
-        let config = flags.refuse_unsupported().and_then(|()| Config::from_flags(&flags));
+        let config = legacy::apply(&mut flags).and_then(|deprecation| {
+            warnings.extend(deprecation);
+            let config = Config::from_flags(&flags)?;
+            legacy::check_discovery(&flags, config.is_initialized())?;
+            Ok(config)
+        });
         let mut config = config.map_err(|error| match &config_file {
             Some(path) => ConfigError { message: format!("{}: {}", path.display(), error.message), ..error },
             None => error,
@@ -247,6 +256,15 @@ impl Invocation {
         config.config_file = config_file;
         if u64::from(config.bcrypt_cost) != flags.uint("bcrypt-cost") {
             warnings.push(format!("--bcrypt-cost is not in 4..31, using {BCRYPT_COST}"));
+        }
+        if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
+            warnings.push(format!("--metrics={} is neither basic nor extensive, using basic", flags.text("metrics")));
+        }
+        if flags.text("auto-compaction-mode").is_empty()
+            && !["", "0"].contains(&flags.text("auto-compaction-retention"))
+        {
+            warnings
+                .push("--auto-compaction-retention has no effect because --auto-compaction-mode is empty".to_owned());
         }
         warnings.extend(request_bytes_warning(flags.uint("max-request-bytes")));
         if config.is_unsafe_without_fsync {
@@ -263,6 +281,7 @@ impl Invocation {
 
 impl Config {
     fn from_flags(flags: &flags::Flags) -> Result<Self, ConfigError> {
+        gates::check_dependencies(flags.text("feature-gates")).map_err(ConfigError::invalid)?;
         let name = flags.text("name").to_owned();
         let data_dir = match flags.text("data-dir") {
             "" => PathBuf::from(format!("{name}.etcd")),
@@ -295,11 +314,11 @@ impl Config {
             Ok(host) => (host, vec![]),
             Err(warning) => (None, vec![warning]),
         };
-        let initial_cluster = match flags.is_set("initial-cluster") {
+        let discovery = discovery::discovery(flags)?;
+        let initial_cluster = match flags.is_set("initial-cluster") && discovery.is_none() {
             true => flags.text("initial-cluster").to_owned(),
             false => advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(","),
         };
-        let discovery = discovery::discovery(flags)?;
         let token = match &discovery {
             Some(Discovery::Token(registry)) => registry.token.clone(),
             _ => flags.text("initial-cluster-token").to_owned(),
@@ -365,7 +384,10 @@ impl Config {
             learners_max: u32::try_from(flags.int("max-learners").max(0)).unwrap_or(u32::MAX),
             heartbeat: Duration::from_millis(heartbeat_ms),
             election_timeout: Duration::from_millis(election_ms),
-            snapshot_count: flags.uint("snapshot-count").max(1),
+            snapshot_count: match flags.uint("snapshot-count") {
+                0 => SNAPSHOT_COUNT,
+                count => count,
+            },
             catchup_entries: flags.uint("snapshot-catchup-entries"),
             quota_bytes,
             auto_compaction: auto_compaction(
@@ -420,7 +442,10 @@ impl Config {
             },
             reuses_ports: flags.bool("socket-reuse-port"),
             tuning: Tuning {
-                streams_max: u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
+                streams_max: match flags.uint("max-concurrent-streams") {
+                    0 => u32::MAX, // (grpc-go: 0 is no limit)
+                    streams => u32::try_from(streams).expect("the flag has 32 bits"),
+                },
                 ping_interval: Some(flags.duration("grpc-keepalive-interval"))
                     .filter(|it| !it.is_zero() && !flags.duration("grpc-keepalive-timeout").is_zero()),
                 ping_timeout: flags.duration("grpc-keepalive-timeout"),
@@ -431,7 +456,7 @@ impl Config {
             peer_tls,
             log_level,
             log_format: match flags.text("log-format") {
-                "json" => LogFormat::Json,
+                "json" | "" => LogFormat::Json,
                 "console" => LogFormat::Console,
                 other => return Err(ConfigError::invalid(format!("unknown log format: {other:?}"))),
             },
@@ -508,6 +533,9 @@ fn request_bytes_warning(bytes: u64) -> Option<String> {
     })
 }
 
+/// The value of `--snapshot-count` if it is 0, which selects the default in etcd.
+const SNAPSHOT_COUNT: u64 = 100_000;
+
 /// Seconds. (etcd)
 const AUTH_TOKEN_TTL: u64 = 300;
 
@@ -539,9 +567,12 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// (etcd: parseCompactionRetention) A plain number is hours or, in revision mode, revisions. Anything else is a
 /// duration, whose nanoseconds are the number of revisions in revision mode.
 fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, ConfigError> {
+    let retention = if retention.is_empty() { "0" } else { retention };
     let is_periodic = match mode {
         "periodic" => true,
         "revision" => false,
+        // etcd 3.4 and 3.5 start with this, and never compact.
+        "" if retention.parse::<u64>().is_ok() => return Ok(None),
         "" => return Err(ConfigError::invalid("undefined auto-compaction-mode")),
         other => return Err(ConfigError::invalid(format!("unknown auto-compaction-mode {other:?}"))),
     };

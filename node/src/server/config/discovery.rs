@@ -12,7 +12,11 @@ use crate::server::discovery::{Discovery, Registry};
 pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, ConfigError> {
     let (domain, token) = (flags.text("discovery-srv"), flags.text("discovery-token"));
     let endpoints = flags.list("discovery-endpoints");
-    let given = [flags.is_set("initial-cluster"), !domain.is_empty(), !endpoints.is_empty()];
+    let given = [
+        flags.is_set("initial-cluster") && !flags.text("initial-cluster").is_empty(),
+        !domain.is_empty(),
+        !endpoints.is_empty(),
+    ];
     if given.iter().filter(|it| **it).count() > 1 {
         return Err(ConfigError::invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \

@@ -1,11 +1,11 @@
 //! etcd's command line: Go's flag syntax, every flag that etcd 3.7 knows, and what this server does with each.
+//! The flags that only older versions know are in `config/legacy.rs`.
 //!
 //! # How to add a flag
 //! 1. Add a line to [`FLAGS`], in alphabetical order, with its kind and etcd's default: `served` if the server does
-//!    what it says, `ignored` if it tunes a mechanism that is built differently here, `unsupported` if any other value
-//!    must be refused. The environment variable `ETCD_...` and the key of the configuration file work from then on; only
-//!    a key in a section, such as `peer-transport-security`, needs a line in `SECTIONS` in `config/file.rs`. An
-//!    `ignored` or `unsupported` flag needs nothing more.
+//!    what it says, or `ignored` if it tunes a mechanism that is built differently here. The environment variable
+//!    `ETCD_...` and the key of the configuration file work from then on; only a key in a section, such as
+//!    `peer-transport-security`, needs a line in `SECTIONS` in `config/file.rs`. An `ignored` flag needs nothing more.
 //! 2. Describe a `served` flag in [`FLAGS_TEXT`], which `--help` prints.
 //! 3. Add a field to [`Config`](super::Config), and fill it in `Config::from_flags`: `flags.uint("my-flag")` reads the
 //!    value, which has been checked by its kind. Refuse what makes no sense with [`ConfigError`], in etcd's words if
@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{ConfigError, gates};
+use super::{ConfigError, gates, legacy};
 use crate::server::go;
 use crate::url::Url;
 
@@ -46,10 +46,9 @@ enum Support {
     Served,
     /// Nothing but a warning: the flag tunes a mechanism that is built differently here.
     Ignored,
-    /// It refuses any value but the default, so that nobody relies on a protection that does not exist.
-    Unsupported,
 }
 
+#[derive(Clone, Copy)]
 struct Flag {
     name: &'static str,
     kind: Kind,
@@ -68,10 +67,6 @@ const fn ignored(name: &'static str, kind: Kind, default: &'static str) -> Flag 
 /// A flag that etcd itself ignores.
 const fn forgotten(name: &'static str) -> Flag {
     ignored(name, Kind::Any, "")
-}
-
-const fn unsupported(name: &'static str, kind: Kind, default: &'static str) -> Flag {
-    Flag { name, kind, default, support: Support::Unsupported }
 }
 
 #[rustfmt::skip]
@@ -110,7 +105,7 @@ const FLAGS: &[Flag] = &[
     served("discovery-cert", Kind::Text, ""),
     served("discovery-dial-timeout", Kind::Duration, "2s"),
     served("discovery-endpoints", Kind::Text, ""),
-    unsupported("discovery-fallback", Kind::OneOf(&["exit", "proxy"]), "exit"),
+    ignored("discovery-fallback", Kind::OneOf(&["exit", "proxy"]), "exit"),
     served("discovery-insecure-skip-tls-verify", Kind::Bool, "false"),
     served("discovery-insecure-transport", Kind::Bool, "true"),
     served("discovery-keepalive-time", Kind::Duration, "2s"),
@@ -155,7 +150,7 @@ const FLAGS: &[Flag] = &[
     served("log-level", Kind::Text, "info"),
     served("log-outputs", Kind::Text, "default"),
     served("log-rotation-config-json", Kind::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}"),
-    unsupported("logger", Kind::Text, "zap"),
+    served("logger", Kind::Text, "zap"),
     served("max-concurrent-streams", Kind::Uint32, "4294967295"),
     served("max-learners", Kind::Int, "1"),
     served("max-request-bytes", Kind::Uint, "1572864"),
@@ -199,7 +194,7 @@ const FLAGS: &[Flag] = &[
     served("trusted-ca-file", Kind::Text, ""),
     served("unsafe-no-fsync", Kind::Bool, "false"),
     forgotten("v"),
-    ignored("v2-deprecation", Kind::OneOf(&["write-only", "write-only-drop-data", "gone"]), "write-only"),
+    ignored("v2-deprecation", Kind::OneOf(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only"),
     served("version", Kind::Bool, "false"),
     forgotten("vv"),
     served("wal-dir", Kind::Text, ""),
@@ -378,6 +373,7 @@ Configuration:
     YAML or JSON file with the flags' values; all other flags and variables are ignored then.
 
 Every flag can be given by an environment variable too: ETCD_NAME for --name, and so on.
+The flags of etcd 3.4 to 3.6, such as --experimental-*, are accepted and mapped to their successors.
 ";
 
 /// What the command line asks for.
@@ -388,9 +384,20 @@ pub(super) enum Action {
     Help,
 }
 
+/// The flag `name`, of this or an older version of etcd.
+fn find(name: &str) -> Option<Flag> {
+    let current = FLAGS.iter().find(|flag| flag.name == name).copied();
+    current.or_else(|| legacy::kind(name).map(|(name, kind)| served(name, kind, "")))
+}
+
 /// The name and the kind of the flag `name`.
 pub(super) fn kind(name: &str) -> Option<(&'static str, Kind)> {
-    FLAGS.iter().find(|flag| flag.name == name).map(|flag| (flag.name, flag.kind))
+    find(name).map(|flag| (flag.name, flag.kind))
+}
+
+/// Whether the flag `name` is accepted but has no effect.
+pub(super) fn is_ignored(name: &str) -> bool {
+    find(name).is_some_and(|flag| flag.support == Support::Ignored)
 }
 
 /// The flags' values.
@@ -425,7 +432,7 @@ impl Flags {
                 Some((name, value)) => (name, Some(value.to_owned())),
                 None => (body, None),
             };
-            let Some(flag) = FLAGS.iter().find(|flag| flag.name == name) else {
+            let Some(flag) = find(name) else {
                 return match name {
                     "h" | "help" => Ok(Action::Help),
                     _ => Err(ConfigError::usage(format!("flag provided but not defined: -{name}"))),
@@ -452,11 +459,12 @@ impl Flags {
     /// # Errors
     /// Why it cannot have this value.
     pub(super) fn set(&mut self, name: &'static str, value: &str) -> Result<(), String> {
-        let flag = FLAGS.iter().find(|flag| flag.name == name).expect("the flag is in the table");
-        // Files that were written on Windows leave a carriage return at the end.
-        let value = value.trim();
+        let flag = find(name).expect("the flag is in the table");
+        // Files that were written on Windows leave a carriage return at the end. Spaces can be part of a password.
+        let value = if name == "discovery-password" { value.trim_end_matches(['\r', '\n']) } else { value.trim() };
         flag.check(value)?;
         self.given.insert(flag.name, value.to_owned());
+        self.lists.remove(name);
         Ok(())
     }
 
@@ -470,6 +478,14 @@ impl Flags {
         Ok(())
     }
 
+    /// Gives the flag `to` the value of the flag `from`, which was given and is of the same kind.
+    pub(super) fn copy_unless_set(&mut self, from: &str, to: &'static str) {
+        if !self.is_set(to) {
+            self.given.insert(to, self.text(from).to_owned());
+            self.lists.extend(self.lists.get(from).cloned().map(|parts| (to, parts)));
+        }
+    }
+
     fn action(&self) -> Result<Action, ConfigError> {
         Ok(if self.bool("version") { Action::Version } else { Action::Serve })
     }
@@ -480,7 +496,7 @@ impl Flags {
         let mut warnings = Vec::new();
         for (variable, value) in env.range("ETCD_".to_owned()..).take_while(|(name, _)| name.starts_with("ETCD_")) {
             let name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
-            let Some(flag) = FLAGS.iter().find(|flag| flag.name == name && name != "version") else {
+            let Some(flag) = find(&name).filter(|_| name != "version") else {
                 if !KNOWN.contains(&variable.as_str()) {
                     warnings.push(format!("unrecognized environment variable {variable}={value}"));
                 }
@@ -529,16 +545,6 @@ impl Flags {
         warnings
     }
 
-    /// Refuses unsupported flags, unless they have their default.
-    pub(super) fn refuse_unsupported(&self) -> Result<(), ConfigError> {
-        for flag in FLAGS.iter().filter(|flag| flag.support == Support::Unsupported) {
-            if let Some(value) = self.given.get(flag.name).filter(|value| *value != flag.default) {
-                return Err(ConfigError::invalid(format!("--{}={value} is not supported by this version", flag.name)));
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
@@ -546,7 +552,7 @@ impl Flags {
     pub(super) fn text(&self, name: &str) -> &str {
         match self.given.get(name) {
             Some(value) => value,
-            None => FLAGS.iter().find(|flag| flag.name == name).expect("the flag is in the table").default,
+            None => find(name).expect("the flag is in the table").default,
         }
     }
 

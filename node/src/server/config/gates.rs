@@ -32,6 +32,14 @@ pub(super) fn check(text: &str) -> Result<(), String> {
             return Err(format!("unrecognized feature gate: {name}"));
         }
     }
+    Ok(())
+}
+
+/// Checks that no gate is on without a gate that it requires.
+///
+/// # Errors
+/// etcd's text.
+pub(super) fn check_dependencies(text: &str) -> Result<(), String> {
     match is_on(text, "LeaseCheckpointPersist") && !is_on(text, "LeaseCheckpoint") {
         true => {
             Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
@@ -56,7 +64,7 @@ mod tests {
 
     #[test]
     fn gates_are_checked_as_etcd_does() {
-        let refusal = |text: &str| check(text).expect_err("it must be refused");
+        let refusal = |text: &str| check(text).and_then(|()| check_dependencies(text)).expect_err("it must be refused");
         assert_eq!(check("AllAlpha=true, CompactHashCheck=F,"), Ok(()));
         assert_eq!(refusal("AllAlpha"), "missing bool value for AllAlpha");
         assert_eq!(refusal("Nope=true"), "unrecognized feature gate: Nope");

@@ -158,8 +158,8 @@ fn a_command_line_that_cannot_be_parsed_exits_2() {
         "invalid value \"old\" for flag -initial-cluster-state: invalid value"
     );
     assert_eq!(
-        text(&["--v2-deprecation=not-yet"]),
-        "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\""
+        text(&["--v2-deprecation=never"]),
+        "invalid value \"never\" for flag -v2-deprecation: invalid value \"never\""
     );
     assert_eq!(
         text(&["--listen-client-urls", "localhost:1"]),

@@ -106,7 +106,10 @@ impl Options {
             listen_addr: flags.string("listen-addr").to_owned(),
             security: Security::new(acceptor.clone(), acceptor.is_none(), false),
             tuning: Tuning {
-                streams_max: u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
+                streams_max: u32::try_from(flags.uint("max-concurrent-streams"))
+                    .ok()
+                    .filter(|&streams| streams > 0)
+                    .unwrap_or(u32::MAX),
                 ping_interval: interval(flags, "grpc-keepalive-interval")
                     .filter(|_| interval(flags, "grpc-keepalive-timeout").is_some()),
                 ping_timeout: flags.duration("grpc-keepalive-timeout"),
