@@ -133,7 +133,7 @@ fn serve(config: &Config) -> ExitCode {
     let runtime = match runtime.build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            error!(error = error.to_string(), "discovery failed");
+            error!(is_fatal = true, error = error.to_string(), "discovery failed");
             return ExitCode::FAILURE;
         }
     };
@@ -169,7 +169,7 @@ async fn run(config: &Config) -> End {
         "starting an etcd server"
     );
     let Ok(mut signals) = Signals::new() else {
-        error!("discovery failed: signals cannot be received");
+        error!(is_fatal = true, "discovery failed: signals cannot be received");
         return End::Code(ExitCode::FAILURE);
     };
     let mut is_excluded = false;
@@ -182,11 +182,11 @@ async fn run(config: &Config) -> End {
         let ended = match launched {
             Ok(running) => until_end(config, running, &mut signals).await,
             Err(reason @ LaunchError::Removed) => {
-                error!(error = reason.to_string(), "listener failed");
+                error!(is_fatal = true, error = reason.to_string(), "listener failed");
                 Some(End::Code(ExitCode::FAILURE))
             }
             Err(reason) => {
-                error!(error = reason.to_string(), "discovery failed");
+                error!(is_fatal = true, error = reason.to_string(), "discovery failed");
                 Some(End::Code(ExitCode::FAILURE))
             }
         };
@@ -252,7 +252,7 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
             return Some(End::Code(ExitCode::SUCCESS));
         }
         reason = running.failed() => {
-            error!(error = reason, "listener failed");
+            error!(is_fatal = true, error = reason, "listener failed");
             return Some(End::Code(ExitCode::FAILURE));
         }
     };

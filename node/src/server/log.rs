@@ -1,4 +1,6 @@
 //! Log lines in etcd's format: level, ts, caller, msg, then fields. As JSON, or for a console.
+//!
+//! An error with the field `is_fatal = true` gets etcd's level `fatal`, which start scripts search for.
 
 mod output;
 mod rotation;
@@ -61,6 +63,7 @@ where
         event.record(&mut fields);
         let metadata = event.metadata();
         let level = match *metadata.level() {
+            Level::ERROR if fields.is_fatal => "fatal",
             Level::ERROR => "error",
             Level::WARN => "warn",
             Level::INFO => "info",
@@ -112,6 +115,8 @@ fn timestamp(time: OffsetDateTime) -> String {
 struct Fields {
     message: String,
     rest: Map<String, Value>,
+    /// The process exits because of this error.
+    is_fatal: bool,
     /// It was logged by a library that uses the crate `log`, in this file.
     is_of_library: bool,
     library_file: String,
@@ -156,7 +161,10 @@ impl Visit for Fields {
         self.put(field, value.into());
     }
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.put(field, value.into());
+        match field.name() {
+            "is_fatal" => self.is_fatal = value,
+            _ => self.put(field, value.into()),
+        }
     }
 }
 

@@ -34,6 +34,8 @@ const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
 
 /// What a removed member is told. (etcd's words)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
+/// The beginning of the reason for refusing a member of another cluster. (etcd's text)
+const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// Who this member is to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub enum HelloError {
     #[error("the first message was no hello")]
     Missing,
     /// Another cluster's member.
-    #[error("cluster ID mismatch: the peer is of cluster {theirs:x}, this member of cluster {ours:x}")]
+    #[error("{CLUSTER_MISMATCH}: the peer is of cluster {theirs:x}, this member of cluster {ours:x}")]
     Cluster {
         /// The peer's cluster.
         theirs: u64,

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::{Directory, MESSAGE_BYTES_MAX};
+use super::{Directory, HelloError, MESSAGE_BYTES_MAX};
 use crate::server::grpc::Server;
 use crate::server::http;
 use crate::server::listener::ConnectionInfo;
@@ -116,7 +116,17 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
     async fn accept(&self, request: Request<Streaming<pb::Message>>) -> Answer {
         let address = request.extensions().get::<ConnectionInfo>().map(|it| it.address.to_string());
         let mut incoming = request.into_inner();
-        let hello = self.directory.identity().check(incoming.message().await?).map_err(|error| error.to_string());
+        let hello = self.directory.identity().check(incoming.message().await?);
+        if let Err(HelloError::Member { wanted, .. }) = &hello {
+            // Start scripts, such as Bitnami's, wait for etcd's wording.
+            let local_member_id = format!("{:x}", self.directory.identity().member.0);
+            warn!(
+                local_member_id,
+                remote_peer_id_header = format!("{wanted:x}"),
+                "ignored streaming request; ID mismatch"
+            );
+        }
+        let hello = hello.map_err(|error| error.to_string());
         let admitted = hello.and_then(|(from, urls)| Ok((from, self.directory.admit(from, &urls)?)));
         let (from, received) = admitted.map_err(|reason| {
             warn!(address, reason, "refused a peer's stream");

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
 use super::probe::probe;
-use super::{Directory, Lane, MESSAGE_BYTES_MAX, REMOVED};
+use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED};
 use crate::url::{Address, Url};
 
 /// Pauses between attempts: short at first, since peers often start together.
@@ -64,6 +64,14 @@ impl Dial {
                     reason = end,
                     "lost the stream to a peer"
                 );
+                // Start scripts, such as Bitnami's, search for exactly this value of `error`.
+                if end.starts_with(CLUSTER_MISMATCH) {
+                    warn!(
+                        remote_peer_id = format!("{:x}", self.to.0),
+                        error = CLUSTER_MISMATCH,
+                        "request sent was ignored by remote peer due to cluster ID mismatch"
+                    );
+                }
             }
             if end == REMOVED {
                 self.directory.note_own_removal();
@@ -108,6 +116,13 @@ impl Dial {
                 if *kind == Kind::Urgent {
                     directory.active(to).set(1);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
+                    // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
+                    // stream would not prove that, because peers also dial removed members.
+                    info!(
+                        local_member_id = format!("{:x}", identity.member.0),
+                        remote_peer_id = format!("{:x}", to.0),
+                        "established TCP streaming connection with remote peer"
+                    );
                 }
                 // The peer sends nothing more: the next message is the end of the stream.
                 let end = tokio::select! {
