@@ -1,18 +1,21 @@
-//! SRV records of DNS: which hosts and ports serve something in a domain.
+//! SRV records of DNS: which hosts and ports serve something in a domain. The C library resolves host names.
+
+mod resolv_conf;
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
 
-/// How long a name server may take, and how often each is asked. (resolv.conf: the usual values)
-const PATIENCE: Duration = Duration::from_secs(5);
-const ATTEMPTS: usize = 2;
+use self::resolv_conf::ResolvConf;
+
+/// The size of UDP replies that queries ask for. Replies of this size are not fragmented. (RFC 6891)
+const UDP_BYTES: u16 = 1232;
 
 /// Where a service is. (RFC 2782)
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,85 +54,131 @@ pub async fn offers(service: &str, suffix: &str, domain: &str) -> [Offer; 2] {
 
 /// The records of `_service._tcp.domain`, in order of priority.
 async fn service_records(service: &str, domain: &str) -> io::Result<Vec<ServiceRecord>> {
-    let servers = name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-    look_up(&servers, &format!("_{service}._tcp.{}", domain.trim_end_matches('.'))).await
+    look_up(&ResolvConf::read()?, &format!("_{service}._tcp.{domain}")).await
 }
 
-/// The name servers of a resolv.conf; this machine's own if it has none.
-fn name_servers(resolv_conf: &str) -> Vec<SocketAddr> {
-    let address = |line: &str| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok();
-    let mut found: Vec<SocketAddr> = resolv_conf.lines().filter_map(address).map(|ip| (ip, 53).into()).collect();
-    if found.is_empty() {
-        found.push(([127, 0, 0, 1], 53).into());
-    }
-    found
-}
-
-async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Vec<ServiceRecord>> {
-    let invalid =
-        |error: simple_dns::SimpleDnsError| io::Error::new(ErrorKind::InvalidInput, format!("{name}: {error}"));
-    let mut id = [0; 2];
-    getrandom::fill(&mut id).map_err(io::Error::other)?;
-    let id = u16::from_ne_bytes(id);
-    let mut query = Packet::new_query(id);
-    query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(Name::new(name).map_err(invalid)?, TYPE::SRV.into(), CLASS::IN.into(), false));
-    let query = query.build_bytes_vec().map_err(invalid)?;
-    let mut last = ErrorKind::TimedOut.into();
-    for server in servers.iter().cycle().take(ATTEMPTS * servers.len()) {
-        match timeout(PATIENCE, ask(*server, &query)).await {
-            Ok(Ok(reply)) => match records(&reply, id) {
-                Ok(records) if records.is_empty() => {
-                    return Err(io::Error::new(ErrorKind::NotFound, format!("lookup {name}: no such host")));
-                }
-                Ok(records) => return Ok(records),
-                Err(error) => last = error,
-            },
-            Ok(Err(error)) => last = error,
-            Err(_) => {}
+/// Tries `name` with the search domains, and returns the records of the first full name that has any.
+async fn look_up(conf: &ResolvConf, name: &str) -> io::Result<Vec<ServiceRecord>> {
+    let invalid = |error| io::Error::new(ErrorKind::InvalidInput, format!("{name}: {error}"));
+    Name::new(name).map_err(invalid)?;
+    let mut failure = io::Error::new(ErrorKind::NotFound, "no such host");
+    for candidate in conf.candidates(name) {
+        // The search domain may be too long, or may be a word of a comment.
+        let Ok(candidate) = Name::new(&candidate) else { continue };
+        match ask_servers(conf, candidate).await {
+            Ok(records) if records.is_empty() => {}
+            Ok(records) => return Ok(records),
+            Err(error) => failure = error,
         }
     }
-    Err(io::Error::new(last.kind(), format!("lookup {name}: {last}")))
+    Err(io::Error::new(failure.kind(), format!("lookup {name}: {failure}")))
 }
 
-/// Asks over UDP, and again over TCP if the answer is too long for that.
-async fn ask(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+/// Queries the name servers in turn until one gives a definite answer. The list is empty if `name` has no records.
+async fn ask_servers(conf: &ResolvConf, name: Name<'_>) -> io::Result<Vec<ServiceRecord>> {
+    static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+    let mut id = [0; 2];
+    getrandom::fill(&mut id).map_err(io::Error::other)?;
+    let mut query = Packet::new_query(u16::from_ne_bytes(id));
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    *query.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES, version: 0 });
+    let mut servers = conf.servers.clone();
+    if conf.rotates {
+        servers.rotate_left(LOOKUPS.fetch_add(1, Ordering::Relaxed) % conf.servers.len());
+    }
+    let mut failure = ErrorKind::TimedOut.into();
+    for server in (0..conf.attempts).flat_map(|_| 0..servers.len()) {
+        match ask(conf, servers[server], &query).await.and_then(|reply| records(&reply, &query)) {
+            Ok(records) => return Ok(records),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Returns the reply of one server. Uses TCP if `conf` says so, or if the reply is too long for UDP.
+async fn ask(conf: &ResolvConf, server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<u8>> {
+    if !conf.uses_tcp {
+        let reply = within(conf.timeout, ask_by_udp(server, query)).await?;
+        if !is_truncated(&reply) {
+            return Ok(reply);
+        }
+    }
+    within(conf.timeout, ask_by_tcp(server, query)).await
+}
+
+async fn within<T>(timeout: Duration, exchange: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(timeout, exchange).await?
+}
+
+async fn ask_by_udp(server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<u8>> {
     let own: SocketAddr = if server.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };
     let socket = UdpSocket::bind(own).await?;
-    // Answers of others are not even received.
+    // A connected socket receives nothing from other hosts.
     socket.connect(server).await?;
-    socket.send(query).await?;
-    let mut reply = vec![0; 4096];
-    let length = socket.recv(&mut reply).await?;
-    reply.truncate(length);
-    let is_cut = Packet::parse(&reply).is_ok_and(|reply| reply.has_flags(PacketFlag::TRUNCATION));
-    if !is_cut {
-        return Ok(reply);
+    socket.send(&query.build_bytes_vec().map_err(io::Error::other)?).await?;
+    let mut buffer = vec![0; u16::MAX.into()];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        let reply = &buffer[..length];
+        // A truncated reply may end inside a record, so only its header is checked.
+        let is_ours = match is_truncated(reply) {
+            true => header_buffer::id(reply).is_ok_and(|id| id == query.id()),
+            false => Packet::parse(reply).is_ok_and(|reply| is_reply_to(&reply, query)),
+        };
+        if is_ours {
+            return Ok(reply.to_vec());
+        }
     }
+}
+
+async fn ask_by_tcp(server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<u8>> {
+    let query = query.build_bytes_vec().map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).expect("a name is short");
-    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
-    let length = stream.read_u16().await?;
-    reply.resize(usize::from(length), 0);
+    stream.write_all(&[&length.to_be_bytes(), query.as_slice()].concat()).await?;
+    let mut reply = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut reply).await?;
     Ok(reply)
 }
 
-/// The records in the answer to the query `id`. None, if there is no such name.
-fn records(reply: &[u8], id: u16) -> io::Result<Vec<ServiceRecord>> {
+fn is_truncated(reply: &[u8]) -> bool {
+    const HEADER_BYTES: usize = 12;
+    reply.len() >= HEADER_BYTES && header_buffer::has_flags(reply, PacketFlag::TRUNCATION).is_ok_and(|is_set| is_set)
+}
+
+fn is_reply_to(reply: &Packet<'_>, query: &Packet<'_>) -> bool {
+    let name = |packet: &Packet<'_>| packet.questions.first().map(|it| it.qname.to_string().to_ascii_lowercase());
+    reply.id() == query.id() && reply.has_flags(PacketFlag::RESPONSE) && name(reply) == name(query)
+}
+
+/// The SRV records in `reply`, in order of priority. The list is empty if the name has none.
+fn records(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
     let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
     let reply = Packet::parse(reply).map_err(|error| invalid(error.to_string()))?;
-    if reply.id() != id {
+    if !is_reply_to(&reply, query) {
         return Err(invalid("the answer is for another question".to_owned()));
     }
-    if ![RCODE::NoError, RCODE::NameError].contains(&reply.rcode()) {
-        return Err(invalid(format!("the name server says {:?}", reply.rcode())));
+    let can_know =
+        reply.has_flags(PacketFlag::AUTHORITATIVE_ANSWER) || reply.has_flags(PacketFlag::RECURSION_AVAILABLE);
+    match reply.rcode() {
+        RCODE::NoError if reply.answers.is_empty() && !can_know => return Err(invalid("lame referral".to_owned())),
+        RCODE::NoError => {}
+        RCODE::NameError => return Ok(Vec::new()),
+        code => return Err(invalid(format!("the name server says {code:?}"))),
     }
     let mut records = Vec::new();
     for answer in &reply.answers {
         if let RData::SRV(srv) = &answer.rdata {
             let host = srv.target.to_string().trim_end_matches('.').to_owned();
-            records.push(ServiceRecord { priority: srv.priority, weight: srv.weight, host, port: srv.port });
+            if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+                return Err(invalid(format!("an SRV record has the invalid host name {host:?}")));
+            }
+            // The target "." means that the service is not offered. (RFC 2782)
+            if !host.is_empty() {
+                records.push(ServiceRecord { priority: srv.priority, weight: srv.weight, host, port: srv.port });
+            }
         }
     }
     records.sort();
@@ -137,50 +186,4 @@ fn records(reply: &[u8], id: u16) -> io::Result<Vec<ServiceRecord>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use simple_dns::ResourceRecord;
-    use simple_dns::rdata::SRV;
-
-    use super::*;
-
-    /// A name server with two records for `_etcd-client._tcp.example.com`, and for nothing else.
-    async fn name_server() -> SocketAddr {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let address = socket.local_addr().unwrap();
-        tokio::spawn(async move {
-            let mut query = [0; 512];
-            while let Ok((length, client)) = socket.recv_from(&mut query).await {
-                let mut reply = Packet::parse(&query[..length]).unwrap().into_reply();
-                let name = reply.questions[0].qname.clone();
-                if name.to_string() == "_etcd-client._tcp.example.com" {
-                    for (priority, host) in [(2, "b.example.com"), (1, "a.example.com")] {
-                        let target = Name::new_unchecked(host);
-                        let srv = RData::SRV(SRV { priority, weight: 5, port: 2379, target });
-                        reply.answers.push(ResourceRecord::new(name.clone(), CLASS::IN, 60, srv));
-                    }
-                } else {
-                    *reply.rcode_mut() = RCODE::NameError;
-                }
-                socket.send_to(&reply.build_bytes_vec().unwrap(), client).await.unwrap();
-            }
-        });
-        address
-    }
-
-    #[tokio::test]
-    async fn records_come_in_order_of_priority() {
-        let servers = [name_server().await];
-        let found = look_up(&servers, "_etcd-client._tcp.example.com").await.unwrap();
-        let record = |priority, host: &str| ServiceRecord { priority, weight: 5, host: host.to_owned(), port: 2379 };
-        assert_eq!(found, [record(1, "a.example.com"), record(2, "b.example.com")]);
-        let error = look_up(&servers, "_etcd-client-ssl._tcp.example.com").await.unwrap_err();
-        assert_eq!(error.to_string(), "lookup _etcd-client-ssl._tcp.example.com: no such host");
-    }
-
-    #[test]
-    fn name_servers_are_those_of_resolv_conf() {
-        let text = "# comment\nsearch example.com\nnameserver 10.0.0.1\nnameserver\t::1\nnameserver ?\n";
-        assert_eq!(name_servers(text), ["10.0.0.1:53".parse().unwrap(), "[::1]:53".parse().unwrap()]);
-        assert_eq!(name_servers(""), ["127.0.0.1:53".parse().unwrap()]);
-    }
-}
+mod tests;
