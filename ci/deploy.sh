@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the members that the files in node/deploy/ describe, with their own command lines, variables, certificates and probes.
 #   ci/deploy.sh             systemd unit, compose file, static pod, StatefulSet
-#   ci/deploy.sh --release   the same with the programs of a release archive, which is built twice and must be the same
+#   ci/deploy.sh --release   the same with the programs of a release archive, which is built twice and must be the same.
+#                            They must also pass ci/nss.sh
 #   QUORATE_BIN=path: the server, a release build since its memory is measured, with quoratectl beside it; otherwise both are
 #   built in release
 # Addresses and names are those of the files, in a network of the test's own, so it needs root.
@@ -22,6 +23,7 @@ if [ "${1:-}" = --release ]; then
   server=$tmp/quorate
   # Static: it runs in an image that has nothing else.
   ! ldd "$server" 2>/dev/null | grep '=>' || { echo "the release needs libraries"; exit 1; }
+  ci/nss.sh "$tmp"
 else
   [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate --bin quoratectl
   server=${QUORATE_BIN:-$target/release/quorate}
