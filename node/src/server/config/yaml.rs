@@ -23,6 +23,10 @@ const NODES_MAX: usize = 10_000;
 /// The most bytes in all keys and values, with aliases expanded.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
+/// The most commas in a file. The parser buffers a whole `[...]` before it reports the first item, at about 400 bytes per
+/// item, so the other limits would apply too late.
+const COMMAS_MAX: usize = 50_000;
+
 /// How much of the limits a value uses.
 #[derive(Clone, Copy, Default)]
 struct Size {
@@ -51,6 +55,9 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
         return Err(format!(
             "line {line}: a NUL character: the file is damaged, or is UTF-16 without a byte order mark"
         ));
+    }
+    if text.matches(',').count() > COMMAS_MAX {
+        return Err(format!("more than {COMMAS_MAX} commas: too large for a configuration"));
     }
     let failed = |error: ScanError| format!("line {}: {}", error.marker().line(), error.info());
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
@@ -309,6 +316,7 @@ mod tests {
         };
         check(&|n| nested(n, "x"), 32, "32 levels of nesting");
         check(&|n| format!("a: &a {}\nb: {}", nested(20, "x"), nested(n, "*a")), 11, "32 levels of nesting");
+        check(&|n| format!("a: b{}", ",".repeat(n)), 50_000, "50000 commas");
         check(&|n| list("x", n), 9_999, "10000 keys and values");
         check(&|n| format!("a: &a {long}\nb: {}", list("*a", n)), 3, "4 MiB of text");
     }
