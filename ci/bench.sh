@@ -7,7 +7,7 @@
 # All:
 #   BENCH_DIR: where the data goes (default: a folder under target/, so that it is a disk and not memory)
 #   BENCH_ONLY=etcd or quorate: measure one of them alone
-#   QUORATE_ETCD=folder: the etcd to compare with (default: 3.7.1, which needs Go). A single member of 3.5.0 to 3.5.4 answers a put
+#   QUORATE_ETCD=folder: the etcd to compare with (default: 3.7.5, which needs Go). A single member of 3.5.0 to 3.5.4 answers a put
 #   before it is synced (etcd#14370).
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,11 +20,7 @@ if [ "${BENCH_ONLY:-}" != etcd ]; then
   servers+=(--quorate "${QUORATE_BIN:-$target/release/quorate}")
 fi
 if [ "${BENCH_ONLY:-}" != quorate ]; then
-  if [ -z "${QUORATE_ETCD:-}" ]; then
-    mkdir -p "$target/etcd-3.7"
-    QUORATE_ETCD=$(realpath "$target/etcd-3.7")
-    (cd ci/etcd-3.7 && go build -mod=readonly -o "$QUORATE_ETCD/etcd" .)
-  fi
+  [ -n "${QUORATE_ETCD:-}" ] || QUORATE_ETCD=$(ci/etcd.sh 3.7 etcd)
   "$QUORATE_ETCD/etcd" --version | sed -n 1p
   servers+=(--etcd "$QUORATE_ETCD/etcd")
 fi

@@ -35,7 +35,7 @@ node() {
 }
 go() {
   command -v go >/dev/null || return 77
-  (cd jepsen/clients/go && command go build -mod=readonly -o "$built/go-smoke" .)
+  (cd jepsen/clients/go && CGO_ENABLED=0 command go build -mod=readonly -o "$built/go-smoke" .)
   "$built/go-smoke" "$1"
 }
 rust() {

@@ -25,10 +25,9 @@ if [ -z "${QUORATE_BIN:-}" ]; then
   QUORATE_BIN=$target/release/quorate
 fi
 mkdir -p "$build"
+tools=$(ci/etcd.sh 3.7 etcdctl etcdutl)
 (
   cd ci/etcd-3.7
-  go build -o "$build/etcdctl" go.etcd.io/etcd/etcdctl/v3
-  go build -o "$build/etcdutl" go.etcd.io/etcd/etcdutl/v3
   go test -c -o "$build/e2e.test" go.etcd.io/etcd/tests/v3/e2e
   go test -c -tags e2e -o "$build/common.test" go.etcd.io/etcd/tests/v3/common
 )
@@ -36,8 +35,8 @@ tests=$(cd ci/etcd-3.7 && go list -m -f '{{.Dir}}' go.etcd.io/etcd/tests/v3)
 
 rm -rf "$out" && mkdir -p "$out/bin"
 ln -s "$(realpath "$QUORATE_BIN")" "$out/bin/etcd"
-ln -s "$(realpath "${CTL:-$build/etcdctl}")" "$out/bin/etcdctl"
-ln -s "$(realpath "${CTL:-$build/etcdutl}")" "$out/bin/etcdutl"
+ln -s "$(realpath "${CTL:-$tools/etcdctl}")" "$out/bin/etcdctl"
+ln -s "$(realpath "${CTL:-$tools/etcdutl}")" "$out/bin/etcdutl"
 # The names in the sections of ci/suites.txt with this title.
 names() { awk -v section="[$1]" '/^\[/ { is_in = index($0, section) == 1 } is_in && /^Test/' "$lists"; }
 

@@ -25,8 +25,10 @@ jobs:
         with:
           path: |
             ~/.cargo/registry
+            ~/.cache/go-build
+            ~/go/pkg/mod
             target
-          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
+          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd-*/go.sum') }}
       - run: bash .ci/run
 
   simulate:

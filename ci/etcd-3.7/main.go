@@ -1,4 +1,4 @@
-// The etcd that Quorate is compared with: ci/differential.sh builds it from etcd's published modules.
+// The etcd that Quorate is compared with: ci/etcd.sh builds it from etcd's published modules.
 package main
 
 import (

@@ -26,4 +26,4 @@ pub mod words;
 pub use quorate_node::server::{flags, go};
 
 /// The version of etcd whose behaviour this release claims.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";

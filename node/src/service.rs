@@ -34,7 +34,7 @@ use crate::status::Status;
 use crate::wire::{Limits, Responder};
 
 /// The version of etcd whose behaviour this server has.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster version that all members agree on.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 /// The cluster version before it.

@@ -365,7 +365,7 @@ async fn status_metrics_and_health_report_the_members_condition() {
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
     let header = status.header.unwrap();
-    assert_eq!((status.version.as_str(), status.leader, status.raft_term), ("3.7.1", header.member_id, 1));
+    assert_eq!((status.version.as_str(), status.leader, status.raft_term), ("3.7.5", header.member_id, 1));
     assert!(status.errors.is_empty() && !status.is_learner && status.raft_applied_index > 0);
     assert!(maintenance.alarm(pb::AlarmRequest::default()).await.unwrap().into_inner().alarms.is_empty());
     assert_eq!(maintenance.defragment(pb::DefragmentRequest {}).await.unwrap().into_inner().header, None);
@@ -382,7 +382,7 @@ async fn status_metrics_and_health_report_the_members_condition() {
     let health = http_get(node.client_port, "/health");
     assert!(health.starts_with("HTTP/1.1 200 OK"), "{health}");
     assert!(health.ends_with("\r\n\r\n{\"health\":\"true\",\"reason\":\"\"}"), "{health}");
-    assert!(http_get(node.client_port, "/version").contains(r#""etcdserver":"3.7.1""#));
+    assert!(http_get(node.client_port, "/version").contains(r#""etcdserver":"3.7.5""#));
     assert!(http_get(node.client_port, "/readyz?verbose").contains("[+]linearizable_read ok\n"));
     assert!(http_get(node.client_port, "/livez").ends_with("ok\n"));
     let metrics = http_get(node.client_port, "/metrics");
@@ -462,7 +462,7 @@ fn command_lines_fail_as_etcds_do() {
     assert!(stderr.starts_with("flag provided but not defined: -nope\nUsage:"), "{stderr}");
     let (code, stdout, _) = run(&["--version"], &[]);
     assert_eq!(code, 0);
-    assert!(stdout.starts_with("etcd Version: 3.7.1\n"), "{stdout}");
+    assert!(stdout.starts_with("etcd Version: 3.7.5\n"), "{stdout}");
     let (code, stdout, stderr) = run(&["--help"], &[]);
     assert!(code == 0 && stdout.contains("--initial-cluster-token") && stderr.starts_with("Usage:"));
     let (code, _, stderr) = run(&["--election-timeout", "1"], &[]);

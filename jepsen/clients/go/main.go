@@ -151,7 +151,7 @@ func cluster(ctx context.Context, c *clientv3.Client, endpoints []string) {
 	leader := uint64(0)
 	for _, endpoint := range endpoints {
 		status := must(c.Status(ctx, endpoint))
-		check(status.Version, "3.7.1")
+		check(status.Version, "3.7.5")
 		leader = status.Leader
 	}
 	check(leader != 0, true)

@@ -86,7 +86,7 @@ async function locksAndElections() {
 async function cluster() {
   const { members } = await client.cluster.memberList({});
   check(members.length, hosts.length);
-  check((await client.maintenance.status({})).version, '3.7.1');
+  check((await client.maintenance.status({})).version, '3.7.5');
 }
 
 async function main() {

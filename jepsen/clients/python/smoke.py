@@ -107,7 +107,7 @@ def locks():
 def cluster():
     check(len(list(first.members)), len(endpoints))
     status = last.status()
-    check((status.version, bool(status.leader)), ("3.7.1", True))
+    check((status.version, bool(status.leader)), ("3.7.5", True))
     check(list(first.list_alarms()), [])
 
 
