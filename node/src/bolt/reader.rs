@@ -1,11 +1,13 @@
 //! Reads a file that anybody may have written: every number is checked before it is believed.
 //!
 //! Walking visits no leaf twice, since keys must ascend over all of them, and descends at most [`DEPTH_MAX`] levels: it
-//! ends on any file. A page is read only if it fits in the file and in [`SPAN_BYTES_MAX`].
+//! ends on any file. A page must fit in the file. Of a long page only the keys and values that are asked for are read,
+//! because bbolt keeps several values in one page however large they are.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -39,8 +41,12 @@ impl Source for Bytes {
 
 /// Trees of real files have three or four levels.
 const DEPTH_MAX: usize = 32;
-/// A page with what overflows of it: more than any value etcd stores takes.
-const SPAN_BYTES_MAX: u64 = 128 << 20;
+/// A page of up to this many bytes, with its overflow, is read at once. The longest list of elements fits into it.
+const LOADED_BYTES_MAX: u64 = 2 << 20;
+/// The longest key. bbolt allows 32 KiB, and Quorate's backups have names of users and roles of up to 64 KiB.
+const KEY_BYTES_MAX: usize = 64 << 10;
+/// The longest value, which is twice the largest request that Quorate can be configured to accept.
+const VALUE_BYTES_MAX: usize = 512 << 20;
 const PAGE_BYTES_MIN: u64 = 512;
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// So many pages that did not overflow are kept at hand.
@@ -75,13 +81,23 @@ struct Page {
     id: u64,
     is_leaf: bool,
     count: usize,
-    /// With its header, and with what overflows.
+    /// Its length, with its header and its overflow.
+    span: usize,
+    /// All of it, or only its header and its list of elements if it is longer than [`LOADED_BYTES_MAX`].
     bytes: Bytes,
 }
 
-struct Element {
+/// An element of a page, with the positions of its key and value in that page.
+struct Slot {
     flags: u32,
     child: u64,
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+/// An element of a leaf.
+struct Element {
+    flags: u32,
     key: Bytes,
     value: Bytes,
 }
@@ -171,15 +187,34 @@ impl<S: Source> Reader<S> {
     pub fn get(&self, bucket: &Bucket, key: &[u8]) -> Result<Option<Bytes>, BoltError> {
         let mut page = self.root(&bucket.root)?;
         for _ in 0..DEPTH_MAX {
-            let at = page.last_up_to(key)?;
+            let at = self.last_up_to(&page, key)?;
             let Some(at) = at.or((!page.is_leaf).then_some(0)) else { return Ok(None) };
-            let element = page.element(at)?;
+            let slot = page.slot(at)?;
             if page.is_leaf {
-                return Ok((*element.key == *key).then_some(element.value));
+                let is_found = *self.part(&page, slot.key)? == *key;
+                return is_found.then(|| self.part(&page, slot.value)).transpose();
             }
-            page = self.page(element.child)?;
+            page = self.page(slot.child)?;
         }
         Err(damaged(page.id, "the tree is too deep"))
+    }
+
+    /// The last element of `page` whose key is at most `key`, if the elements are in order.
+    fn last_up_to(&self, page: &Page, key: &[u8]) -> Result<Option<usize>, BoltError> {
+        let (mut low, mut high) = (0, page.count);
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            if *self.part(page, page.slot(middle)?.key)? <= *key { low = middle + 1 } else { high = middle }
+        }
+        Ok(low.checked_sub(1))
+    }
+
+    /// The key or value at `range` of `page`.
+    fn part(&self, page: &Page, range: Range<usize>) -> Result<Bytes, BoltError> {
+        if range.end <= page.bytes.len() {
+            return Ok(page.bytes.slice(range));
+        }
+        Ok(self.source.read(page.id * self.page_bytes + range.start as u64, range.len())?)
     }
 
     fn root(&self, root: &Root) -> Result<Page, BoltError> {
@@ -200,11 +235,12 @@ impl<S: Source> Reader<S> {
         let header = self.source.read(at, PAGE_HEADER_BYTES)?;
         let overflow = u64::from(u32_at(&header, 12));
         let span = (overflow + 1) * self.page_bytes;
-        if overflow >= self.pages - id || span > SPAN_BYTES_MAX {
+        if overflow >= self.pages - id {
             return Err(damaged(id, format!("it claims to go on for {overflow} pages")));
         }
         let len = usize::try_from(span).map_err(|_| damaged(id, "it is too long"))?;
-        let page = Page::parse(id, self.source.read(at, len)?)?;
+        let listed = PAGE_HEADER_BYTES + usize::from(u16_at(&header, 10)) * ELEMENT_BYTES;
+        let page = Page::parse(id, self.source.read(at, if span > LOADED_BYTES_MAX { listed } else { len })?, len)?;
         if u64_at(&header, 0) != id {
             return Err(damaged(id, format!("it says it is page {}", u64_at(&header, 0))));
         }
@@ -249,7 +285,7 @@ impl Bucket {
             return Err(damaged(page, format!("a bucket of {} bytes", value.len())));
         }
         let root = match u64_at(value, 0) {
-            0 => Root::Inline(Page::parse(page, value.slice(BUCKET_BYTES..))?),
+            0 => Root::Inline(Page::parse(page, value.slice(BUCKET_BYTES..), value.len() - BUCKET_BYTES)?),
             id => Root::At(id),
         };
         Ok(Self { root })
@@ -257,7 +293,7 @@ impl Bucket {
 }
 
 impl Page {
-    fn parse(id: u64, bytes: Bytes) -> Result<Self, BoltError> {
+    fn parse(id: u64, bytes: Bytes, span: usize) -> Result<Self, BoltError> {
         if bytes.len() < PAGE_HEADER_BYTES {
             return Err(damaged(id, format!("{} bytes are no page", bytes.len())));
         }
@@ -271,10 +307,18 @@ impl Page {
         if bytes.len() < PAGE_HEADER_BYTES + count * ELEMENT_BYTES {
             return Err(damaged(id, format!("{count} elements in {} bytes", bytes.len())));
         }
-        Ok(Self { id, is_leaf, count, bytes })
+        let page = Self { id, is_leaf, count, span, bytes };
+        if page.bytes.len() < span {
+            // Elements that overlap could make a walk read the same long value thousands of times.
+            let sizes = (0..count).map(|at| page.slot(at).map(|slot| slot.key.len() + slot.value.len()));
+            if sizes.sum::<Result<usize, _>>()? > span {
+                return Err(damaged(id, "its elements overlap"));
+            }
+        }
+        Ok(page)
     }
 
-    fn element(&self, at: usize) -> Result<Element, BoltError> {
+    fn slot(&self, at: usize) -> Result<Slot, BoltError> {
         let start = PAGE_HEADER_BYTES + at * ELEMENT_BYTES;
         let numbers = &self.bytes[start..start + ELEMENT_BYTES];
         let number = |offset| u32_at(numbers, offset) as usize;
@@ -284,20 +328,16 @@ impl Page {
         };
         let first = start + position;
         let (middle, end) = (first + key_bytes, first + key_bytes + value_bytes);
-        if end > self.bytes.len() {
-            return Err(damaged(self.id, format!("element {at} ends at byte {end} of {}", self.bytes.len())));
+        if end > self.span {
+            return Err(damaged(self.id, format!("element {at} ends at byte {end} of {}", self.span)));
         }
-        Ok(Element { flags, child, key: self.bytes.slice(first..middle), value: self.bytes.slice(middle..end) })
-    }
-
-    /// The last element whose key is at most `key`, if the elements are in order.
-    fn last_up_to(&self, key: &[u8]) -> Result<Option<usize>, BoltError> {
-        let (mut low, mut high) = (0, self.count);
-        while low < high {
-            let middle = usize::midpoint(low, high);
-            if *self.element(middle)?.key <= *key { low = middle + 1 } else { high = middle }
+        for (what, bytes, max) in [("key", key_bytes, KEY_BYTES_MAX), ("value", value_bytes, VALUE_BYTES_MAX)] {
+            if bytes > max {
+                let reason = format!("page {} has a {what} of {bytes} bytes, and the limit is {max}", self.id);
+                return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason).into());
+            }
         }
-        Ok(low.checked_sub(1))
+        Ok(Slot { flags, child, key: first..middle, value: middle..end })
     }
 }
 
@@ -336,17 +376,18 @@ impl<S: Source> Cursor<'_, S> {
                 self.path.pop();
                 continue;
             }
-            let (id, is_leaf) = (page.id, page.is_leaf);
-            let element = page.element(*at)?;
+            let (id, slot) = (page.id, page.slot(*at)?);
             *at += 1;
-            if !is_leaf {
-                let child = self.reader.page(element.child)?;
+            if !page.is_leaf {
+                let child = self.reader.page(slot.child)?;
                 if self.path.len() == DEPTH_MAX || child.count == 0 {
                     return Err(damaged(child.id, "an empty page in a tree, or a tree too deep"));
                 }
                 self.path.push((child, 0));
                 continue;
             }
+            let (key, value) = (self.reader.part(page, slot.key)?, self.reader.part(page, slot.value)?);
+            let element = Element { flags: slot.flags, key, value };
             if self.last.as_ref().is_some_and(|last| *last >= element.key) {
                 return Err(damaged(id, "keys do not ascend"));
             }

@@ -150,6 +150,58 @@ fn either_meta_page_may_be_lost() {
     }
 }
 
+/// A file that continues with zeros up to `bytes`, and counts the bytes that are read.
+struct Sparse {
+    start: Vec<u8>,
+    bytes: u64,
+    read: std::cell::Cell<usize>,
+}
+
+impl Source for Sparse {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read(&self, offset: u64, len: usize) -> std::io::Result<Bytes> {
+        self.read.set(self.read.get() + len);
+        let mut bytes = vec![0; len];
+        let known = self.start.get(usize::try_from(offset).unwrap()..).unwrap_or_default();
+        bytes[..len.min(known.len())].copy_from_slice(&known[..len.min(known.len())]);
+        Ok(bytes.into())
+    }
+}
+
+/// A file whose bucket is one page of 1 GiB. Its keys are `a`, `b` and `c`, and their values claim to have these sizes.
+fn long_page(sizes: [u32; 3]) -> Reader<Sparse> {
+    let keys = [b"a", b"b", b"c"].map(|key| (key.to_vec(), b"v".to_vec()));
+    let mut start = file(&Content::from([(b"bucket".to_vec(), keys.into())])).to_vec();
+    let (leaf, overflow) = (3 * 4096, 1_u32 << 18);
+    start[leaf + 12..][..4].copy_from_slice(&overflow.to_le_bytes());
+    for (n, size) in sizes.into_iter().enumerate() {
+        start[leaf + 16 + 16 * n + 12..][..4].copy_from_slice(&size.to_le_bytes());
+    }
+    let pages = u64::from(overflow) + 4;
+    for meta in start.chunks_mut(4096).take(2) {
+        meta[56..64].copy_from_slice(&pages.to_le_bytes());
+        let checksum = fnv1a(&meta[16..72]);
+        meta[72..80].copy_from_slice(&checksum.to_le_bytes());
+    }
+    Reader::open(Sparse { start, bytes: pages * 4096, read: 0.into() }).unwrap()
+}
+
+#[test]
+fn a_long_page_is_read_only_where_it_is_needed() {
+    let get = |reader: &Reader<Sparse>, key| reader.get(&reader.bucket(b"bucket")?.unwrap(), key);
+    let reader = long_page([1, 300 << 20, 130 << 20]);
+    assert_eq!(get(&reader, b"a").unwrap().unwrap(), "v");
+    assert!(reader.source().read.get() < 3 * 4096, "{} bytes were read", reader.source().read.get());
+    assert_eq!(get(&reader, b"c").unwrap().unwrap().len(), 130 << 20);
+
+    let refusal = |sizes| get(&long_page(sizes), b"a").unwrap_err().to_string();
+    assert_eq!(refusal([1, 1, 513 << 20]), "page 3 has a value of 537919488 bytes, and the limit is 536870912");
+    assert_eq!(refusal([500 << 20; 3]), "page 3 is damaged: its elements overlap");
+}
+
 #[test]
 fn errors_name_the_page() {
     let error = |change: &dyn Fn(&mut Vec<u8>)| {
