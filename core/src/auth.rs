@@ -9,6 +9,7 @@ use bincode::{Decode, Encode};
 use crate::Blob;
 use crate::blob::Source;
 
+pub mod local_hash;
 mod sessions;
 
 pub use sessions::Sessions;
@@ -50,6 +51,17 @@ pub enum Allows {
 }
 
 impl Allows {
+    /// Returns the type that allows everything that `self` or `other` allows.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        match (self.reading() || other.reading(), self.writing() || other.writing()) {
+            (true, true) => Self::ReadWrite,
+            (true, false) => Self::Read,
+            (false, true) => Self::Write,
+            (false, false) => self,
+        }
+    }
+
     pub(crate) fn reading(self) -> bool {
         matches!(self, Self::Read | Self::ReadWrite)
     }
@@ -69,6 +81,15 @@ pub struct Permission {
     pub key: Blob,
     /// Empty: that key alone. A zero byte: every key from it on. Else the first key no longer covered.
     pub range_end: Blob,
+}
+
+impl Permission {
+    /// Whether it may be granted: it has a key, and its range ends after that key.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let Self { key, range_end, .. } = self;
+        !key.is_empty() && (range_end.is_empty() || range_end[..] == [0] || range_end > key)
+    }
 }
 
 /// A change of users, roles and permissions. (etcd: service Auth)

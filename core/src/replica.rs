@@ -38,6 +38,7 @@ mod waiting;
 
 pub use compactor::AutoCompaction;
 pub use peer::{LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
+pub use proposal::ttl_min;
 
 use compactor::Compactor;
 use exclusion::Exclusion;

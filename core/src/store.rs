@@ -14,6 +14,7 @@ mod auth;
 mod compact;
 mod dedup;
 mod downgrade;
+mod etcd_entry;
 mod export;
 mod hash;
 mod hash_kv;

@@ -6,22 +6,38 @@
 //! it, commit what a majority has, and catch each other up, as etcd's members would have done. Nothing has to be agreed
 //! on before they start.
 //!
+//! Each entry is decided by the rules of the etcd version that wrote it, and becomes a command with the same effect.
+//! The decision depends only on the state at that entry, so all members translate it alike.
+//!
 //! Everything here turns bytes into values. `server::takeover` has the files.
 
+mod access;
 mod log;
 mod members;
 mod request;
+mod roster;
+mod rules;
+mod txn;
 
 pub use log::{LogError, LogReader, RawEntry, WrittenLog, sequence};
-pub use members::{SnapshotContents, parse_member, snapshot_contents};
+pub(crate) use members::parse_learners;
+pub use members::{SnapshotContents, parse_member, snapshot_contents, snapshot_learners};
 pub use request::Hash;
 
+use std::collections::BTreeSet;
+
+use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Configuration, Entry, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
-use quorate_core::store::Members;
-use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::request::{Alarm, Lease};
+use quorate_core::store::{AuthState, Members};
+use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, Ttl};
 use sha2::{Digest as _, Sha256};
+
+use self::access::Access;
+use self::roster::Roster;
+use self::rules::Release;
 
 /// Why etcd's data cannot be taken over, although it can be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,14 +66,60 @@ pub struct Takeover {
     pub log: Recovered,
 }
 
-/// Puts together what etcd's files say. `snapshot` is the snapshot file that the log names, if it names one.
+/// The flags and the stored state on which the effect of etcd's entries depends. The default is etcd's default flags and
+/// a database without users or alarms.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Replay {
+    /// The value of `--max-learners`.
+    pub learners_max: u32,
+    /// The shortest TTL, which follows from `--election-timeout`. etcd raises a shorter one when it applies the grant.
+    pub ttl_min: Ttl,
+    /// The users and roles in the database.
+    pub auth: AuthState,
+    /// The alarms in the database.
+    pub alarms: Vec<Alarm>,
+    /// The learners of the Raft configuration in the database.
+    pub database_learners: BTreeSet<NodeId>,
+    /// The learners of the Raft configuration in the snapshot file.
+    pub snapshot_learners: BTreeSet<NodeId>,
+}
+
+impl Default for Replay {
+    fn default() -> Self {
+        Self {
+            learners_max: 1,
+            ttl_min: Ttl(2),
+            auth: AuthState::default(),
+            alarms: Vec::new(),
+            database_learners: BTreeSet::new(),
+            snapshot_learners: BTreeSet::new(),
+        }
+    }
+}
+
+/// Calls [`takeover_with`] with the default [`Replay`].
 ///
 /// # Errors
-/// There is something that Quorate does not have, or the files contradict each other.
+/// As [`takeover_with`].
 pub fn takeover(
     database: &DatabaseInfo,
     log: WrittenLog,
     snapshot: SnapshotContents,
+    hash: &Hash<'_>,
+) -> Result<Takeover, Unsupported> {
+    takeover_with(database, log, snapshot, Replay::default(), hash)
+}
+
+/// Puts together what etcd's files say. `snapshot` is the snapshot file that the log names, if it names one.
+///
+/// # Errors
+/// There is something that Quorate does not have, or the files contradict each other.
+pub fn takeover_with(
+    database: &DatabaseInfo,
+    log: WrittenLog,
+    snapshot: SnapshotContents,
+    replay: Replay,
     hash: &Hash<'_>,
 ) -> Result<Takeover, Unsupported> {
     // etcd up to 3.4 notes the consistent index only when keys are written.
@@ -72,27 +134,55 @@ pub fn takeover(
     // The database lists the members reliably since 3.6. Before, only snapshot files and the log do.
     let is_listed = !database.storage_version.is_empty();
     let is_listed = is_listed || (snapshot.members.is_none() && log.snapshot.0 > LogIndex(0));
-    let mut members = if is_listed { database.members.clone() } else { snapshot.members.unwrap_or_default() };
-    let (mut version, mut entries, mut committed) = (snapshot.version, Vec::new(), None);
+    let (listed, learners) = match is_listed {
+        true => (database.members.clone(), &replay.database_learners),
+        false => (snapshot.members.unwrap_or_default(), &replay.snapshot_learners),
+    };
+    let started = log.entries.iter().filter_map(request::publisher).collect();
+    let mut roster = Roster::new(listed, learners, replay.learners_max, started);
+    // A log that begins with its first entry is applied to an empty state.
+    let mut access = match start_index {
+        LogIndex(0) => Access::new(AuthState::default(), Vec::new())?,
+        _ => Access::new(replay.auth, replay.alarms)?,
+    };
+    let stored = Release::parse("database", &database.storage_version)?;
+    // Until a new cluster has decided its version, the first version that it decides is the best evidence.
+    let mut versions = log.entries.iter().filter_map(request::cluster_version);
+    let first = versions.find_map(|version| Release::parse("cluster", &version).ok().flatten());
+    let undecided = stored.or(first).unwrap_or(Release::V3_7);
+
+    let (mut members, mut committed) = (roster.members().clone(), None);
+    let (mut version, mut entries) = (snapshot.version, Vec::new());
     for raw in &log.entries {
         version = request::cluster_version(raw).unwrap_or(version);
-        if LogIndex(raw.index) <= log.snapshot.0 {
+        let index = LogIndex(raw.index);
+        if index <= log.snapshot.0 {
             continue;
         }
-        let (entry, command) = entry(raw, hash)?;
-        if entry.index <= start_index {
-            if !is_listed {
-                members.apply(&command);
+        // A version that is too old is refused below, unless the cluster was upgraded later.
+        let release = Release::parse("cluster", &version).unwrap_or(Some(Release::V3_4)).unwrap_or(undecided);
+        let (command, author) = request::command(raw, release, hash)?;
+        if index <= start_index {
+            if is_listed {
+                roster.confirm(&command);
+            } else {
+                roster.decide(command, release);
             }
+            members.clone_from(roster.members());
             continue;
         }
-        if entry.index <= log.hard_state.commit {
+        let (command, author) = match roster.decide(command, release) {
+            Command::LeaseGrant(Lease { id, ttl }) => {
+                (Command::LeaseGrant(Lease { id, ttl: ttl.max(replay.ttl_min) }), author)
+            }
+            command => access.decide(command, author, release),
+        };
+        if index <= log.hard_state.commit {
             committed.get_or_insert_with(|| members.clone()).apply(&command);
         }
-        entries.push(entry);
+        entries.push(checked(entry(Term(raw.term), index, command, author))?);
     }
-    check_version("database", &database.storage_version)?;
-    check_version("cluster", &version)?;
+    Release::parse("cluster", &version)?;
     // etcd's configuration follows the records when a change is applied, which it is once it is committed.
     let configured = committed.as_ref().unwrap_or(&members);
     let (cluster, member) = (log.cluster, log.member);
@@ -110,16 +200,6 @@ pub fn takeover(
         generation: Generation::first(incarnation),
     };
     Ok(Takeover { members, log: recovered })
-}
-
-/// Refuses data of versions that write something else than 3.4 to 3.7.
-fn check_version(what: &str, version: &str) -> Result<(), Unsupported> {
-    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
-    match (version, numbers.next().flatten(), numbers.next().flatten()) {
-        // A new cluster is at version 3.0 for its first seconds.
-        ("", ..) | (_, Some(3), Some(0 | 4..=7)) => Ok(()),
-        _ => Err(Unsupported(format!("the version of etcd's {what} is {version}, and only 3.4 to 3.7 are taken over"))),
-    }
 }
 
 /// The incarnation of a member's disk when it takes over etcd's data. It follows from the IDs, so all members know each
@@ -144,14 +224,23 @@ fn configuration(cluster: ClusterId, members: &Members) -> Configuration {
     config
 }
 
-/// An entry of etcd's log as an entry of Quorate's, and the command in it.
-fn entry(raw: &RawEntry, hash: &Hash<'_>) -> Result<(Entry, Command), Unsupported> {
-    let (command, author) = request::command(raw, hash)?;
-    let index = LogIndex(raw.index);
+/// Returns the entry of Quorate's log that takes the place of etcd's entry `index`.
+fn entry(term: Term, index: LogIndex, command: Command, author: Author) -> Entry {
     let envelope = Envelope { origin: Origin::in_etcd(index), command, author };
-    let payload = Payload::Command(codec::encode(&envelope));
-    Ok((Entry { term: Term(raw.term), index, payload }, envelope.command))
+    Entry { term, index, payload: Payload::Command(codec::encode(&envelope)) }
 }
 
+/// Refuses an entry that the store could not decode, such as a txn of tens of millions of operations.
+fn checked(entry: Entry) -> Result<Entry, Unsupported> {
+    if let Payload::Command(bytes) = &entry.payload
+        && let Err(error) = codec::decode::<Envelope>(bytes.0.clone())
+    {
+        return Err(Unsupported(format!("entry {} of etcd's log: {}", entry.index, request::advise(error))));
+    }
+    Ok(entry)
+}
+
+#[cfg(test)]
+mod replay_tests;
 #[cfg(test)]
 mod tests;

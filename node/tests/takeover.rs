@@ -240,6 +240,10 @@ async fn damaged_directories_are_refused_and_left_as_they_are() {
     damaged[9000] ^= 1;
     fs::write(&name, damaged).unwrap();
     refused(&mut node, "the write-ahead log is damaged: 0000000000000000-0000000000000000.wal at byte");
+    File::create(&name).unwrap().set_len(1 << 40).unwrap();
+    node.start();
+    assert_eq!(node.wait_end(std::time::Duration::from_secs(60)), Some(1));
+    assert!(node.log().contains(".wal: it has 1099511627776 bytes, and the limit is 2147483648"), "{}", node.log());
     fs::remove_file(&name).unwrap();
     refused(&mut node, "the write-ahead log is incomplete");
     fs::write(&name, &whole).unwrap();

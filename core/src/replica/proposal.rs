@@ -280,7 +280,8 @@ impl Proposals {
 }
 
 /// The least TTL, in whole seconds: a lease must outlive an election. (etcd: ceil of 1.5 election timeouts)
-fn ttl_min(election_timeout: Duration) -> Ttl {
+#[must_use]
+pub fn ttl_min(election_timeout: Duration) -> Ttl {
     let milliseconds = election_timeout.as_millis() * 3 / 2;
     Ttl(i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX))
 }

@@ -113,9 +113,13 @@ impl Builder<'_> {
             let is_new = !is_hashed || self.store.dedup.admit(origin, entry.index);
             let is_new = is_new || mutant::is_on(Mutant::ApplyDuplicates);
             if is_new {
-                let allowed = self.store.view.authorize(&author, &Need::Command(&command));
-                let allowed = if mutant::is_on(Mutant::SkipAuthOnApply) { Ok(()) } else { allowed };
-                let outcome = allowed.and_then(|()| self.command(command, entry.index));
+                let outcome = if origin.is_in_etcd() {
+                    self.etcd_command(command, &author, entry.index)
+                } else {
+                    let allowed = self.store.view.authorize(&author, &Need::Command(&command));
+                    let allowed = if mutant::is_on(Mutant::SkipAuthOnApply) { Ok(()) } else { allowed };
+                    allowed.and_then(|()| self.command(command, entry.index))
+                };
                 self.finish_revision();
                 if let Err(error) = &outcome {
                     self.hasher.refused(error);
@@ -133,7 +137,7 @@ impl Builder<'_> {
         Ok(result)
     }
 
-    fn command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
+    pub(super) fn command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
         let refusal = self.store.view.check_alarms(&command).err();
         let refusal = refusal.filter(|error| {
             !mutant::is_on(Mutant::EnforceAlarmOnOneMember)

@@ -188,12 +188,12 @@ impl Auth {
         None
     }
 
-    /// The user or role that is larger than any change would have let it become, if there is one.
+    /// The user or role that is too large to be imported, if there is one.
     pub(super) fn excess(&self) -> Option<String> {
         let roles = self.roles.iter().map(|(name, role)| ("role", name, role_bytes(&role.permissions)));
         let users = self.users.iter().map(|(name, user)| ("user", name, user.bytes()));
-        let (what, name, bytes) = roles.chain(users).find(|(_, _, bytes)| *bytes > CONTENT_BYTES_MAX)?;
-        Some(alloc::format!("{what} {name:?} has {bytes} bytes, more than {CONTENT_BYTES_MAX}"))
+        let (what, name, bytes) = roles.chain(users).find(|(_, _, bytes)| *bytes > IMPORTED_BYTES_MAX)?;
+        Some(alloc::format!("{what} {name:?} has {bytes} bytes, more than {IMPORTED_BYTES_MAX}"))
     }
 }
 
@@ -208,6 +208,17 @@ impl Role {
     }
 }
 
+/// Returns the row of a role that etcd has stored. etcd may list a range more than once, and allows what any of these
+/// permissions allows.
+pub(super) fn merged(permissions: &[Permission]) -> RoleRow {
+    let mut by_range: BTreeMap<_, Permission> = BTreeMap::new();
+    for permission in permissions {
+        let known = by_range.entry((&permission.key, &permission.range_end)).or_insert_with(|| permission.clone());
+        known.allows = known.allows.union(permission.allows);
+    }
+    by_range.into_values().collect()
+}
+
 /// An upper bound of the size of a role's row.
 fn role_bytes(permissions: &BTreeMap<(Blob, Blob), Allows>) -> usize {
     permissions.keys().map(|(key, range_end)| key.len() + range_end.len() + ITEM_BYTES).sum()
@@ -219,7 +230,11 @@ const ITEM_BYTES: usize = 64;
 /// The largest size of one user or one role. Each change copies, stores and hashes a whole one, and a snapshot sends it
 /// in one piece. A permission may be twice as long as requests may be by default.
 const CONTENT_BYTES_MAX: usize = 4 << 20;
-const _: () = assert!(CONTENT_BYTES_MAX < MESSAGE_BYTES_MAX / 4, "a row is encoded in one piece, and a chunk holds it");
+
+/// The largest size of one user or one role in etcd's data. etcd itself has no limit.
+const IMPORTED_BYTES_MAX: usize = 128 << 20;
+const _: () =
+    assert!(IMPORTED_BYTES_MAX < MESSAGE_BYTES_MAX / 4, "a row is encoded in one piece, and a chunk holds it");
 
 /// The longest name that has a row: its key is the name and a tag.
 pub(super) const NAME_BYTES_MAX: usize = crate::rows::ROW_KEY_BYTES_MAX - 1;

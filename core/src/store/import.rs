@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX};
+use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX, merged};
 use super::export::Change;
 use super::hash::{Effect, StateHasher, digest};
 use super::index::Meta;
@@ -191,13 +191,13 @@ fn users(auth: &AuthState, state_rows: &mut Vec<(Blob, Blob)>) -> Result<(), Imp
     let mut check = Auth::default();
     let row = AuthRow { enabled: auth.enabled, revision: auth.revision };
     check.restore(row);
-    auth.roles.iter().for_each(|(name, role)| check.restore_role(name.clone(), role.clone()));
+    auth.roles.iter().for_each(|(name, role)| check.restore_role(name.clone(), merged(role)));
     auth.users.iter().for_each(|(name, user)| check.restore_user(name.clone(), user.clone()));
     if let Some(reason) = check.contradiction().or_else(|| check.excess()) {
         return Err(ImportError(reason));
     }
     state_rows.push((rows::auth(), codec::encode(&row)));
-    state_rows.extend(auth.roles.iter().map(|(name, role)| (rows::role(name), codec::encode(role))));
+    state_rows.extend(auth.roles.iter().map(|(name, role)| (rows::role(name), codec::encode(&merged(role)))));
     state_rows.extend(auth.users.iter().map(|(name, user)| (rows::user(name), codec::encode(user))));
     Ok(())
 }

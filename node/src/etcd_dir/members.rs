@@ -8,7 +8,7 @@ use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Unsupported;
 
@@ -73,11 +73,55 @@ struct SnapshotFile {
     data: Bytes,
 }
 
-/// (etcd: raftpb.Snapshot) Its metadata is in the write-ahead log, too.
+/// (etcd: raftpb.Snapshot)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Snapshot {
     #[prost(bytes = "bytes", tag = "1")]
     data: Bytes,
+    #[prost(message, tag = "2")]
+    metadata: Option<SnapshotMetadata>,
+}
+
+/// (etcd: raftpb.SnapshotMetadata) Its index and term are in the write-ahead log, too.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct SnapshotMetadata {
+    #[prost(message, tag = "1")]
+    configuration: Option<RaftConfiguration>,
+}
+
+/// (etcd: raftpb.ConfState) It is protobuf in a snapshot file, and JSON in the database.
+#[derive(Clone, PartialEq, Eq, prost::Message, Deserialize)]
+struct RaftConfiguration {
+    #[prost(uint64, repeated, tag = "2")]
+    #[serde(default)]
+    learners: Vec<u64>,
+}
+
+/// Returns the learners of the Raft configuration that etcd's database has.
+pub(crate) fn parse_learners(json: &[u8]) -> Result<BTreeSet<NodeId>, String> {
+    let configuration: RaftConfiguration = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+    Ok(configuration.learners.into_iter().map(NodeId).collect())
+}
+
+/// Returns the learners of the Raft configuration in a snapshot file.
+///
+/// # Errors
+/// The file is damaged.
+pub fn snapshot_learners(file: Bytes) -> Result<BTreeSet<NodeId>, Unsupported> {
+    let configuration = snapshot(file)?.metadata.and_then(|metadata| metadata.configuration);
+    Ok(configuration.into_iter().flat_map(|it| it.learners).map(NodeId).collect())
+}
+
+fn snapshot(file: Bytes) -> Result<Snapshot, Unsupported> {
+    let SnapshotFile { crc, data } = SnapshotFile::decode(file).map_err(|error| wrong(error.to_string()))?;
+    if CRC.checksum(&data) != crc {
+        return Err(wrong("its checksum is wrong".to_owned()));
+    }
+    Snapshot::decode(data).map_err(|error| wrong(error.to_string()))
+}
+
+fn wrong(reason: String) -> Unsupported {
+    Unsupported(format!("etcd's snapshot file is damaged: {reason}"))
 }
 
 #[derive(Debug, Deserialize)]
@@ -120,12 +164,7 @@ pub struct SnapshotContents {
 /// # Errors
 /// It is damaged, or holds keys of API version 2.
 pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
-    let wrong = |reason: String| Unsupported(format!("etcd's snapshot file is damaged: {reason}"));
-    let SnapshotFile { crc, data } = SnapshotFile::decode(file).map_err(|error| wrong(error.to_string()))?;
-    if CRC.checksum(&data) != crc {
-        return Err(wrong("its checksum is wrong".to_owned()));
-    }
-    let Snapshot { data } = Snapshot::decode(data).map_err(|error| wrong(error.to_string()))?;
+    let Snapshot { data, .. } = snapshot(file)?;
     if data.is_empty() {
         return Ok(SnapshotContents::default());
     }

@@ -4,37 +4,39 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::auth::{AuthCommand, AuthRevision, Author};
+use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange};
 use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl};
 use sha2::{Digest as _, Sha256};
 
 use super::members::{parse_attributes, parse_change, parse_member};
-use super::{RawEntry, Unsupported};
+use super::rules::Release;
+use super::{RawEntry, Unsupported, txn};
 use crate::wire::{Limits, request};
 
 /// Hashes a password with a salt. etcd 3.4 replicates passwords themselves, and has each member hash them.
 pub type Hash<'a> = dyn Fn(&str, [u8; 16]) -> String + 'a;
 
 /// etcd has checked these requests before.
-const LIMITS: Limits = Limits { request_bytes_max: u64::MAX, txn_ops_max: u32::MAX };
+pub(super) const LIMITS: Limits = Limits { request_bytes_max: u64::MAX, txn_ops_max: u32::MAX };
+
+/// The longest entry that is replayed. Even as a txn of tiny operations it fits into an entry of Quorate's log.
+const ENTRY_BYTES_MAX: usize = 300 << 20;
 
 /// A request that was replicated. (etcd: InternalRaftRequest)
 #[derive(Clone, PartialEq, prost::Message)]
 struct Replicated {
     #[prost(message, tag = "100")]
     header: Option<Header>,
-    #[prost(message, tag = "2")]
-    v2: Option<V2Request>,
     #[prost(message, tag = "3")]
     range: Option<NoEffect>,
     #[prost(message, tag = "4")]
     put: Option<pb::PutRequest>,
     #[prost(message, tag = "5")]
     delete_range: Option<pb::DeleteRangeRequest>,
-    #[prost(message, tag = "6")]
-    txn: Option<pb::TxnRequest>,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    txn: Option<bytes::Bytes>,
     #[prost(message, tag = "7")]
     compaction: Option<pb::CompactionRequest>,
     #[prost(message, tag = "8")]
@@ -87,6 +89,18 @@ struct Replicated {
     downgrade: Option<NoEffect>,
     #[prost(message, tag = "9900")]
     downgrade_test: Option<NoEffect>,
+}
+
+/// The fields of [`Replicated`] that are about the cluster. An entry that the database contains is decoded only this
+/// far, so the rest of it cannot prevent a takeover.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Outline {
+    #[prost(message, tag = "2")]
+    v2: Option<V2Request>,
+    #[prost(message, tag = "1300")]
+    cluster_version: Option<ClusterVersion>,
+    #[prost(message, tag = "1301")]
+    member_attributes: Option<MemberAttributes>,
 }
 
 /// Who has asked. (etcd: RequestHeader)
@@ -159,22 +173,28 @@ const REMOVE_NODE: i32 = 1;
 const UPDATE_NODE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// The command that does what etcd does for this entry, and on whose behalf.
+/// Returns the request in this entry as a command, and its author. Whether etcd accepted it is not decided here.
 ///
 /// # Errors
 /// It is about keys of API version 2, or no version up to 3.7 writes it.
-pub(super) fn command(entry: &RawEntry, hash: &Hash<'_>) -> Result<(Command, Author), Unsupported> {
+pub(super) fn command(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Command, Author), Unsupported> {
     let unsupported = |reason: String| Unsupported(format!("entry {} of etcd's log: {reason}", entry.index));
+    if entry.data.len() > ENTRY_BYTES_MAX {
+        let bytes = entry.data.len();
+        return Err(unsupported(advise(format!("it has {bytes} bytes, and the limit is {ENTRY_BYTES_MAX}"))));
+    }
     match entry.kind {
         // The first entry of a leader.
         NORMAL if entry.data.is_empty() => Ok((nothing(), Author::Member)),
         NORMAL => match parse(entry).map_err(unsupported)? {
             Request::V2(request) => v2(&request).map(|command| (command, Author::Member)).map_err(unsupported),
-            Request::V3(request) => {
+            Request::V3(_) => {
                 // All members make the same hash of it.
                 let digest = Sha256::digest([entry.term.to_be_bytes(), entry.index.to_be_bytes()].concat());
                 let salt = digest[..16].try_into().expect("a SHA-256 digest has 32 bytes");
-                v3(*request, &|password| hash(password, salt)).map_err(unsupported)
+                let request = Replicated::decode(entry.data.clone()).map_err(advise);
+                let command = request.and_then(|request| v3(request, release, &|password| hash(password, salt)));
+                command.map_err(unsupported)
             }
         },
         MEMBERSHIP => match ConfChange::decode(entry.data.clone()) {
@@ -206,25 +226,45 @@ pub(super) fn cluster_version(entry: &RawEntry) -> Option<String> {
     }
 }
 
+/// The member that publishes its name in this entry.
+pub(super) fn publisher(entry: &RawEntry) -> Option<NodeId> {
+    match parse(entry).ok().filter(|_| entry.kind == NORMAL)? {
+        Request::V2(request) => match v2(&request) {
+            Ok(Command::Publish(member)) => Some(member.id),
+            _ => None,
+        },
+        Request::V3(request) => request.member_attributes.map(|set| NodeId(set.id)),
+    }
+}
+
 enum Request {
     V2(V2Request),
-    V3(Box<Replicated>),
+    V3(Outline),
 }
 
 /// Before it had API version 3, etcd replicated requests of version 2 without an envelope; 3.4 and 3.5 still do.
 fn parse(entry: &RawEntry) -> Result<Request, String> {
-    match Replicated::decode(entry.data.clone()) {
-        Ok(Replicated { v2: Some(request), .. }) => Ok(Request::V2(request)),
-        Ok(request) => Ok(Request::V3(Box::new(request))),
-        Err(error) => match V2Request::decode(entry.data.clone()) {
-            Ok(request) if !request.method.is_empty() => Ok(Request::V2(request)),
-            _ => Err(error.to_string()),
-        },
+    let bare = || V2Request::decode(entry.data.clone()).ok().filter(|request| !request.method.is_empty());
+    match Outline::decode(entry.data.clone()) {
+        // The method POST of a request without an envelope happens to be a valid message without known fields.
+        Ok(Outline { v2: Some(request), .. }) if request.method.is_empty() => {
+            Ok(Request::V2(bare().unwrap_or(request)))
+        }
+        Ok(Outline { v2: Some(request), .. }) => Ok(Request::V2(request)),
+        Ok(request) => Ok(Request::V3(request)),
+        Err(error) => bare().map(Request::V2).ok_or_else(|| error.to_string()),
     }
 }
 
+/// Adds the remedy to the reason why an entry cannot be replayed.
+pub(super) fn advise(reason: impl std::fmt::Display) -> String {
+    format!(
+        "{reason}; start etcd on it once more, put any key and stop it cleanly, so that its database contains the entry"
+    )
+}
+
 /// A command that changes nothing.
-fn nothing() -> Command {
+pub(super) fn nothing() -> Command {
     Command::LeaseCheckpoint(Vec::new())
 }
 
@@ -238,7 +278,10 @@ fn v2(request: &V2Request) -> Result<Command, String> {
     if is_read || path == CLUSTER_VERSION {
         return Ok(nothing());
     }
-    Err(format!("{method} {path:?} of API version 2, whose keys Quorate does not have: remove them first"))
+    Err(format!(
+        "{method} {path:?} of API version 2, whose keys Quorate does not have: remove them first, then restart etcd \
+         once with --snapshot-count=1 so that its log no longer needs this entry"
+    ))
 }
 
 fn membership(change: &ConfChange) -> Result<Command, String> {
@@ -247,7 +290,7 @@ fn membership(change: &ConfChange) -> Result<Command, String> {
     Ok(Command::Members(match change.kind {
         ADD_NODE | ADD_LEARNER => {
             let (member, is_promotion) = parse_change(&change.context)?;
-            let learners_max = u32::MAX;
+            let learners_max = u32::MAX; // `Roster` applies the limit.
             if is_promotion {
                 MemberChange::Promote { id, strict }
             } else {
@@ -260,65 +303,61 @@ fn membership(change: &ConfChange) -> Result<Command, String> {
     }))
 }
 
-fn v3(replicated: Replicated, hash: &dyn Fn(&str) -> String) -> Result<(Command, Author), String> {
+fn v3(replicated: Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Result<(Command, Author), String> {
     let author = match &replicated.header {
         Some(Header { user, auth_revision }) if !user.is_empty() => {
             Author::User { name: user.clone(), revision: AuthRevision(*auth_revision) }
         }
         _ => Author::Nobody,
     };
-    // Quorate refuses a few txns that etcd accepts: docs/differences.md.
-    let refused = |error: quorate_core::error::Error| {
-        format!("{error}; start etcd on it once more and stop it cleanly, so that its database contains the entry")
-    };
     // These etcd checks again when it applies them, against the users and roles at that moment.
     let checked = if let Some(put) = replicated.put {
-        Command::Put(request::put(put, LIMITS).map_err(refused)?)
+        Command::Put(request::put(put, LIMITS).map_err(advise)?)
     } else if let Some(delete) = replicated.delete_range {
-        Command::DeleteRange(request::delete_range(delete, LIMITS).map_err(refused)?)
+        Command::DeleteRange(request::delete_range(delete, LIMITS).map_err(advise)?)
     } else if let Some(txn) = replicated.txn {
-        Command::Txn(request::txn(txn, LIMITS).map_err(refused)?)
+        Command::Txn(txn::decode(txn).map_err(advise)?)
     } else if let Some(revoke) = replicated.lease_revoke {
         Command::LeaseRevoke(LeaseId(revoke.id))
-    } else if let Some(command) = users(&replicated, hash)?.or_else(|| roles(&replicated)) {
-        Command::Auth(command)
+    } else if let Some(command) = users(&replicated, release, hash).or_else(|| roles(&replicated).map(Command::Auth)) {
+        command
     } else {
         return Ok((unchecked(replicated)?, Author::Member));
     };
     Ok((checked, author))
 }
 
-fn users(replicated: &Replicated, hash: &dyn Fn(&str) -> String) -> Result<Option<AuthCommand>, String> {
-    let hashed = |plain: &str, hashed: &str| match (plain, hashed) {
-        ("", "") => Ok(None),
-        (plain, "") => Ok(Some(hash(plain))),
-        (_, hashed) => {
-            let bytes = BASE64_STANDARD.decode(hashed).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            bytes.map(Some).ok_or("a password's hash is malformed")
-        }
+fn users(replicated: &Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Option<Command> {
+    // The stored hash, or an error if etcd cannot decode it and refuses the request.
+    let hashed = |plain: &str, hashed: &str| {
+        let stored = if hashed.is_empty() && (release.replicates_passwords() || !plain.is_empty()) {
+            hash(plain)
+        } else {
+            // A hash that is not text matches no password, like an empty one.
+            String::from_utf8(BASE64_STANDARD.decode(hashed)?).unwrap_or_default()
+        };
+        Ok::<_, base64::DecodeError>((!stored.is_empty()).then(|| local_hash::mark(&stored)))
     };
-    Ok(Some(if replicated.auth_enable.is_some() {
+    Some(Command::Auth(if replicated.auth_enable.is_some() {
         AuthCommand::Enable
     } else if replicated.auth_disable.is_some() {
         AuthCommand::Disable
     } else if let Some(add) = &replicated.user_add {
         let no_password = add.options.as_ref().is_some_and(|options| options.no_password);
-        AuthCommand::UserAdd {
-            name: add.name.clone(),
-            password: hashed(&add.password, &add.hashed_password)?.filter(|_| !no_password),
-            no_password,
-        }
+        let password = if no_password { Ok(None) } else { hashed(&add.password, &add.hashed_password) };
+        let Ok(password) = password else { return Some(nothing()) };
+        AuthCommand::UserAdd { name: add.name.clone(), password, no_password }
     } else if let Some(delete) = &replicated.user_delete {
         AuthCommand::UserDelete(delete.name.clone())
     } else if let Some(change) = &replicated.user_change_password {
-        let password = hashed(&change.password, &change.hashed_password)?;
+        let Ok(password) = hashed(&change.password, &change.hashed_password) else { return Some(nothing()) };
         AuthCommand::UserChangePassword { name: change.name.clone(), password }
     } else if let Some(grant) = &replicated.user_grant_role {
         AuthCommand::UserGrantRole { name: grant.user.clone(), role: grant.role.clone() }
     } else if let Some(revoke) = &replicated.user_revoke_role {
         AuthCommand::UserRevokeRole { name: revoke.name.clone(), role: revoke.role.clone() }
     } else {
-        return Ok(None);
+        return None;
     }))
 }
 
@@ -380,7 +419,7 @@ fn alarm(request: &pb::AlarmRequest) -> Command {
     let kind = match request.alarm() {
         pb::AlarmType::Nospace => AlarmKind::NoSpace,
         pb::AlarmType::Corrupt => AlarmKind::Corrupt,
-        pb::AlarmType::None => return nothing(),
+        pb::AlarmType::None => return nothing(), // Unknown numbers, too: they restrict nothing in etcd.
     };
     let alarm = Alarm { kind, member: NodeId(request.member_id) };
     match request.action() {

@@ -166,7 +166,7 @@ fn a_change_of_the_membership_counts_once_it_is_committed() {
 }
 
 fn command_of(entry: &RawEntry) -> Result<Command, String> {
-    let command = request::command(entry, &|password, _| format!("hash of {password}"));
+    let command = request::command(entry, Release::V3_5, &|password, _| format!("hash of {password}"));
     command.map(|(command, _)| command).map_err(|error| error.to_string())
 }
 

@@ -136,7 +136,9 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let http_listeners = listen(&config.listen_client_http_urls, &config.client_tls, config.reuses_ports).await?;
     let metrics_listeners = listen(&config.listen_metrics_urls, &config.client_tls, config.reuses_ports).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
-    takeover::take_over(&config.data_dir, config.wal_dir.as_deref(), config.bcrypt_cost).await?;
+    let ttl_min = quorate_core::replica::ttl_min(config.election_timeout);
+    let flags = takeover::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
+    takeover::take_over_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
     let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
     if let Some(folder) = &config.wal_dir {
         data_dir.keep_log_in(folder)?;

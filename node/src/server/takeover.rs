@@ -13,6 +13,7 @@
 //! its members may have voted and acknowledged, and an old state that takes part under the same name would have forgotten
 //! that.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -22,15 +23,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
-use quorate_core::store::{Change, History, import_member};
-use quorate_core::{Blob, Generation, Incarnation, LogIndex, Revision, Term};
+use quorate_core::store::{Change, History, Import, import_member};
+use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use tracing::{info, warn};
 
 use crate::backend::{BackendError, Backends as _, Filling as _};
 use crate::boot::create_log_of;
 use crate::etcd_dir::{
-    DatabaseInfo, LogError, LogReader, SnapshotContents, Takeover, Unsupported, WrittenLog, sequence,
-    snapshot_contents, takeover,
+    DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, WrittenLog, sequence,
+    snapshot_contents, snapshot_learners, takeover_with,
 };
 use crate::server::datadir::{DataDir, DataDirError, when_free};
 use crate::server::file_disk::sync_dir;
@@ -106,6 +107,12 @@ pub enum Reason {
 /// The file in etcd's folder that says that it was taken over.
 const MARK: &str = "taken-over";
 
+/// The longest file of etcd's log. etcd begins a new file after the write that passes 64 MB.
+const LOG_FILE_BYTES_MAX: u64 = 2 << 30;
+
+/// The longest snapshot file (`*.snap`). Without keys of API version 2 it holds only the members, in a few kB.
+const SNAPSHOT_FILE_BYTES_MAX: u64 = 256 << 20;
+
 const MARK_TEXT: &str = "Quorate has taken over this data directory of etcd. docs/migration.md says how to go back.\n";
 
 /// Whether the data directory at `path` is etcd's.
@@ -115,17 +122,31 @@ pub fn is_etcd(path: &Path) -> bool {
     member.join("snap").is_dir() && !member.join("format").exists()
 }
 
+/// The flags that decide what the entries in etcd's log do. They are expected to be the ones that etcd ran with.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flags {
+    pub(crate) bcrypt_cost: u32,
+    pub(crate) learners_max: u32,
+    pub(crate) ttl_min: Ttl,
+}
+
 /// Takes over the data directory at `path` if it is etcd's, with the log in `wal_dir` if it is there. Waits for as long as
-/// etcd uses it.
+/// etcd uses it. Assumes that etcd ran with the default `--max-learners` and `--election-timeout`.
 ///
 /// # Errors
 /// See [`TakeoverError`].
 pub async fn take_over(path: &Path, wal_dir: Option<&Path>, bcrypt_cost: u32) -> Result<(), TakeoverError> {
+    let Replay { learners_max, ttl_min, .. } = Replay::default();
+    take_over_with(path, wal_dir, Flags { bcrypt_cost, learners_max, ttl_min }).await
+}
+
+/// Does the work of [`take_over`] for an etcd that ran with `flags`.
+pub(crate) async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -> Result<(), TakeoverError> {
     const LINE_INTERVAL: Duration = Duration::from_secs(10);
     let attempt = async || {
         let changes = Arc::new(AtomicU64::new(0));
         let work = (Paths::of(path, wal_dir), Arc::clone(&changes));
-        let mut work = tokio::task::spawn_blocking(move || work.0.take_over(bcrypt_cost, &work.1));
+        let mut work = tokio::task::spawn_blocking(move || work.0.take_over(flags, &work.1));
         loop {
             tokio::select! {
                 done = &mut work => return done.unwrap_or_else(|error| Err(io::Error::other(error).into())),
@@ -162,7 +183,7 @@ impl Paths {
         }
     }
 
-    fn take_over(&self, bcrypt_cost: u32, changes: &AtomicU64) -> Result<(), Reason> {
+    fn take_over(&self, flags: Flags, changes: &AtomicU64) -> Result<(), Reason> {
         if !self.member.exists() && self.original.exists() && self.new.join("member").exists() {
             let _lock = DiskFile::open_alone(&self.original.join("snap/db"))?;
             return Ok(self.finish()?);
@@ -180,7 +201,7 @@ impl Paths {
             return Err(Reason::Occupied(self.original.clone()));
         }
         self.clear()?;
-        if let Err(reason) = self.make(&database, bcrypt_cost, changes) {
+        if let Err(reason) = self.make(&database, flags, changes) {
             let _ = self.clear();
             return Err(reason);
         }
@@ -212,10 +233,13 @@ impl Paths {
     }
 
     /// Makes Quorate's folder from what etcd's database, which is open, and log say.
-    fn make(&self, database: &EtcdFile<DiskFile>, bcrypt_cost: u32, changes: &AtomicU64) -> Result<(), Reason> {
+    fn make(&self, database: &EtcdFile<DiskFile>, flags: Flags, changes: &AtomicU64) -> Result<(), Reason> {
         let Found { received, info, log } = self.read(database)?;
         let database = received.as_ref().unwrap_or(database);
-        let snapshot = self.read_snapshot(log.snapshot)?;
+        let (snapshot, snapshot_learners) = self.read_snapshot(log.snapshot)?;
+        let Import { auth, alarms, .. } = database.import_member(info.applied, Term(0))?;
+        let (Flags { learners_max, ttl_min, .. }, database_learners) = (flags, database.learners()?);
+        let replay = Replay { learners_max, ttl_min, auth, alarms, database_learners, snapshot_learners };
         if let Some((file, offset)) = &log.torn_at {
             warn!(
                 file,
@@ -223,11 +247,11 @@ impl Paths {
             );
         }
         let hash = |password: &str, salt| {
-            let hash = bcrypt::hash_with_salt(password, bcrypt_cost, salt);
+            let hash = bcrypt::hash_with_salt(password, flags.bcrypt_cost, salt);
             hash.map_or_else(|_| String::new(), |hash| hash.format_for_version(bcrypt::Version::TwoA))
         };
         let (last, is_restored) = (log.last, log.is_restored());
-        let Takeover { members, log } = takeover(&info, log, snapshot, &hash)?;
+        let Takeover { members, log } = takeover_with(&info, log, snapshot, replay, &hash)?;
         info!(
             data_dir = self.data_dir.display().to_string(),
             cluster_id = format!("{:x}", log.identity.cluster.0),
@@ -243,7 +267,7 @@ impl Paths {
             data_dir.keep_log_in(folder)?;
         }
         let fill = |(index, term), generation| {
-            let plan = database.import(index, term)?;
+            let plan = database.import_member(index, term)?;
             let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(generation)?;
             let history = Counted { database, changes };
             let imported = import_member(&history, &plan, &members, &mut |key, value| {
@@ -296,17 +320,18 @@ impl Paths {
         }
         let mut reader = LogReader::new(applied);
         for name in &names {
-            let bytes = Bytes::from(fs::read(folder.join(name))?);
+            let bytes = read_bounded(&folder.join(name), LOG_FILE_BYTES_MAX)?;
             reader.file(name, &bytes, names.last() == Some(name))?;
         }
         Ok(reader.finish()?)
     }
 
-    /// What the snapshot file at this position says; nothing if there is none.
-    fn read_snapshot(&self, (index, term): (LogIndex, Term)) -> Result<SnapshotContents, Reason> {
-        match fs::read(self.member.join(format!("snap/{:016x}-{:016x}.snap", term.0, index.0))) {
-            Ok(bytes) => Ok(snapshot_contents(bytes.into())?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SnapshotContents::default()),
+    /// The contents of the snapshot file at this position, and its learners; nothing if there is no such file.
+    fn read_snapshot(&self, (index, term): (LogIndex, Term)) -> Result<(SnapshotContents, BTreeSet<NodeId>), Reason> {
+        let path = self.member.join(format!("snap/{:016x}-{:016x}.snap", term.0, index.0));
+        match read_bounded(&path, SNAPSHOT_FILE_BYTES_MAX) {
+            Ok(bytes) => Ok((snapshot_contents(bytes.clone())?, snapshot_learners(bytes)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
             Err(error) => Err(error.into()),
         }
     }
@@ -327,6 +352,19 @@ fn restored(log: Recovered, incarnation: Incarnation) -> Recovered {
         entries: Vec::new(),
         generation: Generation::first(incarnation),
     }
+}
+
+/// Reads a regular file of at most `bytes_max` bytes. Anything else is refused before it is opened.
+fn read_bounded(path: &Path, bytes_max: u64) -> io::Result<Bytes> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let metadata = fs::metadata(path).map_err(named)?;
+    if !metadata.is_file() {
+        return Err(named(io::Error::other("it is not a regular file")));
+    }
+    if metadata.len() > bytes_max {
+        return Err(named(io::Error::other(format!("it has {} bytes, and the limit is {bytes_max}", metadata.len()))));
+    }
+    fs::read(path).map(Bytes::from).map_err(named)
 }
 
 /// The names of the files of etcd's log in `folder`, in order; none if there is no such folder.

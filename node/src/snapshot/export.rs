@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
-use quorate_core::auth::Permission;
+use quorate_core::auth::{Permission, local_hash};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
 use quorate_core::store::{AuthState, Change, LeaseRecord, User, View};
@@ -184,7 +184,7 @@ fn auth(view: &View, buckets: &mut Buckets) {
     let user = |(name, user): (String, User)| {
         let value = authpb::User {
             name: name.clone().into(),
-            password: user.password.unwrap_or_default().into(),
+            password: user.password.as_deref().map(local_hash::unmark).unwrap_or_default().into(),
             roles: user.roles.into_iter().collect(),
             options: Some(authpb::UserAddOptions { no_password: user.no_password }),
         };

@@ -1,15 +1,17 @@
 //! From a snapshot file, ours or etcd's, or the file in etcd's own data directory, to a store's history.
 
+use std::collections::BTreeSet;
+
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
-use quorate_core::auth::AuthRevision;
+use quorate_core::auth::{AuthRevision, local_hash};
 use quorate_core::request::{Alarm, AlarmKind, KeyValue, Lease, Member};
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, LeaseRecord, Members, User};
 use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 use super::{LeaseValue, names, parse_revision_key, revision_key};
 use crate::bolt::{BoltError, Bucket, Reader, Source};
-use crate::etcd_dir::{DatabaseInfo, parse_member};
+use crate::etcd_dir::{DatabaseInfo, parse_learners, parse_member};
 use crate::wire::request;
 
 /// Why a file is no snapshot, or cannot be made a state of.
@@ -71,6 +73,37 @@ impl<S: Source> EtcdFile<S> {
         Ok(Import { leases, alarms, auth, floor: self.floor()?, bump: 0, index, term })
     }
 
+    /// Returns the plan of [`EtcdFile::import`] for a member that continues etcd's cluster. The other members import their
+    /// own databases, so the password hashes are marked as local.
+    ///
+    /// # Errors
+    /// Part of the file is malformed.
+    pub fn import_member(&self, index: LogIndex, term: Term) -> Result<Import, SnapshotError> {
+        let mut plan = self.import(index, term)?;
+        for user in plan.auth.users.values_mut() {
+            // etcd 3.4 stores a new password even for a user who cannot log in with one. The store does not.
+            user.password = user.password.as_deref().filter(|_| !user.no_password).map(local_hash::mark);
+        }
+        // A compaction at revision 0 removes nothing, but members that find it in the log set their floor to 0.
+        plan.floor = self.newest_compaction()?;
+        Ok(plan)
+    }
+
+    /// The learners of etcd's Raft configuration. etcd 3.4 does not store it here.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn learners(&self) -> Result<BTreeSet<NodeId>, SnapshotError> {
+        let mut learners = BTreeSet::new();
+        self.each(names::META, |key, value| {
+            if *key == *names::CONF_STATE {
+                learners = parse_learners(value).map_err(|reason| malformed(names::META, key, reason))?;
+            }
+            Ok(())
+        })?;
+        Ok(learners)
+    }
+
     /// Its length.
     pub fn bytes(&self) -> u64 {
         self.source().bytes()
@@ -128,7 +161,8 @@ impl<S: Source> EtcdFile<S> {
                 return Err(malformed(names::LEASE, key, format!("it holds lease {:x}", lease.id)));
             }
             let remaining = (lease.remaining > 0).then_some(Ttl(lease.remaining));
-            leases.push(LeaseRecord { lease: Lease { id: LeaseId(lease.id), ttl: Ttl(lease.ttl) }, remaining });
+            // A negative TTL has expired, like a TTL of 0.
+            leases.push(LeaseRecord { lease: Lease { id: LeaseId(lease.id), ttl: Ttl(lease.ttl.max(0)) }, remaining });
             Ok(())
         })?;
         Ok(leases)
@@ -142,7 +176,8 @@ impl<S: Source> EtcdFile<S> {
             let kind = match alarm.alarm() {
                 pb::AlarmType::Nospace => AlarmKind::NoSpace,
                 pb::AlarmType::Corrupt => AlarmKind::Corrupt,
-                pb::AlarmType::None => return Err(wrong(format!("alarm {}", alarm.alarm))),
+                // etcd stores an alarm of any number that a client sends. These restrict nothing.
+                pb::AlarmType::None => return Ok(()),
             };
             alarms.push(Alarm { kind, member: NodeId(alarm.member_id) });
             Ok(())
@@ -173,7 +208,8 @@ impl<S: Source> EtcdFile<S> {
             let wrong = |reason: String| malformed(names::AUTH_USERS, key, reason);
             let user = authpb::User::decode(value).map_err(|error| wrong(error.to_string()))?;
             let name = String::from_utf8(key.to_vec()).map_err(|error| wrong(error.to_string()))?;
-            let password = String::from_utf8(user.password.into()).map_err(|error| wrong(error.to_string()))?;
+            // A client can store any bytes as a hash. One that is not text matches no password, like an empty one.
+            let password = String::from_utf8(user.password.into()).unwrap_or_default();
             let user = User {
                 password: (!password.is_empty()).then_some(password),
                 no_password: user.options.is_some_and(|options| options.no_password),
@@ -185,8 +221,14 @@ impl<S: Source> EtcdFile<S> {
         Ok(auth)
     }
 
-    /// The newest compaction, done or begun: etcd finishes one when it starts.
+    /// The compacted revision; -1 if no compaction has removed anything.
     pub(super) fn floor(&self) -> Result<Revision, SnapshotError> {
+        let floor = self.newest_compaction()?;
+        Ok(if floor.0 > 0 { floor } else { Revision(-1) })
+    }
+
+    /// The newest compaction, done or begun: etcd finishes one when it starts.
+    fn newest_compaction(&self) -> Result<Revision, SnapshotError> {
         let mut floor = Revision(-1);
         self.each(names::META, |key, value| {
             if *key == *names::SCHEDULED_COMPACTION || *key == *names::FINISHED_COMPACTION {
@@ -196,7 +238,7 @@ impl<S: Source> EtcdFile<S> {
             }
             Ok(())
         })?;
-        Ok(if floor.0 > 0 { floor } else { Revision(-1) })
+        Ok(floor)
     }
 
     /// Every key of a bucket, which may not exist.

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_api::mvccpb;
+use quorate_api::{authpb, mvccpb};
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
-use quorate_core::store::{Imported, Store, import};
+use quorate_core::store::{Imported, Members, Store, import, import_member};
 use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 use sha2::{Digest as _, Sha256};
 
@@ -108,6 +108,75 @@ fn sample() -> Member {
         member.apply(Command::Auth(command));
     }
     member
+}
+
+#[test]
+fn long_keys_values_and_names_survive_their_file() {
+    let mut member = Member::new();
+    member.put(&"k".repeat(3 << 20), b"small", None);
+    member.put("k", &vec![7; 3 << 20], None);
+    for letter in ["a", "b", "c", "d", "e"] {
+        let role = letter.repeat(65_534);
+        member.apply(Command::Auth(AuthCommand::RoleAdd(role.clone())));
+        let permission =
+            Some(Permission { allows: Allows::Read, key: vec![1; 3 << 20].into(), range_end: Blob::EMPTY });
+        member.apply(Command::Auth(AuthCommand::RoleGrantPermission { role, permission }));
+    }
+    let (_, again) = restored(&member.file().0.into()).unwrap();
+    let [before, after] =
+        [member, again].map(|it| (it.store.view().hash_kv(&it.rows, None), it.store.view().auth().state()));
+    assert!(before == after);
+}
+
+/// Returns a database of etcd with the given role `r`, the user `u` with this password hash, and alarms of unknown kinds.
+fn database(permissions: &[(i32, &'static str)], hash: &'static str) -> EtcdFile<Bytes> {
+    let permission = |&(perm_type, end): &(i32, &'static str)| authpb::Permission {
+        perm_type,
+        key: "a".into(),
+        range_end: end.into(),
+    };
+    let role = authpb::Role { name: "r".into(), key_permission: permissions.iter().map(permission).collect() };
+    let user = authpb::User { name: "u".into(), password: hash.into(), ..Default::default() };
+    let write = |mut writer: Writer| {
+        writer.bucket(names::ALARM);
+        [&[8, 1], &[16, 9]].into_iter().for_each(|alarm| writer.put(alarm, &[]));
+        writer.bucket(names::AUTH_ROLES);
+        writer.put(b"r", &role.encode_to_vec());
+        writer.bucket(names::AUTH_USERS);
+        writer.put(b"u", &user.encode_to_vec());
+        writer.bucket(names::KEY);
+        (writer.finish(), writer.take())
+    };
+    let (plan, _) = write(Writer::planning());
+    EtcdFile::open(write(Writer::new(plan)).1.into()).unwrap()
+}
+
+#[test]
+fn permissions_that_etcd_lists_twice_are_merged() {
+    let (_, member) = restored(database(&[(0, ""), (0, "b"), (1, "b"), (2, "c"), (0, "c")], "").source()).unwrap();
+    let allowed: Vec<_> = member.store.view().auth().role("r").unwrap().iter().map(|it| it.allows).collect();
+    assert_eq!(allowed, [Allows::Read, Allows::ReadWrite, Allows::ReadWrite]);
+    assert_eq!(member.store.view().alarms().count(), 0);
+}
+
+/// Each member of etcd 3.4 has hashed the password with its own salt.
+#[test]
+fn members_with_different_hashes_of_a_password_agree_after_a_takeover() {
+    let [first, second] = ["$2a$10$first", "$2a$10$second"].map(|hash| {
+        let (file, mut rows) = (database(&[], hash), MemRows::default());
+        let plan = file.import_member(LogIndex(1), Term(1)).unwrap();
+        import_member(&file, &plan, &Members::default(), &mut |key, value| {
+            rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+            Ok(())
+        })
+        .unwrap();
+        let mut member = Member { store: Store::load(NodeId(1), &rows).unwrap(), rows };
+        member.apply(Command::Auth(AuthCommand::UserGrantRole { name: "u".into(), role: "r".into() }));
+        let (_, backup) = restored(&member.file().0.into()).unwrap();
+        assert_eq!(backup.store.view().auth().user("u").unwrap().password.as_deref(), Some(hash));
+        member.store.hash()
+    });
+    assert_eq!(first, second);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 
-use super::{Auth, AuthRow, CONTENT_BYTES_MAX, NAME_BYTES_MAX, Role, User};
-use crate::auth::{AuthCommand, AuthRevision, Permission, ROOT};
+use super::{Auth, AuthRow, CONTENT_BYTES_MAX, IMPORTED_BYTES_MAX, NAME_BYTES_MAX, Role, User};
+use crate::auth::{AuthCommand, AuthRevision, Permission, ROOT, local_hash};
 use crate::command::Outcome;
 use crate::error::Error;
 use crate::format::codec;
@@ -23,7 +23,7 @@ impl Builder<'_> {
             AuthCommand::UserAdd { name, password, no_password } => self.user_add(name, password, no_password)?,
             AuthCommand::UserDelete(name) => self.user_delete(&name)?,
             AuthCommand::UserChangePassword { name, password } => self.change_password(name, password)?,
-            AuthCommand::UserGrantRole { name, role } => self.grant_role(name, role)?,
+            AuthCommand::UserGrantRole { name, role } => self.grant_role(name, role, CONTENT_BYTES_MAX)?,
             AuthCommand::UserRevokeRole { name, role } => self.revoke_role(name, &role)?,
             AuthCommand::RoleAdd(name) => self.role_add(name)?,
             AuthCommand::RoleDelete(name) => self.role_delete(&name)?,
@@ -34,6 +34,25 @@ impl Builder<'_> {
             AuthCommand::OpenSession { name, revision, secret } => {
                 return self.open_session(name, revision, secret, index);
             }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Entry `index` of etcd's log changes users or roles. etcd has no limit on their size, accepts a user without a
+    /// password, and has already decided whether a permission is valid.
+    pub(in crate::store) fn etcd_auth(&mut self, command: AuthCommand, index: LogIndex) -> Result<Outcome, Error> {
+        match command {
+            AuthCommand::UserChangePassword { name, password: None } => {
+                let user = User { password: None, ..self.find_user(&name)? };
+                self.write_user(name.clone(), user);
+                self.sessions.push(SessionChange::AllOfUserClosed(name));
+                self.changed();
+            }
+            AuthCommand::UserGrantRole { name, role } => self.grant_role(name, role, IMPORTED_BYTES_MAX)?,
+            AuthCommand::RoleGrantPermission { role, permission: Some(permission) } => {
+                self.put_permission(role, permission, IMPORTED_BYTES_MAX)?;
+            }
+            command => return self.auth(command, index),
         }
         Ok(Outcome::Done)
     }
@@ -69,7 +88,7 @@ impl Builder<'_> {
         if password.is_none() && !no_password {
             return Err(Error::NoPasswordUser);
         }
-        self.put_user(name, User { password, no_password, ..User::default() })?;
+        self.put_user(name, User { password, no_password, ..User::default() }, CONTENT_BYTES_MAX)?;
         self.changed();
         Ok(())
     }
@@ -90,10 +109,12 @@ impl Builder<'_> {
 
     fn change_password(&mut self, name: String, password: Option<String>) -> Result<(), Error> {
         let mut user = self.find_user(&name)?;
+        // An imported user may be above the limit already, and must still be able to change its password.
+        let bytes_max = if user.bytes() > CONTENT_BYTES_MAX { IMPORTED_BYTES_MAX } else { CONTENT_BYTES_MAX };
         if !user.no_password {
             user.password = Some(password.ok_or(Error::NoPasswordUser)?);
         }
-        self.put_user(name.clone(), user)?;
+        self.put_user(name.clone(), user, bytes_max)?;
         self.sessions.push(SessionChange::AllOfUserClosed(name));
         if mutant::is_on(Mutant::KeepSessionsOnPasswordChange) {
             self.sessions.pop();
@@ -102,13 +123,13 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn grant_role(&mut self, name: String, role: String) -> Result<(), Error> {
+    fn grant_role(&mut self, name: String, role: String, bytes_max: usize) -> Result<(), Error> {
         let mut user = self.find_user(&name)?;
         if role != ROOT && !self.state().roles.contains_key(&role) {
             return Err(Error::RoleNotFound);
         }
         if user.roles.insert(role) {
-            self.put_user(name, user)?;
+            self.put_user(name, user, bytes_max)?;
             self.changed();
         }
         Ok(())
@@ -156,14 +177,18 @@ impl Builder<'_> {
     }
 
     fn grant_permission(&mut self, role: String, permission: Option<Permission>) -> Result<(), Error> {
-        let Permission { allows, key, range_end } = permission.ok_or(Error::PermissionNotGiven)?;
-        let ordered = range_end.is_empty() || range_end[..] == [0] || range_end > key;
-        if key.is_empty() || !ordered {
+        let permission = permission.ok_or(Error::PermissionNotGiven)?;
+        if !permission.is_valid() {
             return Err(Error::InvalidAuthManagement);
         }
+        self.put_permission(role, permission, CONTENT_BYTES_MAX)
+    }
+
+    fn put_permission(&mut self, role: String, permission: Permission, bytes_max: usize) -> Result<(), Error> {
+        let Permission { allows, key, range_end } = permission;
         let mut permissions = self.find_role(&role)?.permissions;
         permissions.insert((key, range_end), allows);
-        if super::role_bytes(&permissions) > CONTENT_BYTES_MAX {
+        if super::role_bytes(&permissions) > bytes_max {
             return Err(Error::RequestTooLarge);
         }
         self.write_role(role, Role::of(permissions));
@@ -218,8 +243,8 @@ impl Builder<'_> {
     }
 
     /// Stores a user that may have become larger.
-    fn put_user(&mut self, name: String, user: User) -> Result<(), Error> {
-        if user.bytes() > CONTENT_BYTES_MAX {
+    fn put_user(&mut self, name: String, user: User, bytes_max: usize) -> Result<(), Error> {
+        if user.bytes() > bytes_max {
             return Err(Error::RequestTooLarge);
         }
         self.write_user(name, user);
@@ -227,7 +252,13 @@ impl Builder<'_> {
     }
 
     fn write_user(&mut self, name: String, user: User) {
-        self.write(rows::user(&name), Some(codec::encode(&user)));
+        let (key, row) = (rows::user(&name), codec::encode(&user));
+        if user.password.as_deref().is_some_and(local_hash::is_marked) {
+            self.hasher.effect(Effect::Auth).bytes(&key).encoded(&user.roles);
+            self.auth_rows.insert(key, Some(row));
+        } else {
+            self.write(key, Some(row));
+        }
         self.change().users.insert(name, Arc::new(user));
     }
 

@@ -1,0 +1,65 @@
+//! The rules by which each minor version of etcd applies its log, as far as the versions differ.
+//!
+//! etcd's files name the cluster's minor version, but not the patch release. Where patch releases differ, these are the
+//! rules of 3.4.23, which Debian ships, and of the latest releases of 3.5, 3.6 and 3.7.
+
+use super::Unsupported;
+
+/// A minor version of etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Release {
+    V3_4,
+    V3_5,
+    V3_6,
+    V3_7,
+}
+
+impl Release {
+    /// Parses the version of etcd's database or cluster, as `what` says. Returns `None` if it is not decided yet.
+    pub(super) fn parse(what: &str, version: &str) -> Result<Option<Self>, Unsupported> {
+        let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
+        match (version, numbers.next().flatten(), numbers.next().flatten()) {
+            // A new cluster is at version 3.0 for its first seconds.
+            ("", ..) | (_, Some(3), Some(0)) => Ok(None),
+            (_, Some(3), Some(4)) => Ok(Some(Self::V3_4)),
+            (_, Some(3), Some(5)) => Ok(Some(Self::V3_5)),
+            (_, Some(3), Some(6)) => Ok(Some(Self::V3_6)),
+            (_, Some(3), Some(7)) => Ok(Some(Self::V3_7)),
+            _ => Err(Unsupported(format!(
+                "the version of etcd's {what} is {version}, and only 3.4 to 3.7 are taken over"
+            ))),
+        }
+    }
+
+    /// The limit of learners, given the value of `--max-learners`. That flag was added in 3.6.
+    pub(super) fn learners_max(self, flag: u32) -> u32 {
+        if self >= Self::V3_6 { flag } else { 1 }
+    }
+
+    /// Whether a learner is listed as a voter after its URLs were updated. For consensus it remains a learner.
+    pub(super) fn lists_updated_learner_as_voter(self) -> bool {
+        self == Self::V3_4
+    }
+
+    /// Whether the top-level ranges of a txn are checked by a member that has no client waiting for the reply. Older
+    /// versions drop them, so a range at a compacted or future revision does not stop the txn's writes.
+    pub(super) fn checks_ranges_in_txns(self) -> bool {
+        self >= Self::V3_7
+    }
+
+    /// Whether permissions and the NOSPACE alarm apply to nested txns, and permissions to `prev_kv` and the lease of a
+    /// put in a txn.
+    pub(super) fn checks_txns_in_depth(self) -> bool {
+        self >= Self::V3_5
+    }
+
+    /// Whether a permission is refused if its key is empty or its range ends before it begins.
+    pub(super) fn validates_permissions(self) -> bool {
+        self >= Self::V3_5
+    }
+
+    /// Whether an entry has the password itself. Later versions replicate its hash, so an empty field means none.
+    pub(super) fn replicates_passwords(self) -> bool {
+        self == Self::V3_4
+    }
+}
