@@ -76,6 +76,9 @@ calls! {
     LeaseTimeToLive(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive";
     LeaseLeases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse, "/etcdserverpb.Lease/LeaseLeases";
     MemberList(pb::MemberListRequest) -> pb::MemberListResponse, "/etcdserverpb.Cluster/MemberList";
+    MemberAdd(pb::MemberAddRequest) -> pb::MemberAddResponse, "/etcdserverpb.Cluster/MemberAdd";
+    MemberRemove(pb::MemberRemoveRequest) -> pb::MemberRemoveResponse, "/etcdserverpb.Cluster/MemberRemove";
+    MemberUpdate(pb::MemberUpdateRequest) -> pb::MemberUpdateResponse, "/etcdserverpb.Cluster/MemberUpdate";
     Status(pb::StatusRequest) -> pb::StatusResponse, "/etcdserverpb.Maintenance/Status";
     Alarm(pb::AlarmRequest) -> pb::AlarmResponse, "/etcdserverpb.Maintenance/Alarm";
     AuthStatus(pb::AuthStatusRequest) -> pb::AuthStatusResponse, "/etcdserverpb.Auth/AuthStatus";

@@ -10,6 +10,7 @@ mod report;
 mod session;
 mod shrink;
 mod streams;
+pub(crate) mod takeover;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -25,6 +25,8 @@ struct Arguments {
 enum Command {
     /// Makes a real etcd and Quorate do the same and compares every field of every answer
     Differential(differential::Flags),
+    /// Stops a real etcd after a random script, and compares Quorate's takeover with etcd's own restart
+    Takeover(differential::takeover::Flags),
     /// Inflicts faults on a cluster while clients use it, and checks that their answers are linearizable
     Run(run::Flags),
     /// Judges recorded histories
@@ -38,6 +40,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(async {
             match &command {
                 Command::Differential(flags) => differential::run(flags).await,
+                Command::Takeover(flags) => differential::takeover::run(flags).await,
                 Command::Run(flags) => run::run(flags).await,
                 Command::Check(flags) => check::check(flags),
             }

@@ -1,16 +1,18 @@
 //! Server processes of one cluster on loopback ports. Their data is deleted with them.
 
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::api::{Reply, Request};
+use crate::api::{Answer, Reply, Request};
 use crate::differential::identities::Identities;
 use crate::ports::free_port;
 
@@ -47,19 +49,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts the members and waits until each of them serves.
     pub(crate) async fn start(setup: &Setup, implementation: Implementation) -> anyhow::Result<Cluster> {
-        fs::create_dir_all(&setup.dir)?;
-        let dir = tempfile::Builder::new().prefix("differential.").tempdir_in(&setup.dir)?;
-        let host = || free_port().map(|port| format!("127.0.0.1:{port}"));
-        let hosts: Vec<(String, String)> =
-            (0..setup.members).map(|_| Ok((host()?, host()?))).collect::<anyhow::Result<_>>()?;
-        let mut cluster =
-            Cluster { processes: Vec::new(), channels: Vec::new(), identities: Identities::new(hosts.clone()), dir };
-        for (member, (client, _)) in hosts.iter().enumerate() {
-            let process = cluster.spawn(setup, implementation, member)?;
-            cluster.processes.push(process);
-            let endpoint = Endpoint::from_shared(format!("http://{client}"))?;
-            cluster.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
-        }
+        let mut cluster = Cluster::new(setup)?;
+        cluster.launch(setup, implementation, &[])?;
         for member in 0..setup.members {
             cluster.wait_until_serving(member).await?;
         }
@@ -67,14 +58,82 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn spawn(&self, setup: &Setup, implementation: Implementation, member: usize) -> anyhow::Result<Child> {
+    /// Chooses the directory and the ports of a cluster, without starting it.
+    pub(crate) fn new(setup: &Setup) -> anyhow::Result<Cluster> {
+        fs::create_dir_all(&setup.dir)?;
+        let dir = tempfile::Builder::new().prefix("differential.").tempdir_in(&setup.dir)?;
+        let host = || free_port().map(|port| format!("127.0.0.1:{port}"));
+        let hosts = (0..setup.members).map(|_| Ok((host()?, host()?))).collect::<anyhow::Result<_>>()?;
+        Ok(Cluster { processes: Vec::new(), channels: Vec::new(), identities: Identities::new(hosts), dir })
+    }
+
+    /// Starts the members on whatever their data directories hold. `more_flags` override the usual flags.
+    pub(crate) fn launch(
+        &mut self,
+        setup: &Setup,
+        implementation: Implementation,
+        more_flags: &[String],
+    ) -> anyhow::Result<()> {
+        self.channels.clear();
+        for member in 0..setup.members {
+            let process = self.spawn(setup, implementation, member, more_flags)?;
+            self.processes.push(process);
+            let endpoint = Endpoint::from_shared(format!("http://{}", self.identities.hosts[member].0))?;
+            self.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
+        }
+        Ok(())
+    }
+
+    /// Sends `signal` to all members and waits until they have exited. Their data stays.
+    pub(crate) fn stop(&mut self, signal: Signal) -> anyhow::Result<()> {
+        for process in &mut self.processes {
+            if process.try_wait()?.is_none() {
+                kill_process(Pid::from_child(process), signal)?;
+            }
+        }
+        for mut process in self.processes.drain(..) {
+            process.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Calls `work` while `member` is stopped by SIGSTOP, so that its files are as a crash would leave them.
+    pub(crate) fn while_paused<T>(&self, member: usize, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let pid = Pid::from_child(&self.processes[member]);
+        kill_process(pid, Signal::STOP)?;
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
+        let done = work();
+        kill_process(pid, Signal::CONT)?;
+        done
+    }
+
+    /// The data directory of `member`.
+    pub(crate) fn data_dir(&self, member: usize) -> PathBuf {
+        self.dir.path().join(format!("m{member}"))
+    }
+
+    /// Sends a request of a script to `member`, and returns the normalised answer.
+    pub(crate) async fn call(&mut self, member: usize, user: Option<&str>, request: &Request) -> Answer {
+        let mut localised = request.clone();
+        self.identities.localise(&mut localised);
+        let mut answer = localised.send(&self.channels[member], self.identities.token(user)).await;
+        self.identities.normalise(member, request, &mut answer);
+        answer
+    }
+
+    fn spawn(
+        &self,
+        setup: &Setup,
+        implementation: Implementation,
+        member: usize,
+        more_flags: &[String],
+    ) -> anyhow::Result<Child> {
         let hosts = &self.identities.hosts;
         let peers: Vec<String> = hosts.iter().enumerate().map(|(i, (_, peer))| format!("m{i}=http://{peer}")).collect();
         let (client, peer) = &hosts[member];
-        let path = |name: String| self.dir.path().join(name);
         let mut flags = vec![
             ("name", format!("m{member}")),
-            ("data-dir", path(format!("m{member}")).display().to_string()),
+            ("data-dir", self.data_dir(member).display().to_string()),
             ("listen-client-urls", format!("http://{client}")),
             ("advertise-client-urls", format!("http://{client}")),
             ("listen-peer-urls", format!("http://{peer}")),
@@ -97,12 +156,15 @@ impl Cluster {
             flags.push(("unsafe-no-fsync", "true".to_owned()));
         }
         let mut command = Command::new(binary);
-        command.args(flags.iter().map(|(name, value)| format!("--{name}={value}"))).stdin(Stdio::null());
+        command
+            .args(flags.iter().map(|(name, value)| format!("--{name}={value}")))
+            .args(more_flags)
+            .stdin(Stdio::null());
         // The flags alone configure the server.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
             command.env_remove(name);
         }
-        let log = File::create(path(format!("m{member}.log")))?;
+        let log = File::create(self.dir.path().join(format!("m{member}.log")))?;
         command.stdout(log.try_clone()?).stderr(log);
         command.spawn().with_context(|| format!("starting {}", binary.display()))
     }

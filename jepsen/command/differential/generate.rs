@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::rng::Rng;
 
+pub(crate) use self::auth::password;
 use crate::api::{Reply, Request};
 use crate::differential::op::{Op, Outcome};
 
@@ -117,6 +118,11 @@ impl Generator {
             }
         }
         self.next.pop_front().expect("it was just filled")
+    }
+
+    /// Whether the reference has authentication enabled.
+    pub(crate) fn is_auth_enabled(&self) -> bool {
+        self.enabled
     }
 
     /// Learns from what the reference answered.

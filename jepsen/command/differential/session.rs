@@ -194,11 +194,7 @@ impl Side {
         let Self { cluster, streams } = self;
         match op {
             Op::Call { member, user, request } => {
-                let token = cluster.identities.token(*user).map(str::to_owned);
-                let mut localised = request.clone();
-                cluster.identities.localise(&mut localised);
-                let mut answer = localised.send(&cluster.channels[*member], token.as_deref()).await;
-                cluster.identities.normalise(*member, request, &mut answer);
+                let answer = cluster.call(*member, *user, request).await;
                 if let (Request::Authenticate(asked), Ok(_)) = (request, &answer) {
                     wait_until_known(cluster, &asked.name).await;
                 }

@@ -130,6 +130,7 @@ impl Generator {
     }
 }
 
-fn password(name: &str) -> String {
+/// The password of a user in every script.
+pub(crate) fn password(name: &str) -> String {
     format!("{name}'s secret")
 }
