@@ -8,7 +8,7 @@ if [ "${1:-}" != --inside ]; then
   programs=$(realpath "${1:?usage: ci/nss.sh DIRECTORY}")
   tmp=$(mktemp -d)
   trap 'rm -rf "$tmp"' EXIT
-  timeout --signal KILL 300 unshare --net --mount --pid --fork --kill-child --mount-proc "$0" --inside "$programs" "$tmp"
+  timeout --foreground --signal KILL 300 unshare --net --mount --pid --fork --kill-child --mount-proc "$0" --inside "$programs" "$tmp"
   exit
 fi
 

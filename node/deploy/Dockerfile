@@ -16,7 +16,9 @@ RUN node/deploy/release.sh /release \
 FROM scratch
 COPY --from=build /image /
 ENV PATH=/usr/local/bin
-USER 65532:65532
+# The user is root, as in etcd's image, because kubeadm's manifest names no user and its keys are readable by root only.
+# To run without root, choose the user 65532, who owns /data.
+USER 0:0
 WORKDIR /data
 VOLUME /data
 EXPOSE 2379 2380

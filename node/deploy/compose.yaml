@@ -5,8 +5,6 @@
 #   docker compose -f node/deploy/compose.yaml exec a quoratectl member list
 x-member: &member
   image: quorate
-  # The keys in ./certs are for their owner alone, whoever that is.
-  user: "0:0"
   restart: on-failure
   stop_grace_period: 30s
   healthcheck:

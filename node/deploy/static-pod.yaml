@@ -33,7 +33,7 @@ spec:
     - --snapshot-count=10000
     - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     - --watch-progress-notify-interval=5s
-    image: quorate
+    image: registry.example.com/etcd:3.7.5-quorate
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 8
@@ -73,9 +73,6 @@ spec:
       initialDelaySeconds: 10
       periodSeconds: 10
       timeoutSeconds: 15
-    # As kubeadm's, the member owns files that only root may read.
-    securityContext:
-      runAsUser: 0
     volumeMounts:
     - mountPath: /var/lib/etcd
       name: etcd-data
