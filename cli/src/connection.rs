@@ -61,6 +61,9 @@ impl Channel {
         let preface = "error reading server preface";
         let (requests, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
+            // h2 derives its limit on unread small frames from this window. With the default, it closes the connection when
+            // the output of a watch is 13,000 events behind. The window of each stream still bounds memory.
+            .initial_connection_window_size(1 << 30)
             .keep_alive_interval(pings.interval)
             .keep_alive_timeout(pings.timeout)
             .handshake(TokioIo::new(socket))
