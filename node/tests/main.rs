@@ -12,6 +12,7 @@ mod discovery;
 mod etcd_flags;
 mod exclusion;
 mod gateway;
+mod honest;
 mod hostile;
 mod level;
 mod lifecycle;
@@ -28,10 +29,15 @@ mod start_scripts;
 mod takeover;
 mod three;
 mod tls;
+mod websocket;
 
 #[path = "support/authority.rs"]
 mod authority;
 #[path = "support/etcd.rs"]
 mod etcd;
+#[path = "support/http2.rs"]
+mod http2;
+#[path = "support/listening.rs"]
+mod listening;
 #[path = "support/process.rs"]
 mod process;

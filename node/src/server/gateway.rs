@@ -10,6 +10,7 @@ mod json;
 mod message;
 mod paths;
 mod split;
+pub(crate) mod websocket;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -64,11 +65,32 @@ static METHODS: LazyLock<BTreeMap<&str, MethodDescriptor>> = LazyLock::new(|| {
     paths::PATHS.iter().map(|(path, name)| (*path, method(name).expect("the API has every method"))).collect()
 });
 
+/// How the requests of a call arrive.
+#[derive(Clone, Copy)]
+enum Framing {
+    /// In the body of an HTTP request.
+    Http,
+    /// In WebSocket messages. They end only with the connection, so a call with one request does not wait for their end.
+    WebSocket,
+}
+
 impl Gateway {
-    async fn serve(&self, request: Request) -> Response {
+    async fn serve(self: Arc<Self>, request: Request) -> Response {
         if let Some(redirect) = fallback::redirect(request.method(), request.uri()) {
             return redirect;
         }
+        if websocket::is_requested(request.headers()) {
+            return websocket::accept(self, request);
+        }
+        self.call(request, Framing::Http).await
+    }
+
+    /// Returns the size limit for one request as JSON.
+    fn json_bytes_max(&self) -> usize {
+        self.message_bytes_max.saturating_mul(JSON_FACTOR_MAX)
+    }
+
+    async fn call(&self, request: Request, framing: Framing) -> Response {
         let path = request.uri().path();
         let path = path.strip_prefix("/v3beta/").or_else(|| path.strip_prefix("/v3/")).unwrap_or_default();
         let Some(method) = METHODS.get(path) else {
@@ -79,14 +101,14 @@ impl Gateway {
         }
         let answer = match (method.is_client_streaming(), method.is_server_streaming()) {
             (true, _) => self.stream(method, request).await,
-            (false, true) => self.server_stream(method, request).await,
-            (false, false) => self.unary(method, request).await,
+            (false, true) => self.server_stream(method, request, framing).await,
+            (false, false) => self.unary(method, request, framing).await,
         };
         answer.unwrap_or_else(|status| error_response(&status))
     }
 
-    async fn unary(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
-        let mut exchange = self.send_one(method, request).await?;
+    async fn unary(&self, method: &MethodDescriptor, request: Request, framing: Framing) -> Result<Response, Status> {
+        let mut exchange = self.send_one(method, request, framing).await?;
         let reply = exchange.next().await?.ok_or_else(|| Status::new(Code::Internal, "no reply"))?;
         // The status follows the reply.
         if let Some(status) = exchange.next().await.err() {
@@ -96,29 +118,50 @@ impl Gateway {
         Ok((HEADERS, body).into_response())
     }
 
-    async fn server_stream(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
-        let exchange = self.send_one(method, request).await?;
+    async fn server_stream(
+        &self,
+        method: &MethodDescriptor,
+        request: Request,
+        framing: Framing,
+    ) -> Result<Response, Status> {
+        let exchange = self.send_one(method, request, framing).await?;
         Ok(self.replies(method, exchange).await)
     }
 
     /// Sends the one message in the request's body. An empty body is a message with default fields.
-    async fn send_one(&self, method: &MethodDescriptor, request: Request) -> Result<Exchange, Status> {
-        let limit = self.message_bytes_max.saturating_mul(JSON_FACTOR_MAX);
+    async fn send_one(
+        &self,
+        method: &MethodDescriptor,
+        request: Request,
+        framing: Framing,
+    ) -> Result<Exchange, Status> {
         let (parts, body) = request.into_parts();
-        let body = Limited::new(body, limit).collect().await.map_err(|_| {
-            let text = format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
-            Status::new(Code::ResourceExhausted, text)
-        })?;
-        let message = json::decode(&method.input(), &body.to_bytes())?;
+        let message = match framing {
+            Framing::Http => {
+                let limit = self.json_bytes_max();
+                let body = Limited::new(body, limit).collect().await.map_err(|_| {
+                    let text =
+                        format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
+                    Status::new(Code::ResourceExhausted, text)
+                })?;
+                json::decode(&method.input(), &body.to_bytes())?
+            }
+            Framing::WebSocket => {
+                self.messages(method, body).next().await?.ok_or_else(|| Status::new(Code::Cancelled, "gone"))?
+            }
+        };
         let connection = parts.extensions.get::<ConnectionInfo>();
         Exchange::open(&self.grpc, method, &parts.headers, connection, exchange::frame(&message).into()).await
+    }
+
+    fn messages(&self, method: &MethodDescriptor, body: Body) -> Messages {
+        Messages { body, splitter: Splitter::new(self.json_bytes_max()), input: method.input() }
     }
 
     /// A call with a stream of messages: the body is one JSON object after the other.
     async fn stream(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
-        let limit = self.message_bytes_max.saturating_mul(JSON_FACTOR_MAX);
-        let mut messages = Messages { body, splitter: Splitter::new(limit), input: method.input() };
+        let mut messages = self.messages(method, body);
         // An error in the first message can still be the status of the response.
         let mut next = messages.next().await?;
         let (sender, frames) = mpsc::channel(1);

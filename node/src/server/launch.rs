@@ -216,7 +216,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let plain = ("http", http_listeners, http::plain_router(&server, &config.plain).into());
     for (traffic, listeners, routes) in [(traffic, client_listeners, routes), plain] {
         for (listener, security) in listeners {
-            let address = listener.address();
+            let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
             if security.is_plain() {
                 info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             } else {

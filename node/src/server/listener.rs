@@ -5,11 +5,14 @@
 mod cork;
 pub(crate) mod deadline;
 pub(crate) mod fallback;
+mod frame;
+mod normalize;
 mod opening;
 mod ping_limit;
 mod rejections;
 mod socket;
 mod streams;
+mod upgrade;
 mod wakeup;
 
 use std::convert::Infallible;
@@ -22,7 +25,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::Version;
+use axum::http::{Version, header};
 use axum::response::Response;
 use axum::routing::future::RouteFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -35,12 +38,14 @@ use tracing::warn;
 
 use self::cork::Corked;
 pub(crate) use self::fallback::{PLAIN, not_found};
+use self::normalize::Normalized;
 use self::ping_limit::PingLimit;
 use self::rejections::Rejections;
 use self::socket::Accepted;
 pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection, spawn_neighbour};
+pub(crate) use self::upgrade::Successor;
 use crate::server::fd_limits::ConnectionLimit;
 use crate::server::task;
 
@@ -67,6 +72,8 @@ pub struct Security {
     has_user_certs: bool,
     /// Whose port it is, for the log: `client` or `peer`.
     endpoint: &'static str,
+    /// Whether [`Tuning::client_ping_min`] applies to connections with TLS too.
+    limits_pings_over_tls: bool,
 }
 
 impl Security {
@@ -77,13 +84,21 @@ impl Security {
     #[must_use]
     pub fn new(tls: Option<Acceptor>, allows_plain: bool, has_user_certs: bool) -> Self {
         assert!(tls.is_some() || allows_plain, "a listener serves something");
-        Self { tls, allows_plain, has_user_certs, endpoint: "client" }
+        Self { tls, allows_plain, has_user_certs, endpoint: "client", limits_pings_over_tls: true }
     }
 
     /// Whose port it is, for the log: `client`, unless this says `peer`.
     #[must_use]
     pub fn on(self, endpoint: &'static str) -> Self {
         Self { endpoint, ..self }
+    }
+
+    /// Lets clients with TLS ping as often as they like if the port `serves_http`.
+    ///
+    /// etcd serves such connections with Go's net/http instead of grpc-go, and net/http does not limit pings.
+    #[must_use]
+    pub(crate) fn with_http(self, serves_http: bool) -> Self {
+        Self { limits_pings_over_tls: !serves_http, ..self }
     }
 
     /// Whether no connection is encrypted.
@@ -259,16 +274,18 @@ impl Connections {
         info: ConnectionInfo,
         name: Option<CommonName>,
     ) -> Result<(), Box<Rejected>> {
-        let service = Connection { routes: self.routes.clone(), info, name };
-        let stream = match self.ping_min {
+        let successor = Successor::default();
+        let service = Connection { routes: self.routes.clone(), info, name, successor: successor.clone() };
+        let stream = match self.ping_min.filter(|_| !info.is_secure || self.security.limits_pings_over_tls) {
             Some(interval) => Box::new(PingLimit::new(stream, interval)),
             None => stream,
         };
         let (stream, first_request) = opening::watched(stream);
         let streams = Streams::default();
         let builder = builder(&self.tuning, streams.clone());
-        let stream = Corked::new(stream);
-        let connection = stream.clone().run(Box::pin(builder.serve_connection(TokioIo::new(stream), service)));
+        let stream = Corked::new(Normalized::new(stream));
+        let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
+        let connection = stream.run(successor.after(http));
         tokio::select! {
             biased;
             // If the connection breaks, the client notices.
@@ -288,6 +305,12 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
     /// Tokens and certificates of proxies make headers long. (Go's limit)
     const HEADER_BYTES_MAX: u32 = 1 << 20;
     const HEADERS_MAX: usize = 1000;
+    /// Calls that were cancelled before h2 handed them over. h2 hands all calls over in each poll, and a cancelled call takes
+    /// at least 25 bytes, so no client reaches this limit.
+    const CANCELLED_MAX: usize = cork::READ_BYTES_MAX / 8;
+    /// Streams that h2 resets during the life of a connection. Honest clients cause this too: by data for a call that has
+    /// already failed, and by calls beyond `streams_max`. The limit bounds the resets queued for a client that does not read.
+    const RESETS_MAX: usize = 100_000;
     let mut builder = Builder::new(streams);
     builder
         .http2()
@@ -296,8 +319,8 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(tuning.streams_max)
         .max_header_list_size(HEADER_BYTES_MAX)
-        // Clients give up many calls at once when their own deadline passes. That must not end the connection.
-        .max_pending_accept_reset_streams(Some(1024))
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        .max_local_error_reset_streams(RESETS_MAX)
         .keep_alive_interval(tuning.ping_interval)
         .keep_alive_timeout(tuning.ping_timeout);
     builder
@@ -315,6 +338,7 @@ struct Connection {
     routes: Routes,
     info: ConnectionInfo,
     name: Option<CommonName>,
+    successor: Successor,
 }
 
 impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connection {
@@ -328,6 +352,9 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
             request.extensions_mut().insert(name.clone());
         }
         let is_http2 = request.version() == Version::HTTP_2;
+        if !is_http2 && request.headers().contains_key(header::UPGRADE) {
+            request.extensions_mut().insert(self.successor.clone());
+        }
         let mut router = if is_http2 { self.routes.http2.clone() } else { self.routes.http1.clone() };
         match deadline::timeout(request.headers()) {
             None => match deadline::refuse_malformed(request.headers()) {

@@ -10,6 +10,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 
 use super::drain::DrainedBody;
+use crate::server::gateway::websocket;
 use crate::server::listener::ConnectionInfo;
 
 /// Which origins and host names are accepted; `*` stands for all.
@@ -39,6 +40,10 @@ async fn check(State(access): State<Arc<BrowserAccess>>, request: Request, next:
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
     }
     let origin = access.origin(&request);
+    // Browsers do not apply CORS to WebSocket, so the server must refuse the page itself.
+    if origin.is_none() && websocket::is_requested(request.headers()) && is_cross_origin(&request) {
+        return (StatusCode::FORBIDDEN, "this origin may not open a WebSocket: add it to --cors\n").into_response();
+    }
     let mut response =
         if request.method() == Method::OPTIONS { StatusCode::OK.into_response() } else { next.run(request).await };
     if let Some(origin) = origin {
@@ -67,6 +72,16 @@ impl BrowserAccess {
         let origin = request.headers().get(header::ORIGIN)?;
         self.origins.iter().any(|it| it.as_bytes() == origin.as_bytes()).then(|| origin.clone())
     }
+}
+
+/// Returns whether the request names an origin other than this server.
+fn is_cross_origin(request: &Request) -> bool {
+    let text = |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let Some(origin) = text(header::ORIGIN) else { return false };
+    origin
+        .split_once("://")
+        .zip(text(header::HOST))
+        .is_none_or(|((_, origin), host)| !origin.eq_ignore_ascii_case(&host))
 }
 
 /// The name by which the client calls this server, without the port.

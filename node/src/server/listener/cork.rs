@@ -1,6 +1,9 @@
 //! Sends what a connection writes during one poll in one system call. (like `TCP_CORK`, without the calls that it takes)
 //!
 //! h2 writes and flushes each frame of 256 bytes or more by itself: every answer with a value, and every event.
+//!
+//! Each poll also reads a bounded amount. h2 reads until the socket is empty before it hands any call over, so a burst of calls
+//! would otherwise pile up in h2 until it closed the connection.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -12,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// So many bytes are sent without waiting for the end of the poll. No more are kept for a client that does not read.
 const BYTES_MAX: usize = 64 << 10;
+/// A poll starts no further read once it has read this many bytes.
+pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 
 /// A stream that is flushed by [`Corked::run`], and not by its writer. Clones are the same stream.
 pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
@@ -19,6 +24,8 @@ pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
 struct Buffered<S> {
     stream: S,
     unsent: Vec<u8>,
+    /// Bytes read during the current poll.
+    read: usize,
 }
 
 impl<S> Clone for Corked<S> {
@@ -29,7 +36,7 @@ impl<S> Clone for Corked<S> {
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self(Arc::new(Mutex::new(Buffered { stream, unsent: Vec::new() })))
+        Self(Arc::new(Mutex::new(Buffered { stream, unsent: Vec::new(), read: 0 })))
     }
 
     /// Runs `writer`, and flushes whenever that waits or ends. Ends with it, or when the stream breaks.
@@ -37,7 +44,11 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         let mut writer = pin!(writer);
         poll_fn(|context| {
             let ended = writer.as_mut().poll(context).map(drop);
-            match self.lock().poll_flush(context) {
+            let mut buffered = self.lock();
+            if std::mem::take(&mut buffered.read) >= READ_BYTES_MAX {
+                context.waker().wake_by_ref(); // Reading continues in the next poll.
+            }
+            match buffered.poll_flush(context) {
                 Poll::Ready(Err(_)) => Poll::Ready(()),
                 // A writer that waits for room is woken by the stream, which has made that room since.
                 _ => ended,
@@ -71,7 +82,14 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.lock().stream).poll_read(context, into)
+        let mut buffered = self.lock();
+        if buffered.read >= READ_BYTES_MAX {
+            return Poll::Pending;
+        }
+        let before = into.filled().len();
+        ready!(Pin::new(&mut buffered.stream).poll_read(context, into))?;
+        buffered.read += into.filled().len() - before;
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio_util::io::InspectReader;
 
 use super::Stream;
-use super::ping_limit::PREFACE;
+use super::frame::{HEADER_BYTES, PREFACE};
 
 /// How long a client may take for the header of its first request, or to open HTTP/2.
 ///
@@ -34,7 +34,7 @@ struct Head {
 
 impl Head {
     /// The preface, and the header of the frame SETTINGS that belongs to it.
-    const HTTP2_BYTES: usize = PREFACE.len() + 9;
+    const HTTP2_BYTES: usize = PREFACE.len() + HEADER_BYTES;
 
     /// Whether it is complete with `bytes`.
     fn ends_in(&mut self, bytes: &[u8]) -> bool {

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// What an HTTP/2 client sends first.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use super::frame::{ACK, DATA, END_STREAM, HEADER_BYTES, HEADERS, Header, PING, PREFACE, RST_STREAM};
+
 /// The least time between pings of a client without open streams. (grpc-go: defaultPingTimeout)
 const IDLE_MIN: Duration = Duration::from_secs(7200);
 /// How many pings may come too early. (grpc-go: maxPingStrikes)
@@ -48,28 +48,13 @@ enum Received {
     Other,
 }
 
-/// A frame's header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Header {
-    kind: u8,
-    flags: u8,
-    stream: u32,
-}
-
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const PING: u8 = 6;
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
-
 /// GOAWAY with ENHANCE_YOUR_CALM. When grpc-go reads this text, it doubles its interval.
 const GOAWAY: &[u8] = b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
 
 /// Finds the frames' headers in a stream of bytes.
 #[derive(Default)]
 struct Frames {
-    header: [u8; 9],
+    header: [u8; HEADER_BYTES],
     /// Bytes of `header` that have been read.
     have: usize,
     /// Bytes of the payload that have not been read yet.
@@ -95,10 +80,9 @@ impl Frames {
             self.have += taken;
             bytes = &bytes[taken..];
             if self.have == self.header.len() {
-                let [a, b, c, kind, flags, stream @ ..] = self.header;
-                self.have = 0;
-                self.skip = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-                found(Header { kind, flags, stream: u32::from_be_bytes(stream) & 0x7fff_ffff });
+                let header = Header::decode(self.header);
+                (self.have, self.skip) = (0, header.length);
+                found(header);
             }
         }
     }
@@ -272,11 +256,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-
-    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-    }
+    use crate::server::listener::frame::frame;
 
     fn limited(min_interval: Duration) -> PingLimit<()> {
         let mut limited = PingLimit::new((), min_interval);
