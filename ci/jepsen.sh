@@ -3,6 +3,8 @@
 #   ci/jepsen.sh [FLAGS]              five minutes of everything; all members must serve 20 s after each fault, also on a busy machine
 #   ci/jepsen.sh pairs [FLAGS]        every fault with every workload: four hours, of ten clusters together; 5 s after each fault
 #   ci/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three; 5 s after each
+#   ci/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication; 20 s
+#   ci/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD; 20 s
 # FLAGS are those of `quorate-jepsen run`. MINUTES=n: another time. QUORATE_BIN=path: another server.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -16,20 +18,20 @@ if [ "${QUORATE_CI:-}" = 1 ] && ! { command -v faketime && command -v ip && comm
 fi
 
 # run NAME [FLAGS]: one cluster, with a folder and a seed of its own.
-seed=${JEPSEN_SEED:-1}
+seed=${JEPSEN_SEED:-1} server=${QUORATE_BIN:-$target/release/quorate}
 run() {
   local dir=$target/jepsen-$1
   rm -rf "$dir"
-  "$target/release/quorate-jepsen" run --server "${QUORATE_BIN:-$target/release/quorate}" --seed "$seed" --dir "$dir" "${@:2}"
+  "$target/release/quorate-jepsen" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
 }
 
 # start NAME [FLAGS]: likewise, beside others. Most of the time they wait for elections, so few cores are enough for all.
-jobs=() logs=()
+jobs=() logs=() recovery_max=5s
 start() {
   logs+=("$target/jepsen-$1.log")
   # By default so light a load would never write a table, cut the log, or need a snapshot to catch up.
   [[ " $* " == *' -- '* ]] || set -- "$@" -- --snapshot-count 200 --snapshot-catchup-entries 50
-  run "$1" --recovery-max 5s "${@:2}" >"${logs[-1]}" 2>&1 &
+  run "$1" --recovery-max "$recovery_max" "${@:2}" >"${logs[-1]}" 2>&1 &
   jobs+=($!) seed=$((seed + 1))
 }
 
@@ -58,17 +60,39 @@ case ${1:-} in
     start cuts-3-all --nemesis power-cut-all --faults 500 "${cuts[@]}" "${@:2}"
     finish
     ;;
+  routes)
+    # A proxy pauses between its attempts to reconnect.
+    recovery_max=20s load=(--time "${MINUTES:-20}m" --rate 200)
+    start auth --auth "${load[@]}" "${@:2}"
+    for via in grpc-proxy json-gateway; do
+      start "$via" --via "$via" "${load[@]}" "${@:2}"
+      start "$via-auth" --via "$via" --auth "${load[@]}" "${@:2}"
+    done
+    finish
+    ;;
+  mixed)
+    old=${2:?name the older server} recovery_max=20s load=(--time "${MINUTES:-5}m" --rate 500)
+    start one-old --server "$server" --server "$old" "${load[@]}" "${@:3}"
+    start two-old --server "$old" --server "$old" "${load[@]}" "${@:3}"
+    finish
+    ;;
   *)
     # Network namespaces need rights that not every machine gives.
     network=proxies
     if { ip link add qj-try type bridge && ip link delete qj-try && nft list tables; } >/dev/null 2>&1; then
       network=namespaces
     fi
-    # share MEMBERS TENTHS [FLAGS]
-    share() { run "$1" --nodes "$1" --time $((${MINUTES:-5} * 6 * $2))s --recovery-max 20s "${@:3}"; }
-    share 3 4 "$@"
-    share 3 3 --network "$network" "$@"
-    share 1 2 "$@"
-    share 5 1 "$@"
+    # share NAME TENTHS [FLAGS]: a part of the time. Each seed begins with other faults.
+    share() {
+      run "$1" --time $((${MINUTES:-5} * 6 * $2))s --recovery-max 20s "${@:3}"
+      seed=$((seed + 1))
+    }
+    share 3 3 "$@"
+    share 3-auth 2 --network "$network" --auth "$@"
+    share 1 1 --nodes 1 "$@"
+    share 5 1 --nodes 5 "$@"
+    share grpc-proxy 1 --via grpc-proxy "$@"
+    share grpc-proxy-auth 1 --via grpc-proxy --auth "$@"
+    share json-gateway-auth 1 --via json-gateway --auth "$@"
     ;;
 esac

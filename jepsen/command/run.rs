@@ -1,12 +1,17 @@
 //! `quorate-jepsen run`: clients and faults on a cluster of real servers, and a verdict on everything they were answered.
 
+mod auth;
 mod certificates;
 mod client;
 mod cluster;
+mod connection;
 mod disk;
+mod gateway;
 mod measure;
 mod nemesis;
 mod network;
+mod process;
+mod proxy;
 mod recorder;
 mod report;
 mod rot;
@@ -17,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rng::Rng;
@@ -26,6 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use self::auth::Session;
 use self::client::Client;
 use self::cluster::{Cluster, Tools};
 use self::nemesis::{Episode, Fault};
@@ -37,9 +43,16 @@ use self::workload::Workload;
 /// The flags of `quorate-jepsen run`.
 #[derive(Debug, Args)]
 pub(crate) struct Flags {
-    /// The server to test: quorate, etcd, or any other with etcd's flags and API
-    #[arg(long, env = "QUORATE_BIN", value_name = "PROGRAM")]
-    server: PathBuf,
+    /// The server to test: quorate, etcd, or any other with etcd's flags and API. If given several times, the members run
+    /// these programs in turn, and a new member runs the program of the one that it replaces
+    #[arg(long, env = "QUORATE_BIN", value_name = "PROGRAM", required = true)]
+    server: Vec<PathBuf>,
+    /// How clients reach the cluster
+    #[arg(long, value_enum, default_value = "members")]
+    via: Via,
+    /// Enable authentication. Clients log in, and the run fails if a client without permission is ever served
+    #[arg(long)]
+    auth: bool,
     /// Members of the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: u8,
@@ -84,6 +97,17 @@ pub(crate) struct Flags {
     server_flags: Vec<String>,
 }
 
+/// How clients reach the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Via {
+    /// gRPC, directly to the members
+    Members,
+    /// gRPC, through two processes of `grpc-proxy start`
+    GrpcProxy,
+    /// JSON over HTTP, to the members. Every second stream uses WebSocket
+    JsonGateway,
+}
+
 /// A number of milliseconds, seconds, minutes or hours.
 fn duration(text: &str) -> Result<Duration, String> {
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -103,13 +127,16 @@ fn duration(text: &str) -> Result<Duration, String> {
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let nodes = usize::from(flags.nodes);
     let workloads = all_unless_named(&flags.workload, |_| true);
-    let faketime = cluster::faketime(&flags.server);
+    let programs = &flags.server;
+    anyhow::ensure!(programs.len() <= nodes, "--server is given {} times for {nodes} members", programs.len());
+    let faketime = programs.iter().map(|program| cluster::faketime(program)).reduce(Option::and).flatten();
     let has_disks = disk::is_possible();
     let is_possible = |fault: &Fault| {
         fault.is_possible(nodes)
             && (*fault != Fault::Clock || faketime.is_some())
             && (!fault.needs_disk() || has_disks)
             && (*fault != Fault::Slow || flags.network == Kind::Proxies)
+            && (*fault != Fault::KillProxy || flags.via == Via::GrpcProxy)
     };
     let faults = if flags.calm { Vec::new() } else { all_unless_named(&flags.nemesis, is_possible) };
     if let Some(fault) = faults.iter().find(|fault| !is_possible(fault)) {
@@ -117,6 +144,8 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     }
     let tools = Tools {
         network: flags.network,
+        via: flags.via,
+        auth: flags.auth,
         faketime: faketime.filter(|_| faults.contains(&Fault::Clock)),
         disks: faults.iter().any(|fault| fault.needs_disk()),
         certificates: faults.contains(&Fault::Certificates),
@@ -125,7 +154,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     anyhow::ensure!(!flags.dir.exists(), "{} exists: remove it or name another --dir", flags.dir.display());
     let (mut interrupted, servers) = (std::pin::pin!(interrupted()?), flags.dir.join("servers"));
     let mut cluster = tokio::select! {
-        cluster = Cluster::start(&flags.server, nodes, &servers, tools) => cluster?,
+        cluster = Cluster::start(programs, nodes, &servers, tools) => cluster?,
         () = &mut interrupted => anyhow::bail!("interrupted"),
     };
     let anomaly_found = Arc::new(Notify::new());
@@ -133,20 +162,25 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let (recorder, judge) = Recorder::start(&flags.dir.join("history.txt"), move || alarm.notify_one())?;
 
     let rng = Rng::new(flags.seed);
-    let client = |number| Client::new(number, rng.split(number), Arc::clone(&recorder), Arc::clone(&cluster.channels));
+    let client = |number, user| {
+        let mut client = Client::new(number, rng.split(number), Arc::clone(&recorder), Arc::clone(&cluster.routes));
+        client.session = flags.auth.then(|| Session::new(user));
+        client
+    };
     let (mut writers, mut watchers) = (JoinSet::new(), JoinSet::new());
     for (number, workload) in (1..=flags.clients.into()).zip(workloads.iter().cycle()) {
         if *workload == Workload::Watch {
-            watchers.spawn(workload::watch::run(client(number)));
+            watchers.spawn(workload::watch::run(client(number, auth::ROOT)));
         }
-        let mut writer = client(number);
+        let mut writer = client(number, auth::WRITER);
         writer.pause = flags.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(flags.clients.into()) / rate);
         writers.spawn(workload.run(writer));
     }
     if watchers.is_empty() {
-        watchers.spawn(workload::watch::observe(client(u64::from(flags.clients) + 1)));
+        watchers.spawn(workload::watch::observe(client(u64::from(flags.clients) + 1, auth::WRITER)));
     }
-    let (mut operator, mut episodes, progress) = (client(0), Vec::new(), progress(flags.time));
+    let outsider = auth::try_without_permission(client(u64::from(flags.clients) + 2, auth::WRITER));
+    let (mut operator, mut episodes, progress) = (client(0, auth::ROOT), Vec::new(), progress(flags.time));
     let test = async {
         inflict(flags, &faults, &mut cluster, &mut operator, &mut episodes, &progress).await?;
         writers.shutdown().await;
@@ -155,6 +189,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     // Only a run that came to its end can tell what watchers should have received.
     let ended = tokio::select! {
         ended = test => ended.map(|()| true),
+        breach = outsider, if flags.auth => Err(breach),
         () = show(&progress, &recorder) => Ok(false),
         () = anomaly_found.notified() => Ok(false),
         () = interrupted => Ok(false),
@@ -166,7 +201,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     recorder.close(matches!(ended, Ok(true)));
     let judgement = tokio::task::spawn_blocking(|| judge.join()).await?.expect("the judge does not panic")?;
     let report = Report {
-        title: format!("{} members of {}", nodes, flags.server.display()),
+        title: title(flags),
         workloads: workloads.iter().map(name_of).collect(),
         episodes,
         measurements,
@@ -180,7 +215,14 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     Ok(report.is_good())
 }
 
-fn all_unless_named<T: clap::ValueEnum + Clone>(named: &[T], is_possible: impl Fn(&T) -> bool) -> Vec<T> {
+fn title(flags: &Flags) -> String {
+    let programs: Vec<_> = flags.server.iter().map(|program| program.display().to_string()).collect();
+    let via = if flags.via == Via::Members { String::new() } else { format!(", via {}", name_of(&flags.via)) };
+    let auth = if flags.auth { ", with authentication" } else { "" };
+    format!("{} members of {}{via}{auth}", flags.nodes, programs.join(", "))
+}
+
+fn all_unless_named<T: ValueEnum + Clone>(named: &[T], is_possible: impl Fn(&T) -> bool) -> Vec<T> {
     if named.is_empty() {
         T::value_variants().iter().filter(|it| is_possible(it)).cloned().collect()
     } else {
@@ -188,7 +230,7 @@ fn all_unless_named<T: clap::ValueEnum + Clone>(named: &[T], is_possible: impl F
     }
 }
 
-fn name_of(value: &impl clap::ValueEnum) -> String {
+fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
@@ -254,7 +296,7 @@ async fn conclude(cluster: &Cluster, operator: &mut Client, watchers: &mut JoinS
     let calls = async {
         while operator.put(workload::LAST_KEY, String::new(), None).await.is_err() {}
         for number in cluster.numbers() {
-            operator.channels = Arc::new(vec![(number, cluster.channel(number))].into());
+            operator.routes = Arc::new(vec![(format!("m{number}"), cluster.connection(number).route)].into());
             operator.disconnect();
             while operator.execute(Op::Range(RangeRequest::new(KeyRange::From("\0".into())))).await.is_err() {}
         }

@@ -2,28 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Child;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
+use quorate_core::rng::Rng;
 use rustix::process::{Pid, Signal, kill_process};
-use tonic::transport::{Channel, Endpoint};
 
+use crate::run::auth::{self, Session};
 use crate::run::certificates::Authority;
-use crate::run::client::{Channels, ask};
+use crate::run::client::Routes;
+use crate::run::connection::{Connection, Route};
 use crate::run::disk::Disk;
+use crate::run::gateway::Gateway;
 use crate::run::network::{Addresses, Kind, Network};
+use crate::run::proxy::Proxy;
+use crate::run::{Via, process};
 
 /// How long a single question to a member may take.
 const ASK: Duration = Duration::from_millis(500);
+/// How long the servers of a new cluster may take until they serve.
+const START_MAX: Duration = Duration::from_secs(60);
+/// The number of gRPC proxies. With two, each one sees writes that did not pass through it.
+const PROXIES: usize = 2;
 
 /// What some faults need. It costs speed, so there is only what they ask for.
 #[derive(Clone, Debug)]
 pub(crate) struct Tools {
     pub(crate) network: Kind,
+    pub(crate) via: Via,
+    /// Whether authentication is enabled.
+    pub(crate) auth: bool,
     /// libfaketime, to make clocks wrong.
     pub(crate) faketime: Option<PathBuf>,
     /// Disks that can fail.
@@ -37,7 +49,6 @@ pub(crate) struct Tools {
 /// The members of one cluster. Dropping it kills them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    binary: PathBuf,
     dir: PathBuf,
     members: BTreeMap<usize, Member>,
     /// The next member's number: none is used again.
@@ -48,24 +59,28 @@ pub(crate) struct Cluster {
     disks: BTreeMap<usize, Disk>,
     authority: Option<Authority>,
     /// What clients use.
-    pub(crate) channels: Channels,
+    pub(crate) routes: Routes,
+    proxies: Vec<Proxy>,
+    /// The session for the cluster's own calls, once authentication is enabled.
+    root: Option<Arc<Session>>,
 }
 
 #[derive(Debug)]
 struct Member {
     child: Option<Child>,
+    program: PathBuf,
     addresses: Addresses,
-    channel: Channel,
+    route: Route,
     /// The flags that differ between the first members and later ones.
     initial: [String; 2],
 }
 
 impl Cluster {
-    /// Starts `count` members of `binary` with their data and logs in `dir`, and waits until they serve.
-    pub(crate) async fn start(binary: &Path, count: usize, dir: &Path, tools: Tools) -> anyhow::Result<Cluster> {
+    /// Starts `count` members with their data and logs in `dir`, and waits until they serve. Members and proxies
+    /// take their programs from `programs` in turn.
+    pub(crate) async fn start(programs: &[PathBuf], count: usize, dir: &Path, tools: Tools) -> anyhow::Result<Cluster> {
         fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
         let mut cluster = Cluster {
-            binary: binary.to_owned(),
             dir: dir.to_owned(),
             members: BTreeMap::new(),
             next: 0,
@@ -73,10 +88,12 @@ impl Cluster {
             authority: tools.certificates.then(|| Authority::new(dir)).transpose()?,
             tools,
             disks: BTreeMap::new(),
-            channels: Channels::default(),
+            routes: Routes::default(),
+            proxies: Vec::new(),
+            root: None,
         };
-        for _ in 0..count {
-            cluster.prepare().await?;
+        for program in programs.iter().cycle().take(count) {
+            cluster.prepare(program.clone()).await?;
         }
         let initial = cluster.peers(0..count);
         for number in 0..count {
@@ -84,27 +101,47 @@ impl Cluster {
             cluster.spawn(number)?;
         }
         for number in 0..count {
-            cluster.wait_until_serving(number, Duration::from_secs(60)).await?;
+            cluster.wait_until_serving(number, START_MAX).await?;
+        }
+        if cluster.tools.auth {
+            auth::enable(&cluster.connection(0)).await?;
+            cluster.root = Some(Session::new(auth::ROOT));
+            // After a linearizable read, a member knows that authentication is enabled.
+            for number in 0..count {
+                cluster.wait_until_serving(number, START_MAX).await?;
+            }
+        }
+        if cluster.tools.via == Via::GrpcProxy {
+            for (number, program) in programs.iter().cycle().take(PROXIES).enumerate() {
+                let proxy = Proxy::new(number, program, dir)?;
+                cluster.routes.lock().expect("no holder panics").push((proxy.name.clone(), proxy.route.clone()));
+                cluster.proxies.push(proxy);
+            }
+            cluster.restart_proxies()?;
+            cluster.wait_for_proxies(START_MAX).await?;
         }
         Ok(cluster)
     }
 
     /// Gives a new member all it needs to start; its number.
-    async fn prepare(&mut self) -> anyhow::Result<usize> {
+    async fn prepare(&mut self, program: PathBuf) -> anyhow::Result<usize> {
         let number = self.next;
         self.next += 1;
         let addresses = self.network.add(number).await?;
-        let endpoint =
-            Endpoint::from_shared(format!("http://{}", addresses.client))?.connect_timeout(Duration::from_secs(1));
-        let channel = endpoint.connect_lazy();
-        self.channels.lock().expect("no holder panics").push((number, channel.clone()));
+        let route = Route::grpc(&addresses.client)?;
+        let for_clients = match self.tools.via {
+            Via::Members => Some(route.clone()),
+            Via::JsonGateway => Some(Route::Json(Arc::new(Gateway::new(&addresses.client)))),
+            Via::GrpcProxy => None,
+        };
+        self.routes.lock().expect("no holder panics").extend(for_clients.map(|route| (format!("m{number}"), route)));
         if self.tools.disks {
             self.disks.insert(number, Disk::mount(&self.dir.join(format!("m{number}")))?);
         }
         if let Some(authority) = &mut self.authority {
             authority.issue(number, &addresses.peer)?;
         }
-        let member = Member { child: None, addresses, channel, initial: Default::default() };
+        let member = Member { child: None, program, addresses, route, initial: Default::default() };
         self.members.insert(number, member);
         Ok(number)
     }
@@ -132,14 +169,20 @@ impl Cluster {
         self.members.keys().copied().collect()
     }
 
-    pub(crate) fn channel(&self, number: usize) -> Channel {
-        self.members[&number].channel.clone()
+    /// Returns a direct gRPC connection to a member, as root if authentication is enabled.
+    pub(crate) fn connection(&self, number: usize) -> Connection {
+        Connection { route: self.members[&number].route.clone(), session: self.root.clone() }
+    }
+
+    /// Returns the program that a member runs.
+    pub(crate) fn program(&self, number: usize) -> PathBuf {
+        self.members[&number].program.clone()
     }
 
     /// Starts a member that is down.
     pub(crate) fn spawn(&mut self, number: usize) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(self.dir.join(format!("m{number}.log")))?;
-        let (binary, token) = (self.binary.clone(), self.dir.display().to_string());
+        let token = self.dir.display().to_string();
         let member = &self.members[&number];
         let [initial_cluster, initial_state] = member.initial.clone();
         let flags = [
@@ -154,23 +197,18 @@ impl Cluster {
             ("initial-cluster-state", initial_state),
             ("log-level", "info".to_owned()),
         ];
-        let mut command = self.network.command(number, &binary);
-        command.args(flags.map(|(name, value)| format!("--{name}={value}"))).stdin(Stdio::null());
+        let mut command = self.network.command(number, &member.program);
+        command.args(flags.map(|(name, value)| format!("--{name}={value}")));
         command.args(self.authority.iter().flat_map(|authority| authority.flags(number)));
-        // Ctrl-C is for this program alone: a member that ended by it would seem to have failed.
-        command.args(&self.tools.server_flags).process_group(0);
-        // The flags alone configure the server.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
-            command.env_remove(name);
-        }
+        // Every client logs in again after a restart, and the default cost would take most of the CPU time.
+        command.args(self.tools.auth.then_some("--bcrypt-cost=4")).args(&self.tools.server_flags);
         if let Some(library) = &self.tools.faketime {
             // The monotonic clock stays right: the kernel's never jumps.
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock_file(number));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
             self.set_clock(number, "+0")?;
         }
-        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        let child = child.with_context(|| format!("starting {}", binary.display()))?;
+        let child = process::spawn(command, log)?;
         let process = child.id();
         self.member(number).child = Some(child);
         self.network.started(number, process);
@@ -250,8 +288,9 @@ impl Cluster {
         }
     }
 
-    /// Fails if a member has ended by itself.
+    /// Fails if a member or a proxy has exited by itself.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
+        self.proxies.iter_mut().try_for_each(Proxy::check_running)?;
         for (number, member) in &mut self.members {
             if let Some(child) = &mut member.child
                 && let Some(status) = child.try_wait()?
@@ -265,39 +304,60 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fails unless a member answers a write and a linearizable read. The write deletes a key that does not exist, so it
-    /// goes through the log and makes no revision.
+    /// Fails unless a member answers a write and a linearizable read.
     pub(crate) async fn probe(&self, number: usize) -> anyhow::Result<()> {
-        let write = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
-        ask::<_, ()>(self.channel(number), "/etcdserverpb.KV/DeleteRange", write, ASK).await?;
-        let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
-        ask(self.channel(number), "/etcdserverpb.KV/Range", read, ASK).await
+        probe(&self.connection(number)).await
     }
 
     /// Waits until a member answers [`Cluster::probe`].
     pub(crate) async fn wait_until_serving(&mut self, number: usize, limit: Duration) -> anyhow::Result<()> {
+        self.wait_for(&format!("m{number}"), self.connection(number), limit).await
+    }
+
+    /// Waits until every proxy answers a write and a linearizable read.
+    pub(crate) async fn wait_for_proxies(&mut self, limit: Duration) -> anyhow::Result<()> {
+        for number in 0..self.proxies.len() {
+            let Proxy { name, route, .. } = &self.proxies[number];
+            self.wait_for(&name.clone(), Connection { route: route.clone(), session: self.root.clone() }, limit)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for(&mut self, name: &str, server: Connection, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let Err(error) = self.probe(number).await else { return Ok(()) };
+            let Err(error) = probe(&server).await else { return Ok(()) };
             self.check_running()?;
             if began.elapsed() > limit {
-                bail!("m{number} does not serve {} s after it could: {error:#}", limit.as_secs());
+                bail!("{name} does not serve {} s after it could: {error:#}", limit.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
+    /// Kills a random proxy and starts it again. Returns its name.
+    pub(crate) fn restart_proxy(&mut self, rng: &mut Rng) -> anyhow::Result<&str> {
+        let (endpoints, number) = (self.endpoints(), rng.below(self.proxies.len() as u64) as usize);
+        self.proxies[number].restart(&endpoints)?;
+        Ok(&self.proxies[number].name)
+    }
+
+    /// Starts all proxies with the present members. A proxy has no token, so it cannot always list the members itself.
+    fn restart_proxies(&mut self) -> anyhow::Result<()> {
+        let endpoints = self.endpoints();
+        self.proxies.iter_mut().try_for_each(|proxy| proxy.restart(&endpoints))
+    }
+
+    fn endpoints(&self) -> String {
+        self.members.values().map(|member| member.addresses.client.as_str()).collect::<Vec<_>>().join(",")
+    }
+
     /// The leader, according to the members that answer.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let (mut ids, mut leader) = (BTreeMap::new(), (0, 0));
-        for (&number, member) in &self.members {
-            let asked = ask::<_, pb::StatusResponse>(
-                member.channel.clone(),
-                "/etcdserverpb.Maintenance/Status",
-                pb::StatusRequest {},
-                ASK,
-            );
-            let Ok(status) = asked.await else { continue };
+        for number in self.numbers() {
+            let Ok(status) = self.status(number, ASK).await else { continue };
             ids.insert(status.header.as_ref().map_or(0, |header| header.member_id), number);
             leader = leader.max((status.raft_term, status.leader));
         }
@@ -306,15 +366,17 @@ impl Cluster {
 
     /// A member's ID, as the cluster knows it.
     pub(crate) async fn id(&self, number: usize) -> anyhow::Result<u64> {
-        let path = "/etcdserverpb.Maintenance/Status";
-        let status: pb::StatusResponse = ask(self.channel(number), path, pb::StatusRequest {}, 10 * ASK).await?;
-        Ok(status.header.unwrap_or_default().member_id)
+        Ok(self.status(number, 10 * ASK).await?.header.unwrap_or_default().member_id)
     }
 
-    /// Adds a member with an empty disk and starts it. Returns its number.
-    pub(crate) async fn add(&mut self) -> anyhow::Result<usize> {
+    async fn status(&self, number: usize, timeout: Duration) -> anyhow::Result<pb::StatusResponse> {
+        self.connection(number).ask("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}, timeout).await
+    }
+
+    /// Adds a member that runs `program` on an empty disk, and starts it. Returns its number.
+    pub(crate) async fn add(&mut self, program: PathBuf) -> anyhow::Result<usize> {
         let old = self.numbers();
-        let number = self.prepare().await?;
+        let number = self.prepare(program).await?;
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![self.peer_url(&self.members[&number].addresses.advertised)],
             is_learner: false,
@@ -326,13 +388,14 @@ impl Cluster {
             self.wait_until_serving(other, Duration::from_secs(60)).await?;
         }
         self.spawn(number)?;
+        self.restart_proxies()?;
         Ok(number)
     }
 
     /// Removes the member with this number and [ID](Cluster::id), and its data.
     pub(crate) async fn remove(&mut self, number: usize, id: u64) -> anyhow::Result<()> {
         let request = pb::MemberRemoveRequest { id };
-        self.channels.lock().expect("no holder panics").retain(|(other, _)| *other != number);
+        self.routes.lock().expect("no holder panics").retain(|(name, _)| *name != format!("m{number}"));
         let others: Vec<usize> = self.numbers().into_iter().filter(|other| *other != number).collect();
         self.change(&others, "/etcdserverpb.Cluster/MemberRemove", &request).await?;
         self.kill(number);
@@ -351,7 +414,7 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         let mut last = None;
         for number in members.iter().cycle().take(10 * members.len()) {
-            let asked = ask::<_, ()>(self.channel(*number), path, request.clone(), 10 * ASK).await;
+            let asked = self.connection(*number).ask::<()>(path, request.clone(), 10 * ASK).await;
             let Err(error) = asked else { return Ok(()) };
             // An earlier request, whose answer was lost, has taken effect.
             let done = ["etcdserver: Peer URLs already exists", "etcdserver: member not found"];
@@ -363,6 +426,15 @@ impl Cluster {
         }
         Err(last.map_or_else(|| anyhow::anyhow!("there is no member to ask"), |error| error.context(path)))
     }
+}
+
+/// Fails unless `server` answers a write and a linearizable read. The write deletes a key that does not exist, so it goes
+/// through the log and makes no revision.
+async fn probe(server: &Connection) -> anyhow::Result<()> {
+    let write = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
+    server.ask::<()>("/etcdserverpb.KV/DeleteRange", write, ASK).await?;
+    let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
+    server.ask("/etcdserverpb.KV/Range", read, ASK).await
 }
 
 /// libfaketime, if it is installed and can change the clock of `binary`: one that is linked statically does not load it,

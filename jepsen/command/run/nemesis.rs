@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use futures_util::StreamExt as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
 use quorate_jepsen::history::Op;
+use quorate_jepsen::wire;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::run::client::{Client, ask};
+use crate::run::client::Client;
 use crate::run::cluster::Cluster;
 use crate::run::network::{Link, Links};
 use crate::run::rot;
@@ -62,6 +64,8 @@ pub(crate) enum Fault {
     DiskFull,
     /// A member's disk fails to sync
     SyncFails,
+    /// Kill a gRPC proxy with SIGKILL and start it again. Needs --via grpc-proxy
+    KillProxy,
 }
 
 /// A fault that has ended.
@@ -114,6 +118,7 @@ impl Fault {
         for number in cluster.numbers() {
             cluster.wait_until_serving(number, RECOVERY_MAX).await?;
         }
+        cluster.wait_for_proxies(RECOVERY_MAX).await?;
         Ok(Episode { fault: self, text, from, to, recovery: ended.elapsed() })
     }
 
@@ -204,7 +209,7 @@ impl Fault {
             Self::Defragment => {
                 for &number in &members {
                     let path = "/etcdserverpb.Maintenance/Defragment";
-                    ask::<_, ()>(cluster.channel(number), path, pb::DefragmentRequest {}, RECOVERY_MAX).await?;
+                    cluster.connection(number).ask::<()>(path, pb::DefragmentRequest {}, RECOVERY_MAX).await?;
                 }
                 Ok("all members defragmented".to_owned())
             }
@@ -257,12 +262,13 @@ impl Fault {
                 Ok(format!("m{victim} whose disk failed to sync"))
             }
             Self::Replace => {
+                let program = cluster.program(victim);
                 cluster.remove(victim, cluster.id(victim).await?).await?;
-                let new = cluster.add().await?;
+                let new = cluster.add(program).await?;
                 Ok(format!("m{victim} replaced by m{new}"))
             }
             Self::Resize => {
-                let new = cluster.add().await?;
+                let new = cluster.add(cluster.program(victim)).await?;
                 cluster.wait_until_serving(new, RECOVERY_MAX).await?;
                 sleep(a_while).await;
                 cluster.remove(victim, cluster.id(victim).await?).await?;
@@ -277,13 +283,14 @@ impl Fault {
                 Ok(format!("certificates renewed, m{victim} restarted"))
             }
             Self::Rot => rot(cluster, victim, rng).await,
+            Self::KillProxy => Ok(format!("{} killed", cluster.restart_proxy(rng)?)),
         }
     }
 }
 
 /// [`Fault::Rot`]. Damage may show much later, so the member does not stay: two damaged ones are more than three can bear.
 async fn rot(cluster: &mut Cluster, victim: usize, rng: &mut Rng) -> anyhow::Result<String> {
-    let id = cluster.id(victim).await?;
+    let (id, program) = (cluster.id(victim).await?, cluster.program(victim));
     cluster.terminate(victim).await?;
     let file = tokio::task::block_in_place(|| rot::flip_bit(&cluster.data_dir(victim), rng))?;
     cluster.spawn(victim)?;
@@ -293,7 +300,7 @@ async fn rot(cluster: &mut Cluster, victim: usize, rng: &mut Rng) -> anyhow::Res
     }
     let outcome = if cluster.probe(victim).await.is_ok() { "served" } else { "did not serve" };
     cluster.remove(victim, id).await?;
-    let new = cluster.add().await?;
+    let new = cluster.add(program).await?;
     Ok(format!("m{victim} {outcome} with a flipped bit in {}, replaced by m{new}", file.display()))
 }
 
@@ -323,16 +330,17 @@ async fn transfer(cluster: &Cluster, rng: &mut Rng) {
     let Ok(target_id) = cluster.id(target).await else { return };
     let request = pb::MoveLeaderRequest { target_id };
     let path = "/etcdserverpb.Maintenance/MoveLeader";
-    let _ = ask::<_, ()>(cluster.channel(leader), path, request, Duration::from_secs(5)).await;
+    let _ = cluster.connection(leader).ask::<()>(path, request, Duration::from_secs(5)).await;
 }
 
 /// Reads a snapshot to its end; its size.
 async fn snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<usize> {
-    let mut service = pb::maintenance_client::MaintenanceClient::new(cluster.channel(number));
-    let mut parts = service.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    cluster.id(number).await?; // This renews an expired token.
+    let mut parts =
+        cluster.connection(number).stream("/etcdserverpb.Maintenance/Snapshot", pb::SnapshotRequest {}).await?;
     let mut bytes = 0;
-    while let Some(part) = parts.message().await? {
-        bytes += part.blob.len();
+    while let Some(part) = parts.next().await {
+        bytes += wire::message::<pb::SnapshotResponse>(part?).blob.len();
     }
     Ok(bytes)
 }

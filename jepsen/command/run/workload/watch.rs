@@ -4,15 +4,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use prost::Message as _;
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Revision;
 use quorate_jepsen::history::Op;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use quorate_jepsen::wire;
 
 use super::{Client, LAST_KEY};
 use crate::record::Event;
+use crate::run::auth::is_stale_token;
+use crate::run::connection::WATCH;
 
 /// A watcher ends by itself after less than so many seconds.
 const SECONDS_MAX: u64 = 8;
@@ -48,7 +50,7 @@ pub(crate) async fn observe(mut client: Client) {
 /// Records what a watcher from revision `next` receives until its stream ends, or until the last write of the run came:
 /// whether that was so.
 async fn watch(client: &mut Client, next: &mut i64) -> bool {
-    let Some(channel) = client.channel() else { return false };
+    let Some(connection) = client.connection() else { return false };
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
@@ -58,14 +60,18 @@ async fn watch(client: &mut Client, next: &mut i64) -> bool {
         ..Default::default()
     };
     let watcher = client.recorder.watch(create.encode_to_vec().into());
-    let (send, requests) = mpsc::unbounded_channel();
-    let request = pb::watch_request::RequestUnion::CreateRequest(create);
-    let _ = send.send(pb::WatchRequest { request_union: Some(request) }); // Its receiver is still here.
-    let mut service = pb::watch_client::WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-    if let Ok(answer) = service.watch(UnboundedReceiverStream::new(requests)).await {
-        let mut responses = answer.into_inner();
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    // A stopped process accepts connections, and never answers.
+    if let Ok(Ok(mut responses)) =
+        tokio::time::timeout(Duration::from_secs(SECONDS_MAX), connection.stream(WATCH, request)).await
+    {
         let end = tokio::time::Instant::now() + Duration::from_millis(client.draw(SECONDS_MAX * 1000));
-        while let Ok(Ok(Some(response))) = tokio::time::timeout_at(end, responses.message()).await {
+        while let Ok(Some(Ok(response))) = tokio::time::timeout_at(end, responses.next()).await {
+            let response: pb::WatchResponse = wire::message(response);
+            if response.canceled && is_stale_token(&response.cancel_reason) {
+                connection.refused(&response.cancel_reason);
+                break;
+            }
             if let Some(last) =
                 response.events.last().and_then(|event| event.kv.as_ref()).filter(|_| !response.fragment)
             {
