@@ -13,6 +13,11 @@
 //! Both are states of consensus ([`quorate_core::entry::RecoveryState`]; recovery.rs in `quorate_core::raft` says how
 //! they end).
 //!
+//! # A member that has lost its log and kept other data
+//!
+//! It never bootstraps, because it would replace its data by an empty cluster. It is recovering if another member confirms
+//! that the cluster can restore it. Otherwise it does not start.
+//!
 //! # A member with a log
 //!
 //! | log | applied state | what the member does |
@@ -20,7 +25,8 @@
 //! | sound | sound | continues where it stopped |
 //! | sound, never compacted | damaged | puts the state aside and applies the log again |
 //! | sound, compacted | lost or damaged | keeps the log, since others may rely on its acknowledgements, and votes and stores without a state until the cluster has excluded this incarnation; if its log does not count yet, starts over |
-//! | damaged, or without entries that were applied | any | starts over |
+//! | damaged, outdated, or without entries that were applied | any | starts over |
+//! | sound | of another incarnation | does not start (conflict.rs) |
 //! | sound, but the cluster has excluded this incarnation | any | starts over |
 //!
 //! To start over means: the log is put aside, and the member is recovering with a new incarnation, as if its disk had
@@ -31,6 +37,7 @@
 
 use std::io;
 
+use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
 use quorate_core::replica::{self, Replica};
 use quorate_core::store::TooNew;
@@ -42,12 +49,16 @@ use crate::disk::Disk;
 use crate::wal::{self, Wal};
 
 mod alone;
+mod conflict;
 mod log;
 mod restorable;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
 use alone::go_on_alone;
+pub use conflict::{Conflict, Inventory, Stamp};
+use conflict::{check_owner, last_index};
+use log::open_checked_log;
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
 use restorable::{RecoveryPlan, can_lose_state, is_removed, plan};
 
@@ -76,6 +87,17 @@ pub trait Storage {
     /// # Errors
     /// The file system failed.
     fn put_state_aside(&mut self) -> Result<(), BackendError>;
+
+    /// Lists the contents of the storage, apart from the log. With `None`, the log is not checked against them.
+    ///
+    /// # Errors
+    /// The file system failed.
+    fn inventory(&mut self) -> io::Result<Option<Inventory>> {
+        Ok(None)
+    }
+
+    /// Stores `stamp` outside the log, for [`Inventory::stamp`]. If that fails, the previous stamp remains.
+    fn stamp(&mut self, _stamp: Stamp) {}
 }
 
 /// What a member is started with.
@@ -138,7 +160,7 @@ pub enum BootError {
     /// The log cannot be used, and the others cannot restore it, or it was written by a newer version.
     #[error("the write-ahead log cannot be used: {0}")]
     Damage(Damage),
-    /// The file system failed at the log.
+    /// The file system failed at the log, or it holds parts that do not fit together: see [`BootError::conflict`].
     #[error("the write-ahead log: {0}")]
     Io(#[from] io::Error),
     /// The applied state cannot be used, and the others cannot restore it.
@@ -166,8 +188,25 @@ impl BootError {
         match self {
             Self::Damage(damage) => !matches!(damage, Damage::Newer { .. }),
             Self::State(_) | Self::AskOthers(_) => true,
-            Self::Io(_) | Self::Backend(_) | Self::TooNew(_) | Self::Removed => false,
+            Self::Io(_) => self.conflict().is_some_and(Conflict::may_be_restored),
+            Self::Backend(_) | Self::TooNew(_) | Self::Removed => false,
         }
+    }
+
+    /// The conflict among the member's files, if that is the reason.
+    #[must_use]
+    pub fn conflict(&self) -> Option<&Conflict> {
+        match self {
+            Self::Io(error) => error.get_ref()?.downcast_ref(),
+            Self::AskOthers(reason) => reason.conflict(),
+            _ => None,
+        }
+    }
+}
+
+impl From<Conflict> for BootError {
+    fn from(conflict: Conflict) -> Self {
+        Self::Io(io::Error::new(io::ErrorKind::InvalidData, conflict))
     }
 }
 
@@ -216,7 +255,9 @@ fn recover<S: Storage>(
         // Nobody is there to restore this member: what it cannot use stays where it is.
         options.boot.active_configs = Some(vec![vec![options.boot.member]]);
     }
-    let mut opened = open_log(|| storage.log(), options.wal, &options.boot)?;
+    let inventory = storage.inventory()?;
+    let mut opened =
+        open_checked_log(|| storage.log(), options.wal, &options.boot, &inventory.clone().unwrap_or_default())?;
     // Who the member is, its log says, whatever it is told otherwise.
     let boot = options.boot.with_identity(&opened.recovered.identity);
     if options.is_excluded {
@@ -224,6 +265,10 @@ fn recover<S: Storage>(
         opened = discard_log(storage.log()?, options.wal, &boot, Damage::Excluded)?;
     }
     report(StartEvent::LogOpened(opened.result.clone()));
+    // Refuse before an empty state is created, which would be in the way of the operator who puts the real one back.
+    if inventory.is_some_and(|inventory| !inventory.generations.contains(&opened.recovered.generation)) {
+        plan(&boot, &opened.recovered, LogIndex(0)).map_err(|missing| gap(&opened.recovered, LogIndex(0), missing))?;
+    }
 
     let mut applier = match open_state(storage, &options.applier, &opened, report) {
         Err(BootError::State(reason)) if can_lose_state(&boot, &opened.recovered) => {
@@ -233,10 +278,14 @@ fn recover<S: Storage>(
         }
         applier => applier?,
     };
-    match plan(&boot, &opened.recovered, applier.applied()).map_err(BootError::Damage)? {
+    if let Some(configured) = options.replica.publish.as_ref().filter(|_| !options.forces_new_cluster) {
+        check_owner(&opened.recovered, &applier.members(), applier.applied(), configured)?;
+    }
+    let refusal = |missing| gap(&opened.recovered, applier.applied(), missing);
+    match plan(&boot, &opened.recovered, applier.applied()).map_err(refusal)? {
         RecoveryPlan::Continue => {}
         RecoveryPlan::KeepLog(missing) | RecoveryPlan::StartOver(missing) if options.forces_new_cluster => {
-            return Err(BootError::Damage(missing));
+            return Err(refusal(missing));
         }
         RecoveryPlan::KeepLog(missing) => {
             applier = applier.without_state();
@@ -261,6 +310,8 @@ fn recover<S: Storage>(
         report(StartEvent::Forced(others));
     }
     let OpenedLog { wal, recovered, result } = opened;
+    let commit = recovered.hard_state.commit.min(wal.last_index());
+    storage.stamp(Stamp { incarnation: recovered.identity.incarnation, segment: wal.segment(), commit });
     let is_state_lost = applier.is_state_lost();
     let applied = if is_state_lost { recovered.start_index } else { applier.applied() };
     let view = &applier.published().view;
@@ -271,6 +322,15 @@ fn recover<S: Storage>(
     Ok(Started { wal, applier, replica, result })
 }
 
+/// The error for entries that are `missing` between `log` and an applied state that ends at `applied`.
+fn gap(log: &Recovered, applied: LogIndex, missing: Damage) -> BootError {
+    if applied < log.start_index {
+        Conflict::StateOutdated { applied, start: log.start_index }.into()
+    } else {
+        BootError::Damage(missing)
+    }
+}
+
 fn open_state<S: Storage>(
     storage: &mut S,
     config: &applier::Config,
@@ -278,7 +338,7 @@ fn open_state<S: Storage>(
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Applier<S::Backends>, BootError> {
     let member = recovered.identity.member;
-    let sessions_since = recovered.entries.last().map_or(recovered.start_index, |entry| entry.index);
+    let sessions_since = last_index(recovered);
     let config = applier::Config { member, sessions_since, ..config.clone() };
     let applier = Applier::open(config, storage.state(member, recovered.generation)?, recovered.generation)?;
     let (revision, applied) = (applier.published().view.revision(), applier.applied());

@@ -243,7 +243,8 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
         }
         () = removed => {
             let data_dir = config.data_dir.display().to_string();
-            warn!(data_dir, "data-dir used by this member must be removed");
+            let advice = "move it aside, and keep it until you have checked the data of the remaining members";
+            warn!(data_dir, advice, "data-dir used by this member must be removed");
             if let Err(error) = running.mark_removed() {
                 warn!(error = error.to_string(), "the data directory cannot be marked");
             }

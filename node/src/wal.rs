@@ -128,8 +128,27 @@ pub fn salvage<D: Disk>(disk: &mut D) -> io::Result<Option<SalvagedLog>> {
 /// # Errors
 /// As [`Wal::open`].
 pub fn read<D: Disk>(disk: &mut D) -> Result<Recovered, WalError> {
-    let sequences = sequences(&disk.list()?);
-    Ok(recover(disk, Options::default(), &sequences[chain_start(&sequences)..])?.0.recovered)
+    Ok(Inspected::read(disk, Options::default())?.contents.recovered)
+}
+
+/// A log that was read and has not been changed yet.
+pub(crate) struct Inspected {
+    /// What the log says.
+    pub(crate) contents: LogContents,
+    /// The bytes of the newest segment.
+    bytes: Vec<u8>,
+    /// Segments that no longer belong to the log.
+    stale: Vec<u64>,
+}
+
+impl Inspected {
+    /// Reads the log on `disk`.
+    pub(crate) fn read<D: Disk>(disk: &mut D, options: Options) -> Result<Self, WalError> {
+        let sequences = sequences(&disk.list()?);
+        let (stale, chain) = sequences.split_at(chain_start(&sequences));
+        let (contents, bytes) = recover(disk, options, chain)?;
+        Ok(Self { contents, bytes, stale: stale.to_vec() })
+    }
 }
 
 /// What the segments `chain` say, and the bytes of the last one.
@@ -207,9 +226,13 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// The log is damaged, or the file system failed. Nothing has been changed then.
     pub fn open(mut disk: D, options: Options) -> Result<(Self, Recovered), WalError> {
-        let sequences = sequences(&disk.list()?);
-        let (stale, chain) = sequences.split_at(chain_start(&sequences));
-        let (found, bytes) = recover(&mut disk, options, chain)?;
+        let inspected = Inspected::read(&mut disk, options)?;
+        Ok(Self::open_inspected(disk, options, inspected)?)
+    }
+
+    /// Opens the log that was read from `disk` as `inspected`, and begins a new segment.
+    pub(crate) fn open_inspected(mut disk: D, options: Options, inspected: Inspected) -> io::Result<(Self, Recovered)> {
+        let Inspected { contents: found, bytes, stale } = inspected;
 
         // The last process may have ended before its last sync, or because that failed. After a failed sync the system
         // may take pages for clean that are not on disk. So everything that is not proven to be durable is written and
@@ -227,7 +250,7 @@ impl<D: Disk> Wal<D> {
         let (checkpoint, layout) = (found.checkpoint, found.layout);
         let mut wal = Self::begin(disk, options, &file_name(next), next, previous_end, checkpoint, layout)?;
         for sequence in stale {
-            wal.disk.remove(&file_name(*sequence))?;
+            wal.disk.remove(&file_name(sequence))?;
         }
         wal.disk.sync_dir()?;
         Ok((wal, found.recovered))
@@ -354,6 +377,12 @@ impl<D: Disk> Wal<D> {
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         self.checkpoint.last_index
+    }
+
+    /// The number of the newest segment.
+    #[must_use]
+    pub fn segment(&self) -> u64 {
+        self.segment.sequence()
     }
 
     /// Gives the disk back, without a sync.

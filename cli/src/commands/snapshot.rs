@@ -59,7 +59,9 @@ pub(super) fn restore(context: &Context) -> Result<()> {
     );
     let initial_cluster = initial_cluster.map_err(|refusal| Failure::error(refusal.to_string()))?;
     let skip_hash_check = args.bool("skip-hash-check");
-    if is_etcd_folder(&file) {
+    if offline::data_dir_of_state(&file).is_some() {
+        eprintln!("Warning: only the applied state is read, not the write-ahead log, so recent writes may be missing.");
+    } else if is_etcd_folder(&file) {
         eprintln!("{FOLDER_WARNING}");
     }
     // Scripts wait for these lines.

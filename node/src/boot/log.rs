@@ -2,14 +2,20 @@
 
 use std::io;
 
-use quorate_core::entry::{Configuration, HardState, Identity, RESTORED_LOG_START, Record, Recovered, RecoveryState};
+use quorate_core::auth::Author;
+use quorate_core::command::Envelope;
+use quorate_core::entry::{
+    Configuration, Entry, HardState, Identity, Payload, RESTORED_LOG_START, Record, Recovered, RecoveryState,
+};
+use quorate_core::format::codec;
 use quorate_core::format::wal::Damage;
 use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term};
 
 use super::BootError;
+use super::conflict::{Conflict, Inventory, last_index};
 use super::restorable::{can_discard_damaged, can_restore};
 use crate::disk::Disk;
-use crate::wal::{self, Wal, WalError};
+use crate::wal::{self, Inspected, Wal, WalError};
 
 /// Who a member is told to be. Of a member that has a log, that says itself who it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,25 +95,54 @@ pub struct OpenedLog<D> {
 /// # Errors
 /// [`BootError::Damage`], and nothing was changed; or [`BootError::Io`].
 pub fn open_log<D: Disk>(
-    mut open: impl FnMut() -> io::Result<D>,
+    open: impl FnMut() -> io::Result<D>,
     options: wal::Options,
     boot: &BootOptions,
 ) -> Result<OpenedLog<D>, BootError> {
+    open_checked_log(open, options, boot, &Inventory::default())
+}
+
+/// Opens or creates the log as [`open_log`] does, after checking it against the other contents of the storage.
+///
+/// A missing or outdated log is replaced only if another member has confirmed that the cluster can restore this member.
+/// Neither the command line nor an outdated log shows how many voters there are now.
+pub(super) fn open_checked_log<D: Disk>(
+    mut open: impl FnMut() -> io::Result<D>,
+    options: wal::Options,
+    boot: &BootOptions,
+    inventory: &Inventory,
+) -> Result<OpenedLog<D>, BootError> {
+    inventory.check_generations()?;
     let mut disk = open()?;
     let interrupted = wal::finish_replacing(&mut disk)?;
     if !wal::exists(&mut disk)? {
-        let state = if boot.joins { RecoveryState::Recovering } else { RecoveryState::Bootstrapping };
+        let is_lost = inventory.implies_log(boot.joins);
+        if is_lost && boot.is_restorable(boot.member) != Some(true) {
+            return Err(Conflict::LogMissing.into());
+        }
+        let state = if boot.joins || is_lost { RecoveryState::Recovering } else { RecoveryState::Bootstrapping };
         return create_log(disk, options, boot, state);
     }
-    match Wal::open(disk, options) {
-        Ok((wal, recovered)) => {
+    match Inspected::read(&mut disk, options) {
+        Ok(inspected) => {
+            // Check before opening. Opening adds a segment, so refused starts would let the log catch up with the stamp.
+            let log = &inspected.contents.recovered;
+            match inventory.check_log(log, inspected.contents.sequence) {
+                Ok(()) => {}
+                Err(Conflict::LogOutdated { last }) if boot.is_restorable(log.identity.member) == Some(true) => {
+                    let known = inventory.stamp.map_or(last, |stamp| stamp.commit);
+                    let damage = Damage::Missing { first: last.next(), last: known.max(last.next()) };
+                    return discard_log(disk, options, &boot.with_identity(&log.identity), damage);
+                }
+                Err(conflict) => return Err(conflict.into()),
+            }
+            let (wal, recovered) = Wal::open_inspected(disk, options, inspected)?;
             let result = interrupted.map_or(BootResult::Opened, |aside| BootResult::DiscardFinished { aside });
             Ok(OpenedLog { wal, recovered, result })
         }
         Err(WalError::Io(error)) => Err(error.into()),
         Err(WalError::Damage(newer @ Damage::Newer { .. })) => Err(BootError::Damage(newer)),
         Err(WalError::Damage(damage)) => {
-            let mut disk = open()?;
             let salvaged = wal::salvage(&mut disk)?;
             if !can_discard_damaged(boot, salvaged.as_ref()) {
                 return Err(BootError::Damage(damage));
@@ -160,11 +195,11 @@ pub fn create_restored_log<D: Disk>(
     Ok(())
 }
 
-/// Creates a log that says what `recovered` does. Durable on return. What an earlier attempt has left of this very log is
-/// put aside.
+/// Creates a log that says what `recovered` does. Durable on return. The log of an earlier attempt is put aside, unless a
+/// member has run on it and stored writes that `recovered` lacks.
 ///
 /// # Errors
-/// The file system failed; or there is another log already.
+/// The file system failed; or there is another log already (`AlreadyExists`).
 pub fn create_log_of<D: Disk>(mut disk: D, options: wal::Options, recovered: &Recovered) -> Result<(), WalError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, generation } = recovered;
     // A bootstrapping member has promised nothing.
@@ -173,7 +208,7 @@ pub fn create_log_of<D: Disk>(mut disk: D, options: wal::Options, recovered: &Re
             == (identity.cluster, identity.member, RecoveryState::Bootstrapping)
     };
     let mut wal = match wal::salvage(&mut disk)? {
-        Some(log) if log.identity == *identity || is_unused(&log.identity) => {
+        Some(log) if is_unused(&log.identity) || (log.identity == *identity && !is_ahead(&mut disk, recovered)?) => {
             Wal::replace(disk, options, identity, hard_state, config)?.0
         }
         _ => Wal::create(disk, options, identity, hard_state, config)?,
@@ -188,6 +223,23 @@ pub fn create_log_of<D: Disk>(mut disk: D, options: wal::Options, recovered: &Re
     wal.sync()?;
     wal.mark()?;
     Ok(wal.sync()?)
+}
+
+/// Whether the log on `disk` may hold writes of clients after the end of `other`.
+fn is_ahead<D: Disk>(disk: &mut D, other: &Recovered) -> io::Result<bool> {
+    let log = match wal::read(disk) {
+        Ok(log) => log,
+        Err(WalError::Damage(_)) => return Ok(true),
+        Err(WalError::Io(error)) => return Err(error),
+    };
+    let is_of_client = |entry: &Entry| match &entry.payload {
+        Payload::Command(bytes) => {
+            !codec::decode::<Envelope>(bytes.0.clone()).is_ok_and(|envelope| envelope.author == Author::Member)
+        }
+        Payload::Empty | Payload::Config(_) => false,
+    };
+    let end = last_index(other);
+    Ok(log.start_index > end || log.entries.iter().filter(|entry| entry.index > end).any(is_of_client))
 }
 
 fn create_log<D: Disk>(

@@ -24,7 +24,7 @@ pub use self::flags::{FLAGS_TEXT, USAGE_TEXT};
 use self::host::Advertised;
 pub use self::tls::Tls;
 use crate::server::auth::JwtOptions;
-use crate::server::datadir::has_log;
+use crate::server::datadir::{has_log, holds_log};
 use crate::server::discovery::Discovery;
 use crate::server::fd_limits::ConnectionLimit;
 use crate::server::http::{BrowserAccess, DebugPages, HttpOptions};
@@ -328,9 +328,10 @@ impl Config {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         };
+        let wal_dir = Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new(""));
         let (member, state) = match own_member(&initial_cluster, &name, &advertise_peer_urls) {
             // A member that has a log does not need `--initial-cluster`, and may have other URLs by now. (etcd)
-            Err(_) if holds_member(&data_dir) => (NodeId(0), ClusterState::Existing),
+            Err(_) if holds_member(&data_dir, wal_dir.as_deref()) => (NodeId(0), ClusterState::Existing),
             own => (own?, state),
         };
         let cluster = cluster_id(initial_cluster.iter().map(|member| member.id));
@@ -361,7 +362,7 @@ impl Config {
         Ok(Self {
             name,
             data_dir,
-            wal_dir: Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new("")),
+            wal_dir,
             is_unsafe_without_fsync: flags.bool("unsafe-no-fsync"),
             locks_memory: flags.bool("memory-mlock"),
             defragment_threshold_bytes: Some(flags.uint("bootstrap-defrag-threshold-megabytes"))
@@ -473,12 +474,12 @@ impl Config {
     /// Whether there is a member in the data directory already.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        holds_member(&self.data_dir)
+        holds_member(&self.data_dir, self.wal_dir.as_deref())
     }
 }
 
-fn holds_member(data_dir: &Path) -> bool {
-    has_log(data_dir) || is_etcd(data_dir)
+fn holds_member(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    has_log(data_dir) || is_etcd(data_dir) || wal_dir.is_some_and(holds_log)
 }
 
 /// The members of a new cluster, and one of them.
@@ -641,7 +642,7 @@ fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, Config
 }
 
 /// Whether these URLs lead to the same addresses: one list may have a name where the other has its address. (etcd)
-fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
+pub(super) fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
     let port = |url: &Url| match url.address() {
         Address::Tcp { port, .. } => Some(*port),
         Address::Unix(_) => None,

@@ -3,6 +3,8 @@
 //! ```text
 //! <data-dir>/member/format           text: "quorate data directory, format 1" and a line "features:" with their names
 //! <data-dir>/member/wal/             the write-ahead log, see quorate_core::format::wal; or a link to where it is
+//! <data-dir>/member/wal.moved-<n>/   the log as it was when it was moved to `--wal-dir`; not used any more
+//! <data-dir>/member/log-stamp        text: how far the log had got at the last start or stop, see boot::Stamp
 //! <data-dir>/member/kv/<generation>/ applied state, see server::fjall
 //! <data-dir>/member/kv.damaged-<n>/  applied state that is not used any more; for people to look at and remove
 //! <data-dir>/member/removed          exists if the member was removed from its cluster: it does not start again
@@ -12,7 +14,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -22,11 +24,15 @@ use rustix::io::Errno;
 use tracing::warn;
 
 use crate::backend::BackendError;
-use crate::boot::Storage;
+use crate::boot::{Inventory, Stamp, Storage};
+use crate::etcd_dir;
 use crate::server::file_disk::{FileDisk, sync_dir};
 use crate::server::fjall::{FjallBackends, Options};
 use crate::server::takeover;
 use crate::wal;
+
+mod inventory;
+mod log_dir;
 
 /// The format this build writes. A build that must change the layout raises it and reads both.
 pub const FORMAT: u32 = 1;
@@ -58,7 +64,7 @@ pub struct DataDir {
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The file system failed.
+    /// The file system failed, or its contents conflict (`InvalidData`).
     #[error("data directory {path}: {error}")]
     Io {
         /// The file or folder it failed on.
@@ -87,16 +93,26 @@ pub enum DataDirError {
     },
     /// Whoever was to make it has not finished.
     #[error(
-        "{0} is not complete: a snapshot is being restored there, or that was interrupted. Restore it again, or remove the \
-         directory"
+        "{0} is not complete: a snapshot is being restored there, or that was interrupted. Restore it again, or move its \
+         subdirectory `restoring` aside"
     )]
     Incomplete(PathBuf),
     /// It contains something, but no data of Quorate.
-    #[error("{0} is not a quorate data directory: its member folder has no valid `format` file")]
+    #[error(
+        "{0} is not a quorate data directory: its member folder has no valid `format` file. Check --data-dir. If Quorate \
+         wrote this directory, put `member/format` back: the file is the same for all members of a release"
+    )]
     Foreign(PathBuf),
     /// etcd wrote it.
     #[error("{0} is a data directory of etcd: start quorate on it")]
     Etcd(PathBuf),
+}
+
+impl DataDirError {
+    /// The error for contents of `path` that conflict. `text` names the conflict and the way out.
+    pub(super) fn refusal(path: &Path, text: String) -> Self {
+        Self::Io { path: path.to_owned(), error: io::Error::new(io::ErrorKind::InvalidData, text) }
+    }
 }
 
 impl DataDir {
@@ -105,10 +121,11 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`]; nothing has been changed then, except that empty folders may have been created.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        if path.join(RESTORING).exists() {
+        let (member, restoring) = (path.join("member"), path.join(RESTORING));
+        // A restore that was interrupted after its last rename is complete, and has left an empty directory.
+        if restoring.exists() && !(member.exists() && fs::remove_dir(&restoring).is_ok()) {
             return Err(DataDirError::Incomplete(path.to_owned()));
         }
-        let member = path.join("member");
         let io = |path: &Path| {
             let path = path.to_owned();
             move |error| DataDirError::Io { path, error }
@@ -119,7 +136,10 @@ impl DataDir {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&member).map_err(io(&member))?;
         let lock = Lock::take(path, &member)?;
         match fs::read_to_string(member.join("format")) {
-            Ok(text) => check_format(&text, &member)?,
+            Ok(text) => {
+                check_format(&text, &member)?;
+                check_no_etcd_data(path, &member)?;
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 check_empty(path, &member)?;
                 write_format(&member).map_err(io(&member.join("format")))?;
@@ -139,7 +159,7 @@ impl DataDir {
                 synced => synced.map_err(io(folder))?,
             }
         }
-        let wal_lock = match fs::read_link(member.join("wal")) {
+        let wal_lock = match fs::read_link(member.join("wal")).map(|target| member.join(target)) {
             Ok(folder) if folder.exists() => Some(Lock::take(&folder, &folder)?),
             _ => None,
         };
@@ -151,37 +171,26 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`]; never [`DataDirError::Locked`].
     pub async fn open_when_free(path: &Path) -> Result<Self, DataDirError> {
-        when_free(async || Self::open(path), |error| matches!(error, DataDirError::Locked(_))).await
-    }
-
-    /// Keeps the log in `folder`, by a link from `member/wal`: later starts find it without being told. A log that exists
-    /// already stays where it is. (etcd: `--wal-dir`)
-    ///
-    /// # Errors
-    /// The folder cannot be used, or another member uses it.
-    pub fn keep_log_in(&mut self, folder: &Path) -> Result<(), DataDirError> {
-        let io = |error| DataDirError::Io { path: folder.to_owned(), error };
-        let wal = self.member.join("wal");
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io)?;
-        let target = folder.canonicalize().map_err(io)?;
-        let current = wal.canonicalize().ok();
-        if current.as_ref() == Some(&target) {
-            return Ok(());
-        }
-        if holds_log(&wal) {
-            let wal_dir = current.unwrap_or(wal).display().to_string();
-            warn!(wal_dir, "the write-ahead log stays where it is; to move it, stop the member and move its files");
-            return Ok(());
-        }
-        let lock = Lock::take(&target, &target)?;
-        let removed = match fs::symlink_metadata(&wal) {
-            Ok(metadata) if metadata.is_symlink() => fs::remove_file(&wal),
-            Ok(_) => fs::remove_dir(&wal),
-            Err(_) => Ok(()),
+        /// A process that exits releases the locks of its data directory and of its log one after the other.
+        const RELEASE_DELAY: Duration = Duration::from_secs(1);
+        let attempt = async || {
+            match Self::open(path) {
+                Err(DataDirError::Locked(log)) if log != path => tokio::time::sleep(RELEASE_DELAY).await,
+                opened => return opened,
+            }
+            Self::open(path).map_err(|error| match error {
+                DataDirError::Locked(log) if log != path => {
+                    let text = format!(
+                        "its link member/wal points to {}, a log that another running member uses. If the data \
+                         directory is a copy of that member's, correct --data-dir or move the copy aside",
+                        log.display()
+                    );
+                    DataDirError::refusal(path, text)
+                }
+                error => error,
+            })
         };
-        removed.and_then(|()| symlink(&target, &wal)).and_then(|()| sync_dir(&self.member)).map_err(io)?;
-        self.wal_lock = Some(lock);
-        Ok(())
+        when_free(attempt, |error| matches!(error, DataDirError::Locked(_))).await
     }
 
     /// Whether the log is synced. Without that a power cut may lose what was acknowledged. (etcd: `--unsafe-no-fsync`)
@@ -192,9 +201,18 @@ impl DataDir {
     /// The folder of the write-ahead log.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// It cannot be created, or `member/wal` is a link to a directory that does not exist.
     pub fn wal(&self) -> io::Result<FileDisk> {
-        Ok(FileDisk::new(&self.member.join("wal"))?.syncing(self.syncs_log))
+        let wal = self.member.join("wal");
+        if wal.is_symlink() && !wal.exists() {
+            let text = format!(
+                "{} links to {}, which does not exist. Mount its disk, or set --wal-dir to the log's new location",
+                wal.display(),
+                self.log_path().display()
+            );
+            return Err(io::Error::new(io::ErrorKind::NotFound, text));
+        }
+        Ok(FileDisk::new(&wal)?.syncing(self.syncs_log))
     }
 
     /// Whether the member that this directory belongs to was removed from its cluster.
@@ -226,8 +244,7 @@ impl DataDir {
         if !self.kv().exists() {
             return Ok(None);
         }
-        let name = |n: u64| self.member.join(format!("kv.damaged-{n}"));
-        let free = (1..).map(name).find(|path| !path.exists()).expect("some number is free");
+        let free = unused_name(&self.member, "kv.damaged");
         fs::rename(self.kv(), &free)?;
         sync_dir(&self.member)?;
         Ok(Some(free))
@@ -250,6 +267,20 @@ impl DataDir {
         }
         Ok(None)
     }
+}
+
+/// The first of `<stem>-1`, `<stem>-2` and so on that does not exist in `folder`.
+pub(super) fn unused_name(folder: &Path, stem: &str) -> PathBuf {
+    (1_u64..).map(|n| folder.join(format!("{stem}-{n}"))).find(|path| !path.exists()).expect("some number is free")
+}
+
+/// The names of the entries of `folder`; none if it does not exist.
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 /// Tries until it fails no more because of another process's lock, and says in the log what it waits for.
@@ -317,7 +348,7 @@ impl Storage for &DataDir {
             let aside = aside.display().to_string();
             warn!(
                 aside,
-                "moved aside the applied state of an earlier incarnation; remove it once this member has recovered"
+                "moved aside the applied state of an earlier incarnation; keep it until all members are healthy again"
             );
         }
         FjallBackends::new(&self.kv(), Options::of(member))
@@ -328,6 +359,14 @@ impl Storage for &DataDir {
             warn!(aside = aside.display().to_string(), "moved aside the applied state");
         }
         Ok(())
+    }
+
+    fn inventory(&mut self) -> io::Result<Option<Inventory>> {
+        DataDir::inventory(self).map(Some)
+    }
+
+    fn stamp(&mut self, stamp: Stamp) {
+        self.write_stamp(stamp);
     }
 }
 
@@ -350,6 +389,31 @@ fn check_format(text: &str, member: &Path) -> Result<(), DataDirError> {
     }
 }
 
+/// Refuses a directory of Quorate into which a directory of etcd was copied, such as one that `etcdutl` has restored.
+fn check_no_etcd_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
+    let (snap, wal) = (member.join("snap"), member.join("wal"));
+    if !snap.join("db").exists() {
+        return Ok(());
+    }
+    let list = |folder: &Path| names(folder).map_err(|error| DataDirError::Io { path: folder.to_owned(), error });
+    // After a takeover, etcd's own log stays in the directory of `--wal-dir`.
+    let has_log = !wal.is_symlink() && list(&wal)?.iter().any(|name| etcd_dir::sequence(name).is_some());
+    if !has_log && !list(&snap)?.iter().any(|name| Path::new(name).extension().is_some_and(|it| it == "snap")) {
+        // etcd leaves a bare database behind if it is started on this directory by mistake.
+        let path = snap.join("db").display().to_string();
+        warn!(path, "ignoring a database of etcd; to restore a backup, run `quoratectl snapshot restore`");
+        return Ok(());
+    }
+    let text = format!(
+        "it holds both Quorate's data and etcd's ({snap}), probably because a restored backup was copied over it. To \
+         keep Quorate's data, move {snap} aside. To use the backup, move all of {} aside, and put the restored `member` \
+         directory in its place",
+        member.display(),
+        snap = snap.display()
+    );
+    Err(DataDirError::refusal(path, text))
+}
+
 /// A folder without a format file must be a new one.
 fn check_empty(path: &Path, member: &Path) -> Result<(), DataDirError> {
     if takeover::is_etcd(path) {
@@ -366,12 +430,17 @@ fn check_empty(path: &Path, member: &Path) -> Result<(), DataDirError> {
 }
 
 fn write_format(member: &Path) -> io::Result<()> {
-    let temporary = member.join("format.tmp");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     let features = FEATURES.map(|feature| format!(" {feature}")).concat();
-    file.write_all(format!("{TITLE}{FORMAT}\nfeatures:{features}\n").as_bytes())?;
+    write_atomically(member, "format", &format!("{TITLE}{FORMAT}\nfeatures:{features}\n"))
+}
+
+/// Replaces the file `name` in `folder`. A crash leaves either the old contents or `text`.
+fn write_atomically(folder: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = folder.join(format!("{name}.tmp"));
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(temporary, member.join("format"))
+    fs::rename(temporary, folder.join(name))
 }
 
 /// Whether the data directory at `path` holds a log, or etcd's. It is not locked for that.
@@ -383,7 +452,8 @@ pub fn has_log(path: &Path) -> bool {
     holds_log(&path.join("member/wal"))
 }
 
-fn holds_log(folder: &Path) -> bool {
+/// Whether `folder` holds a log of Quorate.
+pub(super) fn holds_log(folder: &Path) -> bool {
     let names = fs::read_dir(folder).into_iter().flatten().flatten();
     names.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| wal::begins_log(&name))
 }
@@ -420,11 +490,40 @@ mod tests {
         assert!(has_log(&path));
         open().keep_log_in(&folder.path().join("elsewhere")).unwrap();
         assert!(has_log(&path), "a log is never left behind");
-        fs::rename(&wal, folder.path().join("moved")).unwrap();
+        fs::write(folder.path().join("elsewhere/0000000000000001.wal"), "later").unwrap();
+        let refused = open().keep_log_in(&wal).unwrap_err().to_string();
+        assert!(refused.contains("two different write-ahead logs"), "{refused}");
+        fs::rename(folder.path().join("elsewhere"), folder.path().join("moved")).unwrap();
+        assert!(open().wal().unwrap_err().to_string().contains("Mount its disk"));
         open().keep_log_in(&folder.path().join("moved")).unwrap();
         assert!(has_log(&path), "it was moved by hand");
         open().keep_log_in(&path.join("member/wal")).unwrap();
         assert!(has_log(&path));
+    }
+
+    #[test]
+    fn an_interrupted_move_of_the_log_is_completed() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, target) = (folder.path().join("a"), folder.path().join("disk"));
+        let mut data_dir = DataDir::open(&path).unwrap();
+        let (first, second) = ("0000000000000001.wal", "0000000000000002.wal");
+        for (folder, names) in [(path.join("member/wal"), &[first, second][..]), (target.clone(), &[first, "copy.tmp"])]
+        {
+            fs::create_dir(&folder).unwrap();
+            names.iter().for_each(|name| fs::write(folder.join(name), name).unwrap());
+        }
+        assert!(data_dir.keep_log_in(&path.join("member/wal/inside")).is_err());
+        data_dir.keep_log_in(&target).unwrap();
+        assert_eq!(fs::read_to_string(target.join(second)).unwrap(), second);
+        assert!(path.join("member/wal").is_symlink() && path.join("member/wal.moved-1").join(second).exists());
+    }
+
+    #[test]
+    fn a_restore_that_was_interrupted_after_its_last_rename_is_complete() {
+        let folder = tempfile::tempdir().unwrap();
+        drop(DataDir::open(folder.path()).unwrap());
+        fs::create_dir(folder.path().join(RESTORING)).unwrap();
+        DataDir::open(folder.path()).unwrap();
     }
 
     #[test]

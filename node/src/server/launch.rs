@@ -305,6 +305,9 @@ impl Running {
         Box::pin(async move {
             self.helpers.iter().for_each(tokio::task::AbortHandle::abort);
             self.member.stop(patience).await;
+            let (incarnation, commit) =
+                self.member.with_raft(|raft| (raft.identity().incarnation, raft.status().commit.min(raft.durable())));
+            self.data_dir.stamp_commit(incarnation, commit);
             self.directory.close();
             self.servers.shutdown().await;
             if let Some(spans) = self.spans {

@@ -10,15 +10,16 @@ use std::path::{Path, PathBuf};
 use quorate_core::entry::Recovered;
 use quorate_core::rows::{RowWrite, Rows};
 use quorate_core::store::{self, LoadError, Store, TooNew};
-use quorate_core::{Blob, LogIndex};
+use quorate_core::{Blob, Generation, LogIndex, NodeId};
 
 use crate::backend::{Backend as _, BackendError, Backends as _};
+use crate::boot::Conflict;
 use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::file_disk::sync_dir;
 use crate::server::fjall::{FjallBackend, FjallBackends, Options};
 use crate::server::snapshot_file::{DiskFile, FileError};
 use crate::snapshot::{EtcdFile, Export, RaftPosition, SnapshotError, StorageVersion};
-use crate::wal::{self, WalError};
+use crate::wal::{self, Inspected, WalError};
 
 /// Why nothing was done.
 #[derive(Debug, thiserror::Error)]
@@ -77,14 +78,24 @@ pub fn etcd_database(path: &Path) -> PathBuf {
     path.join("member/snap/db")
 }
 
-/// Opens what is at `path` as etcd's database: a snapshot file, a data directory of etcd, or one of Quorate. Checksums are
-/// not looked at.
+/// The data directory of Quorate whose applied state, `member/kv`, is at `path`.
+#[must_use]
+pub fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok().filter(|path| path.ends_with("member/kv"))?;
+    path.ancestors().nth(2).filter(|data_dir| is_quorate(data_dir)).map(Path::to_owned)
+}
+
+/// Opens what is at `path` as etcd's database: a snapshot file, a data directory of etcd or of Quorate, or the applied
+/// state of Quorate without its log ([`data_dir_of_state`]). Checksums are not looked at.
 ///
 /// # Errors
 /// See [`OfflineError`].
 pub fn open(path: &Path) -> Result<DiskFile, OfflineError> {
+    if let Some(data_dir) = data_dir_of_state(path) {
+        return snapshot(&Member::open_state(&data_dir)?);
+    }
     match path.is_dir() {
-        true if is_quorate(path) => snapshot(path),
+        true if is_quorate(path) => snapshot(&Member::open(path)?),
         true => Ok(DiskFile::open(&etcd_database(path))?),
         false => Ok(DiskFile::open(path)?),
     }
@@ -135,17 +146,24 @@ fn rewrite(path: &Path, version: Option<StorageVersion>) -> Result<(), OfflineEr
 }
 
 /// The member's state as a snapshot file, which has no name: it is gone when it is closed.
-fn snapshot(path: &Path) -> Result<DiskFile, OfflineError> {
-    let member = Member::open(path)?;
-    let Recovered { identity, hard_state, entries, config, start_index, .. } = &member.log;
+fn snapshot(member: &Member) -> Result<DiskFile, OfflineError> {
     let mut rows = Overlay { below: member.backend.snapshot(), above: BTreeMap::new() };
-    let mut store = Store::load(identity.member, &rows)?;
+    let log = member.log.as_ref();
+    let mut store = Store::load(log.map_or(NodeId(0), |log| log.identity.member), &rows)?;
     let applied = store.applied().0;
-    if applied < *start_index {
-        return Err(OfflineError::StateLost { applied, start: *start_index });
+    match log {
+        Some(log) if applied < log.start_index => {
+            return Err(OfflineError::StateLost { applied, start: log.start_index });
+        }
+        None if applied == LogIndex(0) => {
+            let text = "the applied state is empty, because it was never flushed: all data is in the write-ahead log";
+            return Err(DataDirError::refusal(&member.path, text.to_owned()).into());
+        }
+        _ => {}
     }
     // All entries count, as when the member is forced to go on alone: each may have been acknowledged.
-    let entries: Vec<_> = entries.iter().filter(|entry| entry.index > applied).cloned().collect();
+    let entries: Vec<_> =
+        log.iter().flat_map(|log| &log.entries).filter(|entry| entry.index > applied).cloned().collect();
     for entries in entries.chunks(ENTRIES_MAX) {
         let batch = store.apply(entries, &rows);
         if let Some(reason) = batch.too_new {
@@ -153,11 +171,12 @@ fn snapshot(path: &Path) -> Result<DiskFile, OfflineError> {
         }
         rows.write(batch.writes);
     }
-    let voters = config.voters.keys().copied().collect();
-    let position = RaftPosition { applied: store.applied().0, term: hard_state.term, voters };
+    let voters = log.iter().flat_map(|log| log.config.voters.keys().copied()).collect();
+    let (applied, applied_term) = store.applied();
+    let position = RaftPosition { applied, term: log.map_or(applied_term, |log| log.hard_state.term), voters };
     let mut export = Export::new(store.view(), rows, &position);
 
-    let name = path.join(format!("snapshot.tmp.{}", std::process::id()));
+    let name = member.path.join(format!("snapshot.tmp.{}", std::process::id()));
     let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&name)?;
     fs::remove_file(&name)?;
     while let Some(piece) = export.next_piece() {
@@ -171,7 +190,8 @@ const ENTRIES_MAX: usize = 2048;
 
 /// The data of a member of Quorate that does not run.
 struct Member {
-    log: Recovered,
+    /// `None` if only the applied state is read.
+    log: Option<Recovered>,
     backend: FjallBackend,
     path: PathBuf,
     _data_dir: DataDir,
@@ -182,9 +202,42 @@ impl Member {
         let data_dir = DataDir::open(path)?;
         let mut disk = data_dir.wal()?;
         wal::finish_replacing(&mut disk)?;
-        let log = wal::read(&mut disk)?;
+        let refusal = |conflict: Conflict| data_dir.refusal(&conflict.into());
+        if !wal::exists(&mut disk)? {
+            return Err(refusal(Conflict::LogMissing).into());
+        }
+        let contents = Inspected::read(&mut disk, wal::Options::default())?.contents;
+        let (log, inventory) = (contents.recovered, data_dir.inventory()?);
+        inventory.check_log(&log, contents.sequence).map_err(refusal)?;
+        // Opening would create an empty generation next to the existing ones.
+        if !inventory.generations.contains(&log.generation) {
+            if log.start_index > LogIndex(0) {
+                return Err(OfflineError::StateLost { applied: LogIndex(0), start: log.start_index });
+            }
+            if !inventory.generations.is_empty() {
+                return Err(refusal(Conflict::Mixed).into());
+            }
+        }
+        Self::on(path, data_dir, log.generation, Some(log))
+    }
+
+    /// Opens the latest applied state and ignores the log.
+    fn open_state(path: &Path) -> Result<Self, OfflineError> {
+        let data_dir = DataDir::open(path)?;
+        let inventory = data_dir.inventory()?;
+        inventory.check_generations().map_err(|conflict| data_dir.refusal(&conflict.into()))?;
+        let missing = || DataDirError::refusal(path, "there is no applied state".to_owned());
+        Self::on(path, data_dir, *inventory.generations.last().ok_or_else(missing)?, None)
+    }
+
+    fn on(
+        path: &Path,
+        data_dir: DataDir,
+        generation: Generation,
+        log: Option<Recovered>,
+    ) -> Result<Self, OfflineError> {
         let mut backends = FjallBackends::new(&data_dir.kv(), Options::default())?;
-        let backend = backends.open(log.generation, &store::applied_index)?;
+        let backend = backends.open(generation, &store::applied_index)?;
         Ok(Self { log, backend, path: path.to_owned(), _data_dir: data_dir })
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
             match server.awaited_members() {
                 Some(text) if server.member.with_raft(Raft::waits_after_restore) => warn!(
                     "{text}; this member was restored, and begins with a majority that was restored from the same state. If the \
-                     others run already, remove its data directory: then it joins them"
+                     others run already, move its data directory aside: then it joins them"
                 ),
                 Some(text) => warn!(
                     "{text}; with one of them missing nobody can tell a new cluster from one whose data that member holds. \

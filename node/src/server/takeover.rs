@@ -4,6 +4,7 @@
 //! <data-dir>/member            etcd's, until Quorate's is complete
 //! <data-dir>/takeover/member   Quorate's, until it is complete
 //! <data-dir>/member.etcd       etcd's, afterwards: as it was, with a file `taken-over` in it
+//! <data-dir>/member.etcd-<n>   an earlier `member.etcd`, if a restored backup was taken over since
 //! ```
 //!
 //! In a folder of `--wal-dir` the files of both logs stand side by side; their names differ.
@@ -33,7 +34,7 @@ use crate::etcd_dir::{
     DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, WrittenLog, sequence,
     snapshot_contents, snapshot_learners, takeover_with,
 };
-use crate::server::datadir::{DataDir, DataDirError, when_free};
+use crate::server::datadir::{DataDir, DataDirError, unused_name, when_free};
 use crate::server::file_disk::sync_dir;
 use crate::server::fjall::{FjallBackends, Options};
 use crate::server::restore::awaited;
@@ -57,8 +58,9 @@ pub struct TakeoverError {
 pub enum Reason {
     /// That happened before.
     #[error(
-        "it was taken over before, and its cluster may have gone on since. To join that cluster, remove {}. To begin \
-         anew from this state, make sure that no member runs on Quorate any more, and remove {}",
+        "it was taken over before, and its cluster may have gone on since. To join that cluster, move {} out of the \
+         data directory and start with --initial-cluster-state existing. To begin anew from this state and lose all \
+         later writes, make sure that no member runs on Quorate any more, and remove the marker file {}",
         member.display(), mark.display()
     )]
     Repeated {
@@ -68,7 +70,10 @@ pub enum Reason {
         mark: PathBuf,
     },
     /// The original of another takeover is in the way.
-    #[error("{} is there already, from another takeover: remove it, or move it away", .0.display())]
+    #[error(
+        "{} is there already, from another takeover, so `member` may be an outdated copy of etcd's data. If it is the \
+         data that you want, move member.etcd out of the data directory", .0.display()
+    )]
     Occupied(PathBuf),
     /// Its database is older than its snapshot.
     #[error("its database contains entries up to {applied}, less than its snapshot, which has {snapshot}")]
@@ -119,7 +124,7 @@ const MARK_TEXT: &str = "Quorate has taken over this data directory of etcd. doc
 #[must_use]
 pub fn is_etcd(path: &Path) -> bool {
     let member = path.join("member");
-    member.join("snap").is_dir() && !member.join("format").exists()
+    member.join("snap").is_dir() && !member.join("format").exists() && !member.join("kv").exists()
 }
 
 /// The flags that decide what the entries in etcd's log do. They are expected to be the ones that etcd ran with.
@@ -198,15 +203,30 @@ impl Paths {
             return Err(Reason::Repeated { member: self.member.clone(), mark });
         }
         if self.original.exists() {
-            return Err(Reason::Occupied(self.original.clone()));
+            // Swapping `member` for a restored backup is deliberate. Any other data of etcd may predate the last takeover.
+            if !self.read(&database)?.log.is_restored() {
+                return Err(Reason::Occupied(self.original.clone()));
+            }
+            fs::rename(&self.original, unused_name(&self.data_dir, "member.etcd"))?;
+            sync_dir(&self.data_dir)?;
         }
         self.clear()?;
         if let Err(reason) = self.make(&database, flags, changes) {
             let _ = self.clear();
-            return Err(reason);
+            return Err(self.explain(reason));
         }
         fs::rename(&self.member, &self.original)?;
         Ok(self.finish()?)
+    }
+
+    /// Adds the way out to the error for a log of Quorate that is in the directory of `--wal-dir` already.
+    fn explain(&self, reason: Reason) -> Reason {
+        match (&reason, &self.wal_dir) {
+            (Reason::OwnLog(WalError::Io(error)), Some(wal_dir)) if error.kind() == io::ErrorKind::AlreadyExists => {
+                two_logs(wal_dir)
+            }
+            _ => reason,
+        }
     }
 
     /// Removes what an earlier attempt has left.
@@ -312,18 +332,20 @@ impl Paths {
         Ok(Found { received: Some(database), info, log })
     }
 
+    /// Reads etcd's log. As in etcd, the log in `--wal-dir` wins over files that were left in `member/wal`.
     fn read_log(&self, applied: LogIndex) -> Result<WrittenLog, Reason> {
-        let mut folder = self.member.join("wal");
-        let mut names = log_files(&folder)?;
-        if let Some(wal_dir) = self.wal_dir.as_ref().filter(|_| names.is_empty()) {
-            (folder, names) = (wal_dir.clone(), log_files(wal_dir)?);
+        let inside = self.member.join("wal");
+        let wal_dir = match &self.wal_dir {
+            Some(wal_dir) if !log_files(wal_dir)?.is_empty() => wal_dir,
+            _ => return read_log_in(&inside, applied),
+        };
+        let log = read_log_in(wal_dir, applied);
+        // A backup that was restored without `--wal-dir` does not continue the log from before the restore.
+        let is_restored = |log: &Result<WrittenLog, Reason>| log.as_ref().is_ok_and(WrittenLog::is_restored);
+        if !is_restored(&log) && is_restored(&read_log_in(&inside, applied)) {
+            return Err(two_logs(wal_dir));
         }
-        let mut reader = LogReader::new(applied);
-        for name in &names {
-            let bytes = read_bounded(&folder.join(name), LOG_FILE_BYTES_MAX)?;
-            reader.file(name, &bytes, names.last() == Some(name))?;
-        }
-        Ok(reader.finish()?)
+        log
     }
 
     /// The contents of the snapshot file at this position, and its learners; nothing if there is no such file.
@@ -365,6 +387,28 @@ fn read_bounded(path: &Path, bytes_max: u64) -> io::Result<Bytes> {
         return Err(named(io::Error::other(format!("it has {} bytes, and the limit is {bytes_max}", metadata.len()))));
     }
     fs::read(path).map(Bytes::from).map_err(named)
+}
+
+/// The error for a log in `wal_dir` that etcd's data in `member` does not belong to.
+fn two_logs(wal_dir: &Path) -> Reason {
+    let text = format!(
+        "--wal-dir {} holds a write-ahead log that does not belong to the data in `member` and may be newer. To use \
+         `member`, for example after a restore, move the files in --wal-dir aside. Otherwise put the previous `member` \
+         directory back",
+        wal_dir.display()
+    );
+    io::Error::new(io::ErrorKind::InvalidData, text).into()
+}
+
+/// Reads etcd's log in `folder`, for a database that ends at entry `applied`.
+fn read_log_in(folder: &Path, applied: LogIndex) -> Result<WrittenLog, Reason> {
+    let names = log_files(folder)?;
+    let mut reader = LogReader::new(applied);
+    for name in &names {
+        let bytes = read_bounded(&folder.join(name), LOG_FILE_BYTES_MAX)?;
+        reader.file(name, &bytes, names.last() == Some(name))?;
+    }
+    Ok(reader.finish()?)
 }
 
 /// The names of the files of etcd's log in `folder`, in order; none if there is no such folder.

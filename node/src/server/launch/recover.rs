@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
 use crate::applier;
-use crate::boot::{self, BootError, BootOptions, BootResult, StartEvent, StartOptions, Started};
+use crate::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
 use crate::server::config::{ClusterState, Config, InitialMember};
 use crate::server::datadir::DataDir;
 use crate::server::file_disk::FileDisk;
@@ -34,24 +34,33 @@ pub(super) async fn recover(
     connector: &Connector,
     is_excluded: bool,
 ) -> Result<(Started<FileDisk, FjallBackends>, Others), LaunchError> {
+    let refusal = |error: BootError| match error.may_be_restored() || error.conflict().is_some() {
+        true => data_dir.refusal(&error).into(),
+        false => LaunchError::Boot(error),
+    };
     let (boot, others) = configured(config, data_dir, connector).await?;
     let mut options = options(config, boot, is_excluded)?;
     let reason = match boot::start(&mut &*data_dir, options.clone(), &mut log) {
         Err(BootError::AskOthers(reason)) => *reason,
-        result => return Ok((result?, others)),
+        result => return Ok((result.map_err(refusal)?, others)),
     };
-    warn!(error = reason.to_string(), "the log alone does not say that this member can be restored; asking the others");
-    let others = match ask_active_configs(config, data_dir, connector).await {
+    let error = reason.conflict().map_or_else(|| reason.to_string(), Conflict::to_string);
+    warn!(error, "the log alone does not say that this member can be restored; asking the others");
+    let answer = match reason.conflict() {
+        Some(Conflict::LogMissing | Conflict::LogOutdated { .. }) => ask_quorum(config, data_dir, connector).await,
+        _ => ask_active_configs(config, data_dir, connector).await,
+    };
+    let others = match answer.and_then(from_cluster) {
         Ok((boot, others)) => {
             options.boot = boot;
             others
         }
         Err(error) => {
             warn!(error = error.to_string(), "the other members do not say it, either");
-            return Err(reason.into());
+            return Err(refusal(reason));
         }
     };
-    Ok((boot::start(&mut &*data_dir, options, &mut log)?, others))
+    Ok((boot::start(&mut &*data_dir, options, &mut log).map_err(refusal)?, others))
 }
 
 fn log(event: StartEvent) {
@@ -105,7 +114,15 @@ async fn configured(
 ) -> Result<(BootOptions, Others), LaunchError> {
     let joins = config.state == ClusterState::Existing;
     if joins && !wal::exists(&mut data_dir.wal()?)? {
-        return ask_identity(config, connector).await;
+        return match ask_identity(config, connector).await {
+            // One member's answer is not enough to give up an applied state: see `ask_quorum`.
+            Ok(joined) => from_cluster(Joined { active_configs: None, ..joined }),
+            Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
+            Err(error) => {
+                warn!(error = error.to_string(), "the other members do not say that this member can be restored");
+                Err(data_dir.refusal(&Conflict::LogMissing.into()).into())
+            }
+        };
     }
     // The command line does not name the ID of a member that has joined; its log does.
     let initial: &[InitialMember] = if joins { &[] } else { &config.initial_cluster };
@@ -123,24 +140,48 @@ async fn configured(
 }
 
 /// Asks the running cluster which of its members this one is.
-async fn ask_identity(config: &Config, connector: &Connector) -> Result<(BootOptions, Others), LaunchError> {
-    from_cluster(join::join(&config.initial_cluster, &config.name, connector).await)
+async fn ask_identity(config: &Config, connector: &Connector) -> Result<Joined, LaunchError> {
+    join::join(&config.initial_cluster, &config.name, connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The
 /// log says who the member is, if any of it can be read.
-async fn ask_active_configs(
-    config: &Config,
-    data_dir: &DataDir,
-    connector: &Connector,
-) -> Result<(BootOptions, Others), LaunchError> {
-    let Some(salvaged) = wal::salvage(&mut data_dir.wal()?)? else { return ask_identity(config, connector).await };
-    let own = (salvaged.identity.cluster, salvaged.identity.member);
-    from_cluster(join::active_configs(&config.initial_cluster, &config.name, own, connector).await)
+async fn ask_active_configs(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
+    let own = match wal::salvage(&mut data_dir.wal()?)? {
+        Some(salvaged) => (salvaged.identity.cluster, salvaged.identity.member),
+        None => match ask_identity(config, connector).await {
+            // The cluster may have grown since it began, so that `--initial-cluster` no longer lists all members.
+            Err(_) if config.state == ClusterState::New => (config.cluster, config.member),
+            answer => return answer,
+        },
+    };
+    join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(LaunchError::Join)
 }
 
-fn from_cluster(answer: Result<Joined, String>) -> Result<(BootOptions, Others), LaunchError> {
-    let Joined { cluster, member, others, voters, active_configs } = answer.map_err(LaunchError::Join)?;
+/// Asks for the active configurations until a quorum of the other members answers, for a member whose log is missing or
+/// outdated. The cause may affect several machines, such as disks that were not mounted after a power cut. If a majority
+/// started over, the cluster would stay unavailable even after the logs are back.
+async fn ask_quorum(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
+    /// Time for other members that are starting as well.
+    const TIMEOUT: Duration = Duration::from_secs(4);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    let has_others = config.initial_cluster.iter().any(|member| member.name != config.name);
+    loop {
+        let error = match ask_active_configs(config, data_dir, connector).await {
+            Ok(joined) if join::has_quorum_of_others(&joined, connector).await => return Ok(joined),
+            Ok(_) => LaunchError::Join("the members that are running with their logs are not a quorum".to_owned()),
+            Err(error) => error,
+        };
+        if !has_others || std::time::Instant::now() >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn from_cluster(joined: Joined) -> Result<(BootOptions, Others), LaunchError> {
+    let Joined { cluster, member, others, voters, active_configs } = joined;
     let incarnation = Incarnation(random()?);
     Ok((BootOptions { cluster, member, voters, incarnation, joins: true, active_configs }, others))
 }

@@ -6,7 +6,7 @@ use quorate_core::{ClusterId, NodeId};
 use quorate_tls::Connector;
 
 use super::dial::{chain, open_channel};
-use crate::server::config::InitialMember;
+use crate::server::config::{InitialMember, are_equal_once_resolved};
 use crate::url::Url;
 
 /// What the cluster says to a member that starts.
@@ -70,6 +70,22 @@ pub async fn active_configs(
     .await
 }
 
+/// Whether a majority of each active configuration of `joined` answers with a log that counts, not including this member.
+pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> bool {
+    let mut sound = Vec::new();
+    for (id, urls) in &joined.others {
+        for url in urls {
+            let answer = ask(url, None, connector).await;
+            if answer.is_ok_and(|it| it.cluster_id == joined.cluster.0 && !it.active_configs.is_empty()) {
+                sound.push(*id);
+                break;
+            }
+        }
+    }
+    let has_majority = |voters: &Vec<NodeId>| 2 * voters.iter().filter(|id| sound.contains(id)).count() > voters.len();
+    joined.active_configs.as_ref().is_some_and(|configs| configs.iter().all(has_majority))
+}
+
 async fn ask_all(
     initial: &[InitialMember],
     name: &str,
@@ -127,17 +143,22 @@ async fn ask(
     answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
 }
 
-/// Matches members by their peer URLs. (etcd: ValidateClusterAndAssignIDs)
+/// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.
+/// (etcd: ValidateClusterAndAssignIDs)
 fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, String> {
     let refused = |why: &str| format!("error validating peerURLs {}: {why}", describe(cluster));
     if cluster.members.len() != initial.len() {
         return Err(refused("member count is unequal"));
     }
     let (mut member, mut others) = (None, Vec::new());
+    let mut unmatched: Vec<&InitialMember> = initial.iter().collect();
     for theirs in &cluster.members {
         let urls: Option<Vec<Url>> = theirs.peer_urls.iter().map(|url| url.parse().ok()).collect();
         let Some(urls) = urls.map(sorted) else { return Err(refused("a peer URL is malformed")) };
-        let Some(ours) = initial.iter().find(|ours| ours.peer_urls == urls) else {
+        // Exact matches come first: they need no DNS, and several names may resolve to the same address.
+        let exact = unmatched.iter().position(|ours| ours.peer_urls == urls);
+        let resolved = || unmatched.iter().position(|ours| are_equal_once_resolved(&ours.peer_urls, &urls));
+        let Some(ours) = exact.or_else(resolved).map(|index| unmatched.swap_remove(index)) else {
             let why = format!("PeerURLs: no match found for existing member ({:x}, {:?})", theirs.id, theirs.peer_urls);
             return Err(refused(&why));
         };
@@ -209,6 +230,17 @@ mod tests {
     }
 
     #[test]
+    fn a_host_name_matches_its_address_in_both_directions() {
+        for (theirs, ours) in [("127.0.0.1", "localhost"), ("localhost", "127.0.0.1")] {
+            let (theirs, ours) = (cluster(&["127.0.0.2", theirs]), initial(&[ours, "127.0.0.2"]));
+            assert_eq!(match_up(&theirs, &ours, "127.0.0.2").unwrap().member, NodeId(7));
+            assert_eq!(match_up(&theirs, &ours, &ours[0].name).unwrap().member, NodeId(8));
+        }
+        let twice = match_up(&cluster(&["127.0.0.1", "localhost"]), &initial(&["127.0.0.1", "127.0.0.2"]), "127.0.0.1");
+        assert!(twice.unwrap_err().contains("no match found"), "one entry stands for one member");
+    }
+
+    #[test]
     fn another_membership_than_told_is_refused() {
         let of = |theirs: &[&str], ours: &[&str]| match_up(&cluster(theirs), &initial(ours), "b").unwrap_err();
         let unequal = of(&["a"], &["a", "b"]);
@@ -217,8 +249,11 @@ mod tests {
             "error validating peerURLs {ClusterID:c1 Members:[&{ID:7 RaftAttributes:{PeerURLs:[http://a:2380] \
              IsLearner:false} Attributes:{Name: ClientURLs:[]}}] RemovedMemberIDs:[]}: member count is unequal"
         );
-        let other = of(&["a", "c"], &["a", "b"]);
-        assert!(other.ends_with("PeerURLs: no match found for existing member (8, [\"http://c:2380\"])"), "{other}");
+        let other = of(&["a", "127.0.0.3"], &["a", "127.0.0.2"]);
+        assert!(
+            other.ends_with("PeerURLs: no match found for existing member (8, [\"http://127.0.0.3:2380\"])"),
+            "{other}"
+        );
         assert!(of(&["a", "c"], &["a", "c"]).ends_with("this member is not among them"));
     }
 }
