@@ -16,6 +16,7 @@
 //! | `read_index.rs` | linearizable reads |
 //! | `membership.rs`, `quorum.rs` | changes of the configuration; majorities |
 //! | `recovery.rs` | members with an empty disk: a new cluster, or a lost disk |
+//! | `rollback.rs` | followers that were put back to an older copy of their disk |
 //! | `former_cluster.rs` | members with the data of a cluster that was replaced by another one |
 
 use alloc::boxed::Box;
@@ -204,7 +205,8 @@ pub enum Output {
     },
     /// The role, the term, the known leader, the recovery state or the configuration changed.
     Changed(Status),
-    /// The cluster of this restored member has begun without it. Start the member again as if its disk had been lost.
+    /// The cluster of this restored member has begun without it, or its log lacks entries that it had acknowledged. Start
+    /// the member again as if its disk had been lost.
     StartOver,
     /// The other members belong to another cluster than this member's log, although the IDs are the same: they were
     /// restored from a backup, or this member's disk has been replaced since. It must stop.
@@ -256,15 +258,18 @@ mod quorum;
 mod read_index;
 mod recovery;
 mod replication;
+mod rollback;
 mod snapshot;
 
 pub use membership::{TargetMembership, UNKNOWN_INCARNATION};
 pub use message::{Body, Message};
+pub use rollback::Rollback;
 
 use former_cluster::LeaderCheck;
 use log::Log;
 use progress::Progress;
 use recovery::{Bootstrap, StateChange};
+use rollback::Rollbacks;
 
 /// One member's consensus state.
 #[derive(Clone, Debug)]
@@ -310,6 +315,8 @@ pub struct Raft {
     state_change: Option<StateChange>,
     /// Leaders that the log does not name.
     leader_check: LeaderCheck,
+    /// What is known of members that have lost acknowledged entries.
+    rollbacks: Rollbacks,
     /// The applied state is damaged or lost: leaders are told.
     is_state_damaged: bool,
     /// See [`Raft::heartbeats_answered`].
@@ -395,7 +402,7 @@ pub struct MatchIndex {
     pub member: NodeId,
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
-    /// How often this leader has heard another incarnation than before, and started over with match index 0.
+    /// How often this leader has started over with match index 0, for another incarnation or after a rollback.
     pub resets: u64,
     /// The follower's log is durable and equal to the leader's up to here.
     pub index: LogIndex,
@@ -463,6 +470,7 @@ impl Raft {
             bootstrap_peers,
             state_change: None,
             leader_check: LeaderCheck::default(),
+            rollbacks: Rollbacks::default(),
             is_state_damaged: false,
             heartbeats_answered: 0,
             records: Vec::new(),

@@ -76,6 +76,7 @@ marks! {
     BootstrapWithoutAll "a cluster is bootstrapped although a member lost its disk meanwhile",
     BootstrapWithMajority "a majority begins a new cluster without a member that is silent",
     LeaderOfOwnCluster "a leader that a member's log does not name turns out to be of its cluster",
+    FollowerRolledBack "a leader finds that a follower has lost entries that it had acknowledged",
     OtherClusterFound "a member comes back with the data of a former cluster, and learns that there is another one",
     VoteWithheld "a readmitted member votes for nobody in the term of its readmission",
     ReadmissionWaits "a new incarnation is not readmitted yet since it has not caught up",

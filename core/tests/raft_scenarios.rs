@@ -14,6 +14,7 @@
 //! - `keep FROM TO NAME`: sets them aside; `release NAME`: delivers them now.
 //! - `crash M`, `start M [applied]`, `wipe M`: writes that are not durable are lost; the applied state may end earlier
 //!   than it did; the disk is replaced by an empty one.
+//! - `copy M`, `rollback M`: M's disk is copied; it is replaced by that copy. `rollbacks M`: the last one that M detected.
 //! - `install M index term`, `sent M TO [index]`: a snapshot arrives at M; sending one to TO has ended.
 //! - `stabilize [M...]`: delivers and persists everything between these members until nothing is left; messages and
 //!   writes are not shown. (etcd's raft has the same command.) `status M`.
@@ -66,6 +67,7 @@ struct World {
     config: Option<Config>,
     links: BTreeMap<(NodeId, NodeId), VecDeque<Message>>,
     kept: BTreeMap<String, (NodeId, NodeId, VecDeque<Message>)>,
+    copies: BTreeMap<NodeId, (Recovered, LogIndex)>,
     log: String,
     is_quiet: bool,
 }
@@ -156,6 +158,20 @@ impl World {
                 m.pending.clear();
                 m.log = recovered(member, m.incarnations, &initial, RecoveryState::Bootstrapping);
                 m.emitted = LogIndex(0);
+            }
+            "copy" => {
+                let m = &self.members[&member];
+                self.copies.insert(member, (m.log.clone(), m.emitted));
+            }
+            "rollback" => {
+                let m = self.members.get_mut(&member).unwrap();
+                (m.log, m.emitted) = self.copies[&member].clone();
+            }
+            "rollbacks" => {
+                let rollback = self.members[&member].raft.as_ref().unwrap().last_rollback();
+                let text =
+                    rollback.map(|it| format!("{} went back from {} to {}", it.member, it.acknowledged, it.found));
+                writeln!(self.log, "{member} has detected that {}", text.unwrap_or("nobody went back".into())).unwrap();
             }
             "install" => {
                 let (index, term) = (LogIndex(other().0), Term(number(3).unwrap()));

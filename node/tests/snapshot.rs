@@ -203,7 +203,7 @@ async fn a_member_with_data_from_before_a_restore_stays_out() {
     nodes[2].start();
     assert_eq!(nodes[2].wait_end(Duration::from_secs(60)), Some(1), "{}", nodes[2].log());
     assert_eq!(nodes[2].log().matches("ready to serve client requests").count(), 1, "{}", nodes[2].log());
-    let told = "To join them, remove the data directory and start this member again";
+    let told = "may hold the only copy of later writes. To join the others, move it aside";
     assert!(nodes[2].log().contains(told), "{}", nodes[2].log());
     assert_eq!(put(&nodes[1], "new", b"2", 0).await, revision + 1);
 

@@ -18,7 +18,7 @@ impl Raft {
             _ if self.recovery_state() == RecoveryState::Bootstrapping => self.continue_bootstrap(out),
             Role::Leader => self.tick_leader(out),
             _ if self.now < self.election_deadline => {}
-            _ if self.is_promotable() => self.pre_campaign(out),
+            _ if self.is_promotable() && self.rollbacks.allows_leader(self.log.last()) => self.pre_campaign(out),
             _ => {
                 reach!(NotPromotable);
                 self.leader_id = None;
@@ -174,7 +174,7 @@ impl Raft {
     fn is_up_to_date(&self, last_index: LogIndex, last_term: Term) -> bool {
         let is_up_to_date = (last_term, last_index) >= (self.log.last_term(), self.log.last());
         let is_up_to_date = is_up_to_date || mutant::is_on(Mutant::VoteForLongerLog) && last_index > self.log.last();
-        is_up_to_date || mutant::is_on(Mutant::VoteForStaleLog)
+        (is_up_to_date && self.rollbacks.allows_leader(last_index)) || mutant::is_on(Mutant::VoteForStaleLog)
     }
 
     /// Whether this member grants votes. It need not be a voter in its own log: it may not have the entry yet that
@@ -310,7 +310,8 @@ impl Raft {
 
     /// [`Body::TimeoutNow`] of the current term.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, out: &mut Vec<Output>) {
-        if self.role != Role::Leader && self.leader_id.is_none_or(|id| id == from) && self.is_promotable() {
+        let may_lead = self.is_promotable() && self.rollbacks.allows_leader(self.log.last());
+        if self.role != Role::Leader && self.leader_id.is_none_or(|id| id == from) && may_lead {
             reach!(TransferCampaign);
             self.campaign(true, out);
         }

@@ -29,7 +29,7 @@ pub(super) struct Progress {
     pub(super) incarnation: Incarnation,
     /// That incarnation said that it is in state Normal: its votes and acknowledgements count. Once true it stays true.
     pub(super) is_normal: bool,
-    /// The log of this incarnation is durable and equal to the leader's up to here. Never falls.
+    /// The log of this incarnation is durable and equal to the leader's up to here. Falls only with a reset.
     pub(super) matched: LogIndex,
     /// The next entry to send. `matched < next`
     pub(super) next: LogIndex,
@@ -48,6 +48,10 @@ pub(super) struct Progress {
     /// A heartbeat round, and the last index sent before it. If the follower has received less when it answers that
     /// round, appends were lost.
     pub(super) mark: Option<(u64, LogIndex)>,
+    /// A heartbeat round, and `matched` when that round began. See [`super::rollback`].
+    pub(super) matched_before: Option<(u64, LogIndex)>,
+    /// This incarnation has lost entries that it had acknowledged: it does not count, and is to be excluded.
+    pub(super) is_rolled_back: bool,
     /// The last commit index that it was sent.
     pub(super) sent_commit: LogIndex,
     /// When it was last heard; before that, when this leadership (or its membership) began.
@@ -62,7 +66,7 @@ pub(super) struct Progress {
     pub(super) snapshot_bytes: u64,
     /// No incarnation but the configured one was heard in this leadership.
     is_configured: bool,
-    /// How often another incarnation was heard than before, and everything above started over.
+    /// How often everything above started over, for another incarnation or after a rollback.
     pub(super) resets: u64,
     /// Incarnations that are known to have ended, see [`Progress::note_incarnation`].
     ended: BTreeSet<Incarnation>,
@@ -95,6 +99,8 @@ impl Progress {
             damaged_round: None,
             feature_level_max: None,
             mark: None,
+            matched_before: None,
+            is_rolled_back: false,
             sent_commit: LogIndex(0),
             heard: now,
             is_heard: false,
@@ -161,6 +167,14 @@ impl Progress {
         self.heard = now;
         self.is_heard = true;
         true
+    }
+
+    /// Forgets what the follower has acknowledged, and probes its log again from `next`.
+    pub(super) fn forget_match(&mut self, next: LogIndex) {
+        (self.matched, self.mark, self.resets) = (LogIndex(0), None, self.resets + 1);
+        if self.state != ProgressState::Snapshot {
+            self.become_probe(next);
+        }
     }
 
     /// The follower answered heartbeat `round`, and supports feature levels up to `level`. `commit` is the leader's

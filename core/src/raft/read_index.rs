@@ -71,6 +71,7 @@ impl Raft {
             if progress.mark.is_none() && progress.state == ProgressState::Replicate {
                 progress.mark = Some((round, progress.last_sent()));
             }
+            progress.matched_before.get_or_insert((round, progress.matched));
             out.push(Output::Send { to: *to, message: header.with(Body::Heartbeat { round, commit }) });
         }
         if let Some(transfer) = leader.transfer.as_mut() {

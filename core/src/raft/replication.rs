@@ -175,6 +175,7 @@ impl Raft {
         if !self.follow_leader(from, out) {
             return;
         }
+        self.check_own_rollback(commit, out);
         let shared = if mutant::is_on(Mutant::CommitUnmatchedEntries) { self.log.last() } else { self.received };
         self.commit = self.commit.max(commit.min(shared));
         let received = self.received;
@@ -228,6 +229,7 @@ impl Raft {
                     progress.append_accepted(matched, start, last);
                 }
                 progress.resend_lost_appends(round, received);
+                self.check_follower_rollback(from, round, received);
                 self.confirm_reads(out);
             }
             Body::Damaged { round } => progress.damaged_round = progress.damaged_round.max(Some(round)),
@@ -269,11 +271,11 @@ impl Raft {
         }
     }
 
-    /// What the leader knows of `id`, if `incarnation` was heard last and is in state Normal: only then it counts.
-    /// `None` for this member itself, and unless this member leads.
+    /// What the leader knows of `id`, if `incarnation` was heard last, is in state Normal and was not rolled back: only
+    /// then it counts. `None` for this member itself, and unless this member leads.
     pub(super) fn counted(&self, id: NodeId, incarnation: Incarnation) -> Option<&Progress> {
         let progress = self.leader.as_ref()?.peers.get(&id)?;
-        (progress.is_normal && progress.incarnation == incarnation).then_some(progress)
+        (progress.is_normal && !progress.is_rolled_back && progress.incarnation == incarnation).then_some(progress)
     }
 
     /// Whether `id` with `incarnation` is this member, and in state Normal.

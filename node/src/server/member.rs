@@ -82,6 +82,8 @@ pub trait Observer: Send + Sync + 'static {
     fn answered(&self, failed: bool);
     /// This member's state differs from the majority's.
     fn diverged(&self, why: &str);
+    /// This member or one of its followers has lost entries that it had acknowledged.
+    fn rolled_back(&self, _rollback: raft::Rollback) {}
     /// A snapshot has replaced this member's wrong state.
     fn repaired(&self);
     /// A peer sent bytes that are no message.

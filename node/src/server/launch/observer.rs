@@ -127,6 +127,17 @@ impl Observer for Reporter {
         error!("{why}");
     }
 
+    fn rolled_back(&self, raft::Rollback { member, acknowledged, found }: raft::Rollback) {
+        let who = if member == self.member { "this member" } else { "a follower" };
+        warn!(
+            member_id = format!("{:x}", member.0),
+            acknowledged_index = acknowledged.0,
+            found_index = found.0,
+            "{who} has lost log entries that it had acknowledged, probably because its disk was restored from an old \
+             image; it is rebuilt from the other members"
+        );
+    }
+
     fn repaired(&self) {
         info!("a snapshot has replaced this member's wrong state: it is served again");
     }

@@ -43,6 +43,8 @@ pub(super) struct DriverWorker {
     effects: Effects,
     /// The last write handed to the log, until it is persisted.
     writing: Option<WriteId>,
+    /// The last rollback that the observer was told of.
+    rollback: Option<raft::Rollback>,
     is_stopped: bool,
 }
 
@@ -114,6 +116,7 @@ impl DriverWorker {
             events: Vec::new(),
             effects: Effects::default(),
             writing: None,
+            rollback: None,
             is_stopped: false,
         }
     }
@@ -124,9 +127,14 @@ impl DriverWorker {
             self.observer.fatal(&format!(
                 "the data directory belongs to a former cluster, and the other members, led by {:x}, to another one \
                  with the same IDs: they were restored from a backup or begun anew, or this member's disk was replaced \
-                 meanwhile. To join them, remove the data directory and start this member again",
+                 meanwhile. This directory may hold the only copy of later writes. To join the others, move it aside, \
+                 together with the directory of --wal-dir, and start this member again",
                 leader.0
             ));
+        }
+        if let Some(rollback) = self.driver.replica().raft().last_rollback().filter(|it| Some(*it) != self.rollback) {
+            self.rollback = Some(rollback);
+            self.observer.rolled_back(rollback);
         }
         if !effects.frames.is_empty() {
             self.peers.send(&mut effects.frames);
