@@ -9,6 +9,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::{RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_node::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use quorate_node::boot::{Inventory, Stamp};
 
 use crate::trace::Digest;
 use crate::world::reseed::reseeded;
@@ -17,7 +18,7 @@ use crate::world::reseed::reseeded;
 type Versions = Vec<(u64, Option<Blob>)>;
 
 /// One generation: its rows, with the versions that a snapshot or a crash may still need.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct GenerationState {
     rows: BTreeMap<Blob, Versions>,
     /// Deleted rows and the batch that deleted each; ascending.
@@ -106,9 +107,10 @@ impl GenerationState {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Store {
     generations: BTreeMap<Generation, Shared>,
+    stamp: Option<Stamp>,
     rng: Rng,
     flush_batches: u64,
     digest: Digest,
@@ -130,6 +132,7 @@ impl SimBackends {
     pub fn new(rng: Rng, flush_batches: u64) -> Self {
         Self(Arc::new(Mutex::new(Store {
             generations: BTreeMap::new(),
+            stamp: None,
             rng,
             flush_batches,
             digest: Digest::default(),
@@ -183,7 +186,32 @@ impl SimBackends {
 
     /// The disk is replaced by an empty one.
     pub fn wipe(&self) {
-        lock(&self.0).generations.clear();
+        let store = &mut *lock(&self.0);
+        (store.generations, store.stamp) = (BTreeMap::new(), None);
+    }
+
+    /// Returns another disk with the same contents.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let mut store = lock(&self.0).clone();
+        for rows in store.generations.values_mut() {
+            let copy = lock(rows).clone();
+            *rows = Arc::new(Mutex::new(copy));
+        }
+        Self(Arc::new(Mutex::new(store)))
+    }
+
+    /// Lists the complete generations and the stamp of the log.
+    #[must_use]
+    pub fn inventory(&self) -> Inventory {
+        let store = lock(&self.0);
+        let complete = store.generations.iter().filter(|(_, rows)| lock(rows).is_complete);
+        Inventory { generations: complete.map(|(id, _)| *id).collect(), stamp: store.stamp, has_leftovers: false }
+    }
+
+    /// Stores the stamp of the log durably.
+    pub fn set_stamp(&self, stamp: Stamp) {
+        lock(&self.0).stamp = Some(stamp);
     }
 
     /// Damages all generations, so that none can be opened any more.

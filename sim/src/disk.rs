@@ -66,7 +66,7 @@ impl DirectoryChange {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct DiskState {
     /// By a number like an inode's.
     files: BTreeMap<u64, File>,
@@ -173,6 +173,13 @@ impl SimDisk {
         state.remove_unnamed_files();
         state.digest.number(lost);
         lost
+    }
+
+    /// Returns another disk with the same contents.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let state = self.0.borrow();
+        Self(Rc::new(RefCell::new(DiskState { log: state.log.copy(), ..state.clone() })))
     }
 
     /// The disk is replaced by an empty one.

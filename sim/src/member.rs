@@ -228,6 +228,14 @@ impl Storage for SimStorage<'_> {
         self.backends.wipe();
         Ok(())
     }
+
+    fn inventory(&mut self) -> io::Result<Option<boot::Inventory>> {
+        Ok(Some(self.backends.inventory()))
+    }
+
+    fn stamp(&mut self, stamp: boot::Stamp) {
+        self.backends.set_stamp(stamp);
+    }
 }
 
 impl Process {

@@ -113,6 +113,8 @@ totals! {
         levels_raised "feature levels raised",
         idle_restarts "restarts while idle",
         idle_reads "reads while idle",
+        old_images "followers put back to an old image",
+        refused_starts "starts that had to be refused",
     }
     locks: lock::Counters {
         acquired "locks acquired",

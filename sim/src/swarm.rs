@@ -53,6 +53,7 @@ pub enum Stream {
     Extremes,
     IdleRestart = 120,
     LateStart = 140,
+    OldImage = 330,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.

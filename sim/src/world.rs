@@ -69,6 +69,7 @@ mod lost_state;
 mod machine;
 mod membership;
 mod nemesis;
+mod old_images;
 mod operators;
 pub(crate) mod reseed;
 mod script;
@@ -154,6 +155,7 @@ pub struct World {
     leader_isolation: leader_isolation::LeaderIsolation,
     transitions: transitions::Transitions,
     idle_restarts: idle_restarts::IdleRestarts,
+    old_images: old_images::OldImages,
     /// The highest revision that any client was told.
     newest_revision: Revision,
     /// The highest revision that a client or a member asked to compact: it may have taken effect whatever was answered.
@@ -283,6 +285,7 @@ impl World {
             leader_isolation: leader_isolation::LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
             transitions: transitions::Transitions::new(setup.stream(Stream::Schedule, 97)),
             idle_restarts: idle_restarts::IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
+            old_images: old_images::OldImages::default(),
             newest_revision: Revision(1),
             compacted_revision: Revision(-1),
             recorded_revision: Revision(1),

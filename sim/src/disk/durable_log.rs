@@ -12,7 +12,7 @@ use quorate_core::{Generation, LogIndex, Term};
 /// Before each record: its length, and three checksums or offsets. (`quorate_core::format::wal`)
 pub(super) const FRAME_BYTES: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Entries {
     /// The log starts after this index: what came before is in the applied state.
     start: LogIndex,
@@ -31,6 +31,11 @@ struct Entries {
 pub struct DurableLog(Rc<RefCell<Entries>>);
 
 impl DurableLog {
+    /// Returns an independent log with the same entries.
+    pub(super) fn copy(&self) -> Self {
+        Self(Rc::new(RefCell::new(self.0.borrow().clone())))
+    }
+
     /// It starts after this index.
     #[must_use]
     pub fn start(&self) -> LogIndex {

@@ -159,7 +159,7 @@ impl World {
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
         let is_over = is_named || (process.is_state_lost() && self.is_excluded_by_cluster(id, incarnation));
-        if !is_over {
+        if !is_over && !self.old_images.is_put_back(member) {
             return Err(Violation::new(
                 "exclusion",
                 format!("member {member} was told that it is excluded, and no alarm names it"),

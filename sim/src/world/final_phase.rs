@@ -254,7 +254,7 @@ impl World {
                 }
             }
             Phase::Idle => {
-                if self.restart_while_idle(now)? {
+                if self.use_old_images(now)? && self.restart_while_idle(now)? {
                     let leases_until = now + self.begin_leader_rotation(now);
                     self.final_phase.phase =
                         Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 };
@@ -359,6 +359,7 @@ impl World {
                 self.final_phase.deadline = now + self.recovery_time_max();
                 self.final_phase.targets = self.probe_targets();
                 self.blackout(now, 100 * MILLI);
+                self.take_images();
             }
             return Ok(());
         };

@@ -82,7 +82,7 @@ impl CheckedPrefix {
 impl World {
     /// Checks the history, if it has grown long enough.
     pub(super) fn check_history_so_far(&mut self, now: Nanos) -> Verdict {
-        if self.history.events().len() < self.checked.next {
+        if self.history.events().len() < self.checked.next || self.old_images.are_taken() {
             return Ok(());
         }
         let is_pruned = match self.check_history()? {

@@ -177,7 +177,9 @@ impl World {
                 self.retire(now, member, id);
                 return Ok(());
             }
-            Err(BootError::Io(error)) if error.kind() != io::ErrorKind::NotFound => {
+            Err(BootError::Io(error))
+                if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) =>
+            {
                 // The next start sees neither the damage nor the exclusion, only what this start has left on the disk.
                 machine.had_partial_start |=
                     machine.is_log_damaged || machine.damage.is_excluded || machine.damage.lost_log_start.is_some();
@@ -363,7 +365,8 @@ impl World {
         let id = raft.identity().member;
         self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
         if raft.status().role == Role::Leader {
-            let processes = self.machines.iter().map(|machine| Some((machine.process.as_ref()?, &machine.disk)));
+            let machines = self.machines.iter().enumerate().filter(|(other, _)| !self.old_images.is_put_back(*other));
+            let processes = machines.map(|(_, machine)| Some((machine.process.as_ref()?, &machine.disk)));
             let followers =
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
