@@ -1,15 +1,17 @@
 //! Data directories that released versions left behind open in this one, whole.
 //!
-//! `released/format-<n>` has what the first version of a format wrote: 40 keys under `/a/` of which half were overwritten, a
+//! `released/format-<n>` has what the first release of a format wrote, and `released/format-<n>-<commit>` what a later
+//! one did: 40 keys under `/a/` of which half were overwritten, a
 //! compaction at revision 25, 700 keys under `/b/`, a lease, users and a role; once stopped cleanly, once killed, and of
-//! three members that were killed.
+//! three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use sha2::{Digest as _, Sha256};
 
-use crate::process::{Node, released, unpack};
+use crate::process::{Node, cluster, released, unpack};
 
 fn keys(from: &str, to: &str, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: from.to_owned().into(), range_end: to.to_owned().into(), revision, ..Default::default() }
@@ -56,30 +58,76 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
     assert!(kv.put(put).await.unwrap().into_inner().header.unwrap().revision > 764);
 }
 
+/// For each release: its directory, and the hash and the lease of `one-clean`, `one-killed` and `three`.
+const RELEASES: [(&str, [(u32, i64); 3]); 2] = [
+    (
+        "format-1",
+        [
+            (4_141_123_786, 7_083_664_116_812_049_135),
+            (1_101_708_910, 7_083_811_140_765_083_746),
+            (2_427_548_607, 7_083_727_440_452_073_429),
+        ],
+    ),
+    (
+        "format-1-3284556",
+        [
+            (2_206_258_978, 7_083_815_945_574_842_045),
+            (2_796_951_523, 7_083_762_851_827_146_911),
+            (569_570_410, 7_083_812_971_149_951_741),
+        ],
+    ),
+];
+
 /// One test, since all of these members are at the same addresses.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_directories_of_format_1_open_whole() {
-    for (archive, hash, lease) in [
-        ("one-clean.tar.xz", 4_141_123_786, 7_083_664_116_812_049_135),
-        ("one-killed.tar.xz", 1_101_708_910, 7_083_811_140_765_083_746),
-    ] {
+    for (release, [clean, killed, three]) in RELEASES {
+        for (archive, (hash, lease)) in [("one-clean", clean), ("one-killed", killed)] {
+            let folder = tempfile::tempdir().unwrap();
+            unpack(&format!("released/{release}/{archive}.tar.xz"), folder.path());
+            let mut nodes = released(folder.path(), 1, 3810);
+            for starts in 1..=2 {
+                nodes[0].start();
+                nodes[0].wait_ready(starts);
+                check(&nodes[0], hash, lease, 1).await;
+                nodes[0].kill();
+            }
+        }
+
         let folder = tempfile::tempdir().unwrap();
-        unpack(&format!("released/format-1/{archive}"), folder.path());
-        let mut nodes = released(folder.path(), 1, 3810);
-        for starts in 1..=2 {
-            nodes[0].start();
-            nodes[0].wait_ready(starts);
-            check(&nodes[0], hash, lease, 1).await;
-            nodes[0].kill();
+        unpack(&format!("released/{release}/three.tar.xz"), folder.path());
+        let mut nodes = released(folder.path(), 3, 3810);
+        nodes.iter_mut().for_each(Node::start);
+        nodes.iter_mut().for_each(|node| node.wait_ready(1));
+        for node in &nodes {
+            check(node, three.0, three.1, 3).await;
         }
     }
+}
 
-    let folder = tempfile::tempdir().unwrap();
-    unpack("released/format-1/three.tar.xz", folder.path());
-    let mut nodes = released(folder.path(), 3, 3810);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    for node in &nodes {
-        check(node, 2_427_548_607, 7_083_727_440_452_073_429, 3).await;
+/// The SHA-256 of what `etcdctl get "" --from-key --rev <revision>` prints.
+async fn digest(node: &Node, revision: i64) -> String {
+    let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
+    let mut digest = Sha256::new();
+    for kv in kv.range(keys("\0", "\0", revision)).await.unwrap().into_inner().kvs {
+        [&kv.key[..], b"\n", &kv.value[..], b"\n"].iter().for_each(|bytes| digest.update(bytes));
     }
+    digest.finalize().iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+/// The member got 30,000 keys, 20,000 overwrites, a range delete, a compaction at revision 45,000 and 6,000 more puts.
+#[tokio::test(flavor = "multi_thread")]
+async fn merged_tables_and_a_compacted_log_open_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    unpack("released/format-1-3284556/one-merged.tar.xz", folder.path());
+    // A single member can run at any address.
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.flag("--data-dir", folder.path().join("m1").to_str().unwrap());
+    node.start();
+    node.wait_ready(1);
+    assert_eq!(digest(&node, 0).await, "4c8055e6b12fe83c82ce816928fa69f23832c840dd978a6e85646e9b2c557ede");
+    assert_eq!(digest(&node, 45_000).await, "399160bbd07faa56d47d0f104e12e3806c9df3402f85e0c0cc25c56b24513b97");
+    let mut maintenance = MaintenanceClient::new(node.channel().await);
+    let reply = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
+    assert_eq!((reply.hash, reply.hash_revision), (524_922_559, 56_002));
 }
