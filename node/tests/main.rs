@@ -8,6 +8,7 @@ mod auth;
 mod backend_crash;
 mod certificates;
 mod damage;
+mod datadir;
 mod discovery;
 mod etcd_flags;
 mod exclusion;
