@@ -7,7 +7,10 @@ use crate::flags::Word;
 use crate::go;
 
 /// The size limit of a script, or of a value on stdin, unless `--max-request-bytes` allows a larger request.
-pub(crate) const INPUT_MAX: usize = 64 << 20;
+pub(crate) const INPUT_MAX: usize = 16 << 20;
+
+/// An error message shows at most this many bytes of a line.
+pub(crate) const SHOWN_MAX: usize = 1000;
 
 /// A script that is being read.
 pub(crate) struct Script<R> {
@@ -90,7 +93,6 @@ pub(crate) fn trim(line: &[u8]) -> &[u8] {
 
 /// `line` as an error message shows it: shortened if it is very long.
 pub(crate) fn shown(line: &[u8]) -> String {
-    const SHOWN_MAX: usize = 1000;
     let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN_MAX)]);
     if line.len() > SHOWN_MAX { format!("{text}...") } else { text.into_owned() }
 }

@@ -89,7 +89,7 @@ fn compare(bytes: &[u8]) -> Result<Compare> {
     let (key, op, value) = parts(rest);
     let (target, op) = (&*script::shown(target.as_bytes()), &*script::shown(op.as_bytes()));
     let Some((value, rest)) = value else {
-        let key = script::shown(go::quote(&key).as_bytes());
+        let key = go::quote(&key[..key.len().min(script::SHOWN_MAX)]);
         return Err(malformed(format!("; got {target}({key}) {op} \"\"")));
     };
     // etcdctl ignores the rest, even if it is a second condition.
