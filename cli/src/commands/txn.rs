@@ -12,7 +12,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 use crate::script::{self, INPUT_MAX, Script};
-use crate::{go, words};
+use crate::{go, terminal, words};
 
 pub(super) const FLAGS: &[Flag] = &[Flag::bool("interactive", "ask for the lines").or('i')];
 
@@ -38,7 +38,14 @@ pub(super) async fn txn(context: &Context) -> Result<()> {
 /// into the wrong block.
 fn read_stdin(limit: usize, prompts: bool) -> Result<TxnRequest> {
     let mut script = Script::on_stdin(limit);
-    let request = read(&mut script, prompts)?;
+    let request = read(&mut script, prompts).map_err(|failure| match failure.message.as_deref() {
+        // The first line is etcdctl's message.
+        Some("EOF") if terminal::is_enabled() => Failure::invalid_input(
+            "EOF\nThe script ended early. Each of its three blocks must end with an empty line, and each line with a \
+             line feed.",
+        ),
+        _ => failure,
+    })?;
     match script.unread_text()? {
         None => Ok(request),
         Some(text) => Err(Failure::invalid_input(format!(
