@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rustls::SupportedProtocolVersion;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
+use rustls_native_certs::{CertificateResult, load_certs_from_paths, load_native_certs};
 
 use crate::certificate::Certificate;
 use crate::chain::Authorities;
@@ -182,7 +183,7 @@ impl Files {
     pub(crate) fn authorities(&self, contents: &Contents) -> Result<Authorities, TlsError> {
         let mut authorities = Authorities::default();
         let (Some(path), Some(pem)) = (&self.trusted_ca, contents.get(2)) else {
-            let found = rustls_native_certs::load_native_certs();
+            let found = system_certificates()?;
             // Some of a system's many may be of kinds that nobody uses any more.
             found.certs.into_iter().for_each(|der| drop(authorities.add(der)));
             let reason = || found.errors.first().map_or("there are none".to_owned(), ToString::to_string);
@@ -193,6 +194,22 @@ impl Files {
         }
         Ok(authorities)
     }
+}
+
+/// The system's certificate authorities. The user's own `SSL_CERT_FILE` gets the same checks as other files.
+fn system_certificates() -> Result<CertificateResult, TlsError> {
+    let Some(file) = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|file| file.exists()) else {
+        return Ok(load_native_certs());
+    };
+    let mut found = CertificateResult::default();
+    match certificates(&file, &read(&file)?) {
+        Err(TlsError::Empty { .. }) => {}
+        certificates => found.certs = certificates?,
+    }
+    for directory in std::env::split_paths(&std::env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
+        found.certs.extend(load_certs_from_paths(None, Some(&directory)).certs);
+    }
+    Ok(found)
 }
 
 /// What files held when they were read. Equal if nothing has changed.
@@ -285,7 +302,7 @@ pub(crate) fn revoked(path: Option<&PathBuf>, contents: &Contents) -> Result<BTr
     let (Some(path), Some(bytes)) = (path, contents.get(3)) else { return Ok(BTreeSet::new()) };
     let malformed = || unusable(path, &"x509: malformed crl");
     let mut lists = blocks(path, bytes)?;
-    lists.retain(|block| !block.label.ends_with("CERTIFICATE"));
+    lists.retain(|block| !block.label.ends_with("CERTIFICATE") && !block.label.ends_with("KEY"));
     if lists.is_empty() {
         return revocation::serials(bytes).map(BTreeSet::from_iter).ok_or_else(malformed);
     }

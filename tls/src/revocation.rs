@@ -5,8 +5,14 @@ use crate::der::{Der, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME, constructed
 
 /// The serial numbers in one or more DER-encoded lists, without sign and leading zeros. `None` if any part is malformed.
 pub(crate) fn serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let lists = Der(der).all(read_list).filter(|lists| !lists.is_empty())?;
-    Some(lists.into_iter().flatten().collect())
+    let mut rest = Der(der);
+    let mut serials = read_list(&mut rest)?;
+    // Scripts and editors add a newline after a list.
+    while let more @ [_, ..] = rest.0.trim_ascii_start() {
+        rest = Der(more);
+        serials.extend(read_list(&mut rest)?);
+    }
+    Some(serials)
 }
 
 fn read_list(input: &mut Der<'_>) -> Option<Vec<Vec<u8>>> {
@@ -63,7 +69,7 @@ mod tests {
 
     #[test]
     fn joined_lists_are_all_read() {
-        let joined = [list(&[&[2, 1, 7], &[2, 2, 0, 0x80]]), list(&[&[2, 1, 0xfe]])].concat();
+        let joined = [list(&[&[2, 1, 7], &[2, 2, 0, 0x80]]), list(&[&[2, 1, 0xfe]]), b"\n".to_vec()].concat();
         assert_eq!(serials(&joined).unwrap(), [[7], [0x80], [2]]);
     }
 

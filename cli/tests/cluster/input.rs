@@ -30,6 +30,7 @@ async fn a_malformed_transaction_changes_nothing() {
     assert_eq!(txn("\u{feff}\r\nput a 1\r\n\r\n\r\n\r\n").0, Some(0));
     for (script, reason) in [
         ("\ndel \"CORP\\jdoe/\" --prefix\n\n\n", "must start an escape"),
+        ("\nput a 2\n\n", "Error: EOF\nThe script ended early"),
         ("\nput a hello world\n\n\n", "too many arguments"),
         ("\nput a 2\n\n\nput a 3\n\n", "text after the end of the transaction: put a 3"),
         (&format!("\n{}\n\n", "del a\n".repeat(100_001)), "limit of 100000 lines"),
@@ -68,6 +69,8 @@ fn endless_input_is_refused() {
         let (code, error) = run_with("unix://none", words, File::open("/dev/zero").unwrap());
         assert_eq!((code, error.contains("longer than the limit")), (Some(expected), true), "{words:?}: {error}");
     }
+    let output = quoratectl("unixs://none", &["get", "a"]).env("SSL_CERT_FILE", "/dev/zero").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("longer than the limit"), "{output:?}");
 }
 
 #[test]
