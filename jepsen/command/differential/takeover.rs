@@ -164,9 +164,9 @@ async fn compare(setup: &Setup, plan: Plan, ops_max: usize) -> anyhow::Result<Ve
             cluster.while_paused(member, || fs::copy(database(member), dirs[member].with_extension("db")))?;
         }
         script.step(&mut cluster).await;
-    }
-    if !cluster.is_running() {
-        return Ok(Verdict::Skipped(format!("etcd exited during the script:\n{}", cluster.log(0))));
+        if !cluster.is_running() {
+            return Ok(Verdict::Skipped(format!("etcd exited during the script:\n{}", cluster.log(0))));
+        }
     }
     cluster.stop(if plan.ending == Ending::Stop { Signal::TERM } else { Signal::KILL })?;
     for (member, dir) in dirs.iter().enumerate() {
