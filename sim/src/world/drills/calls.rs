@@ -158,6 +158,9 @@ impl World {
             self.record_end(now, *id, op, answer.clone())?;
         }
         let required = calls.todo.front().expect("it has an attempt").clone();
+        // An election may outdate the reply to these two calls on its way. It excuses no other wrong reply.
+        let may_retry =
+            !matches!(answer, Some(Ok(_))) || matches!(required, Required::MoveLeader | Required::Status { .. });
         let outcome = match answer {
             Some(Ok(reply)) => self.check_effect(calls, &required, &attempt, reply),
             Some(Err(CallError::Status(status))) if self.accepted_refusal(&required).as_ref() == Some(&status) => {
@@ -173,13 +176,11 @@ impl World {
         };
         calls.failures += 1;
         calls.retry_at = now + RETRY_PAUSE + self.setup.knobs.election;
-        if calls.failures < ATTEMPTS_MAX {
+        if may_retry && calls.failures < ATTEMPTS_MAX {
             return Ok(());
         }
-        let member = attempt.member;
-        let text = format!(
-            "{required:?} has failed {ATTEMPTS_MAX} times on a healed cluster, last on member {member}: {what}"
-        );
+        let (member, failures) = (attempt.member, calls.failures);
+        let text = format!("attempt {failures} of {required:?} fails on member {member} of a healed cluster: {what}");
         Err(Violation::new("availability", text))
     }
 

@@ -122,7 +122,8 @@ fn key_and_lease_calls() -> impl Iterator<Item = RequestKind> {
 /// The life of a user and of a role, while authentication is off.
 fn user_calls() -> impl Iterator<Item = RequestKind> {
     let name = || NAME.to_owned();
-    let permission = Permission { allows: Allows::Read, key: KEY.into(), range_end: Blob::EMPTY };
+    // The other runs grant only the known types. An unknown one is stored as it is. (etcd)
+    let permission = Permission { allows: Allows::Unknown(7), key: KEY.into(), range_end: Blob::EMPTY };
     [
         add_user(NAME, PASSWORDS[0]),
         change(AuthCommand::UserChangePassword { name: name(), password: Some(PASSWORDS[1].into()) }),
