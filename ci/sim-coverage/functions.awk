@@ -1,0 +1,49 @@
+# Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST" for each function of the source files that it names:
+# the number of its lines, how many of them never ran, and the first of those. A method is named TYPE::METHOD.
+#
+# It finds functions by their indentation, so the sources must be formatted by rustfmt. These lines do not count, because a
+# correct run never reaches them: planted mistakes, panics and assertions. Neither do derived implementations, or lines that
+# only close a block.
+
+function is_exempt(text) {
+  # A condition that holds without the planted mistake, too, guards real code.
+  if (text ~ /mutant::is_on\(/) return text !~ /!mutant::is_on\(|\|\| /
+  return text ~ /(^|[^a-z_])((panic|unreachable|assert|assert_eq|assert_ne)!|mismatch)\(/
+}
+
+function report(path,    name, number, text, indent, type, current, current_indent, exempt_indent, count, i, order) {
+  name = substr(path, length(root) + 2)
+  split("", lines); split("", missed); split("", first)
+  current = ""; exempt_indent = -1
+  while ((getline text < path) > 0) {
+    number++
+    if (text ~ /^ *(\/\/.*)?$/) continue
+    match(text, /^ */); indent = RLENGTH
+    if (text ~ /^(impl|(pub(\([a-z]+\))? )?trait)[ <]/) {
+      type = text
+      while (gsub(/<[^<>]*>/, "", type)) {}
+      sub(/ *(\{.*|where.*|: .*)$/, "", type); sub(/.*[ :&]/, "", type)
+    } else if (text ~ /^}/) {
+      type = ""
+    }
+    if (current == "" && match(text, /(^| )fn [a-z_0-9]+/) && text !~ /;$/) {
+      current = substr(text, RSTART, RLENGTH); sub(/.*fn /, "", current)
+      current = (type == "" || indent == 0 ? "" : type "::") current; current_indent = indent
+    }
+    # An exempt statement or block lasts while lines are indented more than its first one, or open its block.
+    if (indent <= exempt_indent && text !~ /^ *\{$/) exempt_indent = -1
+    if (exempt_indent < 0 && is_exempt(text)) exempt_indent = indent
+    if (current != "" && number in runs && exempt_indent < 0 && text !~ /^ *[]})]+[;,?]*$/) {
+      if (!(current in lines)) order[++count] = current
+      lines[current]++
+      if (runs[number] == 0 && !missed[current]++) first[current] = number
+    }
+    if (indent == current_indent && text ~ /}$/) current = ""
+  }
+  close(path)
+  for (i = 1; i <= count; i++) print name, order[i], lines[order[i]], missed[order[i]] + 0, first[order[i]] + 0
+}
+
+/^SF:/ { file = substr($0, 4); split("", runs) }
+/^DA:/ { split(substr($0, 4), fields, ","); runs[fields[1]] = fields[2] + 0 }
+/^end_of_record/ { report(file) }
