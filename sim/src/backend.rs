@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_core::rng::Rng;
-use quorate_core::rows::{RowWrite, Rows};
+use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_node::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_node::boot::{Inventory, Stamp};
@@ -314,6 +314,11 @@ impl Backend for SimBackend {
         let mut store = lock(&self.store);
         store.digest.number(applied.0);
         for write in writes {
+            assert!(
+                write.key.len() <= ROW_KEY_BYTES_MAX,
+                "the real backend stores no key of {} bytes",
+                write.key.len()
+            );
             store.digest.bytes(&write.key).bytes(write.value.as_deref().unwrap_or_default());
         }
         lock(&self.rows).commit(applied, writes);
