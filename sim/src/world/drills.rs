@@ -33,6 +33,8 @@ use snapshot::SnapshotDrill;
 const KEY: &str = "k000";
 /// The client of the load in the history. It shares the probe's link, but not its one call at a time.
 const WRITER: u64 = u64::MAX - 1;
+/// A log is short if leaders keep at most this many entries for followers.
+const SHORT_LOG_ENTRIES: u64 = 30;
 /// A watcher begins this many revisions behind, unless they are compacted.
 const WATCHER_BACKLOG: i64 = 100;
 

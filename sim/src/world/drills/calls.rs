@@ -17,7 +17,7 @@ use quorate_jepsen::history::Op;
 use quorate_node::status::Status;
 
 use super::requests::{self, Required, encoded, op};
-use super::{KEY, Next};
+use super::{KEY, Next, SHORT_LOG_ENTRIES};
 use crate::call::{Answer, CallError, Rpc};
 use crate::check::{Verdict, Violation};
 use crate::member::{CallId, peer_url};
@@ -103,7 +103,9 @@ impl World {
         let (link, voters) = (self.link_of_probe(), self.probe_targets());
         let call = CallId { client: link, call: self.final_phase.next_call() };
         let (token, issuer) = calls.session.clone().unzip();
-        let leader = self.leader().filter(|_| required.is_for_leader());
+        // If the log is short, a follower that lags for a moment gets a snapshot, which lacks the results of its calls.
+        let is_log_short = self.setup.knobs.catchup_entries <= SHORT_LOG_ENTRIES;
+        let leader = self.leader().filter(|_| required.is_for_leader() || is_log_short);
         let member = issuer.or(leader).unwrap_or_else(|| pick(&mut calls.rng, &voters));
         let mut attempt = Attempt { call: call.call, member, request: None, successor: None };
         let mut timeout = 8 * SECOND;

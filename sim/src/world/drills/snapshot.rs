@@ -7,15 +7,13 @@
 
 use quorate_core::LogIndex;
 
-use super::Next;
+use super::{Next, SHORT_LOG_ENTRIES};
 use crate::check::Violation;
 use crate::swarm::{Stream, stream};
 use crate::time::Nanos;
 use crate::workload::caller::pick;
 use crate::world::World;
 
-/// The drill is left out if leaders keep more entries for followers, because it would take too many writes.
-const CATCHUP_ENTRIES_MAX: u64 = 30;
 /// The follower is cut off for at least this many steps, so that the writes add a few dozen small chunks to the state.
 const CUT_STEPS_MIN: u64 = 100;
 /// The follower is connected again after this many steps, even if the leader has not compacted its log.
@@ -67,12 +65,12 @@ impl SnapshotDrill {
 }
 
 impl World {
-    /// Chooses the follower, if the others are a majority without it.
+    /// Chooses the follower, if the others are a majority without it. With a long log the drill would take too many writes.
     pub(super) fn plan_snapshot_drill(&self) -> Option<SnapshotDrill> {
         let mut followers = self.probe_targets();
         let leader = self.leader()?;
         followers.retain(|member| *member != leader);
-        (followers.len() >= 2 && self.setup.knobs.catchup_entries <= CATCHUP_ENTRIES_MAX).then(|| {
+        (followers.len() >= 2 && self.setup.knobs.catchup_entries <= SHORT_LOG_ENTRIES).then(|| {
             let follower = pick(&mut stream(self.setup.seed, Stream::Drill, 1), &followers);
             SnapshotDrill { follower, stage: Stage::Cut(0), snapshots: 0, writes: 0, last_progress: None }
         })
@@ -96,7 +94,8 @@ impl World {
             Stage::Restored(index) => drill.writes < 2 + applied.0.saturating_sub(index.0) / 2,
         };
         let committed = self.consensus.last_committed();
-        if applied >= committed {
+        // Once the follower's log has caught up, the leader keeps no more for it than for any other follower.
+        if last >= committed {
             self.totals.snapshots_under_load += u64::from(drill.snapshots > 0);
             return Ok(Next::Done);
         }
@@ -105,8 +104,8 @@ impl World {
         drill.last_progress = Some((progress, since));
         if drill.snapshots > SNAPSHOTS_MAX || now > since + self.recovery_time_max() {
             let text = format!(
-                "member {follower} does not catch up while a client writes: it has begun {} snapshots, and applied \
-                 {applied} of {committed} entries",
+                "member {follower} does not catch up while a client writes: it has begun {} snapshots, and has \
+                 {last} of {committed} entries",
                 drill.snapshots
             );
             return Err(Violation::new("load", text));
