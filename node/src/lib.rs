@@ -18,6 +18,7 @@ pub mod disk;
 pub mod driver;
 pub mod etcd_dir;
 pub mod log_writer;
+pub mod proxy;
 pub mod quorum_info;
 #[cfg(feature = "server")]
 pub mod server;

@@ -1,5 +1,7 @@
 //! The proxies in front of real members: `gateway` and `grpc-proxy`.
 
+mod guarantees;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,21 +1,18 @@
 //! `grpc-proxy start`: a proxy that understands the API. Clients that watch the same keys share one watch, keep-alives of
 //! one lease share requests, and serializable ranges are answered from a cache.
 
-mod cache;
 mod forward;
 mod http;
 mod keep_alive;
 mod kv;
-mod leader;
 mod members;
 mod metrics;
-mod namespace;
 mod options;
 mod upstream;
 mod watch;
 
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use axum::Router;
@@ -23,21 +20,22 @@ use axum::middleware::from_fn;
 use axum::routing::post;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
+use quorate_core::Instant;
 use tokio::net::TcpListener;
 use tracing::{Level, info, warn};
 
-use self::cache::Cache;
 use self::keep_alive::KeepAlives;
-use self::leader::Leader;
 use self::members::Advertised;
 use self::metrics::Metrics;
-use self::namespace::Namespace;
 use self::options::{FLAGS, Options};
 use self::upstream::Upstream;
-use self::watch::SharedWatches;
+use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
 use super::{StartError, until_signal};
+use crate::proxy::cache::Cache;
+use crate::proxy::namespace::Namespace;
+use crate::proxy::watch::Config;
 use crate::server::flags::Args;
 use crate::server::http::profiles;
 use crate::server::listener::{self, Routes, Tuning, not_found};
@@ -50,60 +48,48 @@ pub(super) const COMMAND: Command =
 struct Proxy {
     upstream: Upstream,
     namespace: Namespace,
-    cache: Cache,
-    watches: Arc<SharedWatches>,
+    cache: Mutex<Cache>,
+    watches: WatchDriver,
     keep_alives: KeepAlives,
-    leader: Leader,
-    metrics: Arc<Metrics>,
+    metrics: Metrics,
     /// What clients are told of the cluster; `None` is the cluster's members.
     advertised: Option<Advertised>,
     /// The largest request that is sent to a member.
     send_bytes_max: usize,
     /// The largest message that is accepted from a member.
     recv_bytes_max: usize,
-    /// Whether serializable reads never show an older state than one that a client has seen.
-    orders_serializable: bool,
-    /// The header with the highest revision that a member has sent.
-    newest: Mutex<pb::ResponseHeader>,
+    started: std::time::Instant,
 }
 
 impl Proxy {
     fn new(options: &Options, upstream: Upstream) -> Arc<Self> {
-        let (metrics, namespace) = (Arc::new(Metrics::new()), Namespace::new(&options.namespace));
-        let watches =
-            SharedWatches::new(upstream.clone(), namespace.clone(), options.recv_bytes_max, Arc::clone(&metrics));
+        let namespace = Namespace::new(&options.namespace);
+        let watches = WatchDriver::new(Config {
+            namespace: namespace.clone(),
+            fragment_bytes: options.send_bytes_max as u64,
+            unread_bytes_max: watch::UNREAD_BYTES_MAX,
+        });
         Arc::new(Self {
-            leader: Leader::new(upstream.clone()),
             upstream,
             namespace,
-            cache: Cache::default(),
+            cache: Mutex::new(Cache::new(options.orders_serializable)),
             watches,
             keep_alives: KeepAlives::default(),
-            metrics,
+            metrics: Metrics::new(),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
             recv_bytes_max: options.recv_bytes_max,
-            orders_serializable: options.orders_serializable,
-            newest: Mutex::default(),
+            started: std::time::Instant::now(),
         })
     }
 
-    /// Notes the revision that a member has sent.
-    fn see(&self, header: &Option<pb::ResponseHeader>) {
-        let mut newest = self.newest.lock().expect("nobody panics with it");
-        if let Some(header) = header.filter(|header| header.revision > newest.revision) {
-            *newest = header;
-        }
+    /// The time for the state machines.
+    fn now(&self) -> Instant {
+        Instant(0) + self.started.elapsed()
     }
 
-    /// The newest header that a client may have seen.
-    fn header(&self) -> pb::ResponseHeader {
-        *self.newest.lock().expect("nobody panics with it")
-    }
-
-    /// The revision of that header.
-    fn revision(&self) -> i64 {
-        self.header().revision
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().expect("nobody panics with it")
     }
 }
 
@@ -120,6 +106,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
     };
     let upstream = Upstream::new(options.dial.clone(), &options.endpoints).map_err(StartError::new)?;
     let proxy = Proxy::new(&options, upstream);
+    task::spawn(Arc::clone(&proxy).run_watch_timers());
     if let Some(Advertised { url, registry: Some(registry) }) = options.advertised.clone() {
         task::spawn(Arc::clone(&proxy).stay_registered(url, registry));
     }
@@ -151,7 +138,6 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
         .route("/etcdserverpb.KV/Put", post(kv::put))
         .route("/etcdserverpb.KV/DeleteRange", post(kv::delete_range))
         .route("/etcdserverpb.KV/Txn", post(kv::txn))
-        .route("/etcdserverpb.KV/Compact", post(kv::compact))
         .route("/etcdserverpb.Watch/Watch", post(watch::serve))
         .route("/etcdserverpb.Lease/LeaseKeepAlive", post(keep_alive::serve))
         .route("/etcdserverpb.Lease/LeaseTimeToLive", post(keep_alive::time_to_live))

@@ -9,7 +9,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -17,9 +17,15 @@ use tonic_prost::ProstCodec;
 use tracing::info;
 
 use super::Proxy;
+use super::kv::PendingChange;
 use super::upstream::lost;
+use crate::proxy::Token;
+use crate::proxy::cache::{Change, revision_of_reply};
 use crate::server::grpc::{messages, transport_error};
 use crate::server::listener::not_found;
+
+/// The bytes before each gRPC message: a flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
 
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
@@ -27,20 +33,26 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
     if !content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc")) {
         return not_found(request).await;
     }
-    if request.uri().path().starts_with("/etcdserverpb.Auth/") {
-        proxy.cache.clear(); // Answers were given with the rights of before.
-    }
     let request = match whole(request, proxy.send_bytes_max).await {
         Ok(request) => request,
         Err(status) => return status.into_http(),
     };
-    match proxy.upstream.send(request).await {
-        Ok(response) => response.map(|body| {
-            let body = Reply(Messages::new(body, proxy.recv_bytes_max, "received message"));
-            Body::new(body)
-        }),
-        Err(status) => status.into_http(),
-    }
+    let change = Change::of_method(request.uri().path()).map(|change| PendingChange::new(&proxy, change));
+    let (parts, body) = match proxy.upstream.send(request).await {
+        Ok(response) => response.into_parts(),
+        Err(status) => return status.into_http(),
+    };
+    let body = Reply(Messages::new(body, proxy.recv_bytes_max, "received message"));
+    // A failed call may have its status in the headers. Such a response must stay without a body.
+    let Some(change) = change.filter(|_| !body.is_end_stream()) else {
+        return Response::from_parts(parts, Body::new(body));
+    };
+    // The cache must be updated before the client gets the reply. All methods that change something are unary.
+    let Ok(reply) = body.collect().await;
+    let (trailers, message) = (reply.trailers().cloned(), reply.to_bytes());
+    change.finish(message.get(PREFIX_BYTES..).and_then(revision_of_reply));
+    let frames = std::iter::once(Frame::data(message)).chain(trailers.map(Frame::trailers));
+    Response::from_parts(parts, Body::new(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Status>)))))
 }
 
 /// The request with its message, unless that is too large. Only server reflection has streams of requests here.
@@ -82,6 +94,13 @@ where
     }
 }
 
+/// The client's token, found in the way that members find it.
+pub(super) fn token(metadata: &MetadataMap) -> Option<Token> {
+    let text = |name| metadata.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let bearer = || text("authorization").map(|value| value.strip_prefix("Bearer ").unwrap_or(&value).into());
+    text("token").map(Token::from).or_else(bearer)
+}
+
 /// `message` for a member, with the client's metadata: its token, whether it wants a leader, its deadline.
 pub(super) fn onward<T>(metadata: &MetadataMap, message: T) -> tonic::Request<T> {
     let mut metadata = metadata.clone();
@@ -120,7 +139,6 @@ impl<B> Messages<B> {
     }
 
     fn check(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
-        const PREFIX_BYTES: usize = 5;
         while !bytes.is_empty() {
             if self.rest > 0 {
                 let some = self.rest.min(bytes.len());

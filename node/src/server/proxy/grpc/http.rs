@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::Proxy;
+use crate::proxy::watch::{Connect, NEVER};
 use crate::server::listener::PLAIN;
 use crate::server::metrics;
 
@@ -43,8 +44,11 @@ impl Proxy {
 
     async fn test_watch(&self) -> Result<(), String> {
         const PATIENCE: Duration = Duration::from_secs(3);
-        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        match timeout(PATIENCE, self.try_watch(&MetadataMap::new(), &create)).await {
+        let create = pb::WatchCreateRequest { key: "a".into(), start_revision: NEVER, ..Default::default() };
+        let (_requests, more) = tokio::sync::mpsc::channel(1);
+        // Successive checks go to different members.
+        let connect = Connect { turn: self.now().0 / 1_000, token: None, requires_leader: false, create };
+        match timeout(PATIENCE, async { self.watch_member(connect, more).await?.message().await }).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) => Err(format!("WATCH ERROR:{}", status.message())),
             Err(_) => Err("WATCH TIMEOUT".to_owned()),
@@ -79,7 +83,9 @@ fn answer(health: Result<(), String>) -> Response {
 }
 
 async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
-    ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], proxy.metrics.render()).into_response()
+    let cached_replies = proxy.cache().replies();
+    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies);
+    ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text).into_response()
 }
 
 /// The metrics of one of the members.

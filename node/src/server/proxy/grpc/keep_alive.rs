@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use super::Proxy;
 use super::forward::{onward, unary};
-use super::upstream::{Upstream, is_lost};
+use super::upstream::{Upstream, with_failover};
 use crate::server::grpc::messages;
 use crate::server::task;
 
@@ -109,17 +109,12 @@ impl Proxy {
     }
 
     async fn ask_to_keep_alive(&self, metadata: &MetadataMap, id: i64) -> Answer {
-        loop {
+        let ask = || async move {
             let request = onward(metadata, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
-            let ask = async {
-                let mut replies = self.lease().lease_keep_alive(request).await?.into_inner();
-                replies.message().await?.ok_or_else(|| Status::unavailable("the member has ended the stream"))
-            };
-            match ask.await {
-                Err(status) if is_lost(&status) => {}
-                answer => return answer,
-            }
-        }
+            let mut replies = self.lease().lease_keep_alive(request).await?.into_inner();
+            replies.message().await?.ok_or_else(|| Status::unavailable("the member has ended the stream"))
+        };
+        with_failover(ask).await
     }
 
     pub(super) fn lease(&self) -> LeaseClient<Upstream> {

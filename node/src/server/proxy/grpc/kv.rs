@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use tokio_stream::StreamExt as _;
@@ -13,14 +12,35 @@ use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
 use super::Proxy;
-use super::forward::{onward, unary};
-use super::upstream::{Upstream, is_lost};
+use super::forward::{onward, token, unary};
+use super::upstream::{Upstream, with_failover};
+use crate::proxy::cache::{Change, Lookup};
 use crate::server::grpc::messages;
 
-/// The client's token; empty without one.
-fn token(metadata: &MetadataMap) -> Vec<u8> {
-    let token = metadata.get("token").or_else(|| metadata.get("authorization"));
-    token.map_or_else(Vec::new, |token| token.as_bytes().to_vec())
+/// A call that may change cached data. Dropping it updates the cache, so that also happens if the client cancels the call.
+pub(super) struct PendingChange<'a> {
+    proxy: &'a Proxy,
+    change: Change,
+    /// The revision of the reply, once there is one.
+    revision: Option<i64>,
+}
+
+impl<'a> PendingChange<'a> {
+    pub(super) fn new(proxy: &'a Proxy, change: Change) -> Self {
+        Self { proxy, change, revision: None }
+    }
+
+    /// Ends the call, whose reply has this revision.
+    pub(super) fn finish(mut self, revision: Option<i64>) {
+        self.revision = revision;
+    }
+}
+
+impl Drop for PendingChange<'_> {
+    fn drop(&mut self) {
+        let mut cache = self.proxy.cache();
+        cache.changed(self.proxy.now(), &self.change, self.revision);
+    }
 }
 
 impl Proxy {
@@ -30,14 +50,9 @@ impl Proxy {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Reads from a member. A read is repeated if its connection breaks.
+    /// Reads from a member.
     async fn read(&self, metadata: &MetadataMap, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        loop {
-            match self.kv().range(onward(metadata, request.clone())).await {
-                Err(status) if is_lost(&status) => {}
-                answer => return Ok(answer?.into_inner()),
-            }
-        }
+        with_failover(|| async { Ok(self.kv().range(onward(metadata, request.clone())).await?.into_inner()) }).await
     }
 
     pub(super) async fn range(
@@ -45,36 +60,25 @@ impl Proxy {
         metadata: MetadataMap,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        let token = token(&metadata);
-        if request.serializable {
-            if let Some(reply) = self.cache.get(&token, &request) {
+        let is_serializable = request.serializable;
+        let lookup = self.cache().lookup(self.now(), token(&metadata), request);
+        let mut read = match lookup {
+            Lookup::Hit(reply) => {
                 self.metrics.cache_hits.inc();
                 return Ok(reply);
             }
-            self.metrics.cache_misses.inc();
-        }
-        let mut asked = request.clone();
-        self.namespace.enter_range_request(&mut asked);
-        let mut reply = self.read(&metadata, &asked).await?;
-        if self.orders_serializable && request.serializable && revision(&reply.header) < self.revision() {
-            // This member is behind the one that answered before.
-            asked.serializable = false;
-            reply = self.read(&metadata, &asked).await?;
-        }
-        self.see(&reply.header);
-        self.namespace.leave_kvs(&mut reply.kvs);
-        self.cache.put(&token, &request, &reply);
-        self.metrics.cache_keys.set(i64::try_from(self.cache.len()).unwrap_or(i64::MAX));
-        Ok(reply)
-    }
-
-    /// Removes from the cache what a write to `ranges` has changed.
-    fn written<'a>(&self, ranges: &'a [(Bytes, Bytes)], header: Option<&'a Option<pb::ResponseHeader>>) {
-        let ranges = ranges.iter().map(|(key, end)| (&key[..], &end[..]));
-        self.cache.written(ranges, header.map(revision));
-        self.metrics.cache_keys.set(i64::try_from(self.cache.len()).unwrap_or(i64::MAX));
-        if let Some(header) = header {
-            self.see(header);
+            Lookup::Miss(read) => read,
+        };
+        self.metrics.cache_misses.add(is_serializable.into());
+        loop {
+            let mut request = read.request().clone();
+            self.namespace.enter_range_request(&mut request);
+            let mut reply = self.read(&metadata, &request).await?;
+            self.namespace.leave_kvs(&mut reply.kvs);
+            match self.cache().finish(read, &reply) {
+                Some(again) => read = again,
+                None => return Ok(reply),
+            }
         }
     }
 
@@ -83,11 +87,10 @@ impl Proxy {
         metadata: MetadataMap,
         mut request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
-        let ranges = [(request.key.clone(), Bytes::new())];
+        let change = PendingChange::new(self, Change::of_put(&request));
         self.namespace.enter_put(&mut request);
-        let reply = self.kv().put(onward(&metadata, request)).await.map(tonic::Response::into_inner);
-        self.written(&ranges, reply.as_ref().ok().map(|reply| &reply.header));
-        let mut reply = reply?;
+        let mut reply = self.kv().put(onward(&metadata, request)).await?.into_inner();
+        change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_kvs(&mut reply.prev_kv);
         Ok(reply)
     }
@@ -97,54 +100,21 @@ impl Proxy {
         metadata: MetadataMap,
         mut request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Status> {
-        let ranges = [(request.key.clone(), request.range_end.clone())];
+        let change = PendingChange::new(self, Change::of_delete(&request));
         self.namespace.enter_delete(&mut request);
-        let reply = self.kv().delete_range(onward(&metadata, request)).await.map(tonic::Response::into_inner);
-        self.written(&ranges, reply.as_ref().ok().map(|reply| &reply.header));
-        let mut reply = reply?;
+        let mut reply = self.kv().delete_range(onward(&metadata, request)).await?.into_inner();
+        change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_kvs(&mut reply.prev_kvs);
         Ok(reply)
     }
 
     async fn txn(&self, metadata: MetadataMap, mut request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        let mut ranges = Vec::new();
-        write_ranges(&request, &mut ranges);
-        // Whether its writes were done shows that what they depend on has changed.
-        let compared = request.compare.iter().map(|compare| (compare.key.clone(), compare.range_end.clone()));
-        ranges.extend(compared);
+        let change = PendingChange::new(self, Change::of_txn(&request));
         self.namespace.enter_txn(&mut request);
-        let reply = self.kv().txn(onward(&metadata, request)).await.map(tonic::Response::into_inner);
-        self.written(&ranges, reply.as_ref().ok().map(|reply| &reply.header));
-        let mut reply = reply?;
+        let mut reply = self.kv().txn(onward(&metadata, request)).await?.into_inner();
+        change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_txn(&mut reply);
         Ok(reply)
-    }
-
-    async fn compact(
-        &self,
-        metadata: MetadataMap,
-        request: pb::CompactionRequest,
-    ) -> Result<pb::CompactionResponse, Status> {
-        let reply = self.kv().compact(onward(&metadata, request)).await?;
-        self.cache.clear();
-        Ok(reply.into_inner())
-    }
-}
-
-fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
-    header.as_ref().map_or(0, |header| header.revision)
-}
-
-/// The ranges that a transaction may write.
-fn write_ranges(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
-    use pb::request_op::Request;
-    for op in txn.success.iter().chain(&txn.failure) {
-        match &op.request {
-            Some(Request::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
-            Some(Request::RequestDeleteRange(delete)) => ranges.push((delete.key.clone(), delete.range_end.clone())),
-            Some(Request::RequestTxn(txn)) => write_ranges(txn, ranges),
-            Some(Request::RequestRange(_)) | None => {}
-        }
     }
 }
 
@@ -163,7 +133,6 @@ handlers! {
     put: pb::PutRequest => put;
     delete_range: pb::DeleteRangeRequest => delete;
     txn: pb::TxnRequest => txn;
-    compact: pb::CompactionRequest => compact;
 }
 
 /// A range in chunks. These are never cached; etcd's proxy refuses such calls.

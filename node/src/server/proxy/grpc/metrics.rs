@@ -1,12 +1,17 @@
 //! Metrics of the proxy itself, with etcd's names.
 
+use std::sync::Mutex;
+
 use prometheus::{IntCounter, IntGauge, Registry, TextEncoder};
+
+use crate::proxy::watch::Savings;
 
 pub(super) struct Metrics {
     registry: Registry,
-    pub(super) watchers_coalescing: IntGauge,
-    pub(super) events_coalescing: IntCounter,
-    pub(super) cache_keys: IntGauge,
+    watchers_coalescing: IntGauge,
+    /// Locked while it is brought up to date, so that concurrent scrapes do not add the same difference twice.
+    events_coalescing: Mutex<IntCounter>,
+    cache_keys: IntGauge,
     pub(super) cache_hits: IntGauge,
     pub(super) cache_misses: IntGauge,
 }
@@ -25,7 +30,7 @@ impl Metrics {
         registry.register(Box::new(events_coalescing.clone())).expect("names are unique");
         Self {
             watchers_coalescing: gauge("watchers_coalescing_total", "Watchers that share another one's watch."),
-            events_coalescing,
+            events_coalescing: Mutex::new(events_coalescing),
             cache_keys: gauge("cache_keys_total", "Ranges in the cache."),
             cache_hits: gauge("cache_hits_total", "Serializable ranges answered from the cache."),
             cache_misses: gauge("cache_misses_total", "Serializable ranges that a member answered."),
@@ -34,7 +39,11 @@ impl Metrics {
     }
 
     /// In Prometheus' text format.
-    pub(super) fn render(&self) -> String {
+    pub(super) fn render(&self, savings: Savings, cached_replies: usize) -> String {
+        self.watchers_coalescing.set(savings.watchers.try_into().unwrap_or(i64::MAX));
+        self.cache_keys.set(cached_replies.try_into().unwrap_or(i64::MAX));
+        let events = self.events_coalescing.lock().expect("nobody panics with it");
+        events.inc_by(savings.responses.saturating_sub(events.get()));
         let mut text = TextEncoder::new().encode_to_string(&self.registry.gather()).expect("all metrics have names");
         text.push_str(&crate::server::metrics::process_figures());
         text

@@ -11,6 +11,7 @@ use axum::http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_core::error::Error;
 use quorate_tls::Connector;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -45,6 +46,10 @@ pub(super) struct Dial {
 #[derive(Clone)]
 pub(super) struct Upstream(Arc<Inner>);
 
+/// A request extension that selects the member: this number modulo the number of connected members.
+#[derive(Clone, Copy)]
+pub(super) struct Turn(pub(super) u64);
+
 struct Inner {
     dial: Dial,
     members: Mutex<Members>,
@@ -56,7 +61,7 @@ struct Inner {
 struct Members {
     list: Vec<Member>,
     /// Whose turn it is.
-    next: usize,
+    next: u64,
 }
 
 struct Member {
@@ -164,27 +169,25 @@ impl Upstream {
         true
     }
 
-    /// The next member that is connected.
-    fn next(&self) -> Option<(Uri, SendRequest<Body>)> {
+    /// The connected member that `turn` selects, or else the next one.
+    fn next(&self, turn: Option<Turn>) -> Option<(Uri, SendRequest<Body>)> {
         let mut members = self.members();
-        let count = members.list.len();
-        for at in (0..count).map(|step| (members.next + step) % count) {
-            let member = &members.list[at];
-            if let Some(connection) = member.connection.clone().filter(|connection| !connection.is_closed()) {
-                let url = member.url.clone();
-                members.next = at + 1;
-                return Some((url, connection));
-            }
-        }
-        None
+        members.next += u64::from(turn.is_none());
+        let connected = members.list.iter().filter_map(|member| {
+            Some((&member.url, member.connection.as_ref().filter(|connection| !connection.is_closed())?))
+        });
+        let at = turn.map_or(members.next, |turn| turn.0).checked_rem(connected.clone().count() as u64)?;
+        // A connection may have closed since it was counted.
+        let (url, connection) = connected.take(at as usize + 1).last()?;
+        Some((url.clone(), connection.clone()))
     }
 
     /// Waits until a member is connected.
-    async fn connection(&self) -> Result<(Uri, SendRequest<Body>), Status> {
+    async fn connection(&self, turn: Option<Turn>) -> Result<(Uri, SendRequest<Body>), Status> {
         let mut connected = self.0.connected.subscribe();
         let found = async {
             loop {
-                if let Some(found) = self.next() {
+                if let Some(found) = self.next(turn) {
                     return found;
                 }
                 connected.changed().await.expect("self has the sender");
@@ -197,7 +200,7 @@ impl Upstream {
     /// a member answers is in the response.
     pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, Status> {
         loop {
-            let (url, mut connection) = self.connection().await?;
+            let (url, mut connection) = self.connection(request.extensions().get().copied()).await?;
             let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
             let uri = Uri::builder().scheme(url.scheme_str().unwrap_or("http"));
             let uri = uri.authority(url.authority().expect("every URL has one").clone()).path_and_query(path).build();
@@ -214,7 +217,7 @@ impl Upstream {
 
     /// The body of a GET request to a member that is connected.
     pub(super) async fn get(&self, path: &'static str) -> Result<Response<Incoming>, String> {
-        let (url, _) = self.connection().await.map_err(|status| status.message().to_owned())?;
+        let (url, _) = self.connection(None).await.map_err(|status| status.message().to_owned())?;
         let request = Request::get(path).header("host", url.authority().expect("every URL has one").as_str());
         let request = request.body(Body::empty()).expect("the path is one");
         let text = |error: &dyn std::error::Error| error.to_string();
@@ -237,7 +240,25 @@ pub(super) fn lost(error: &dyn std::error::Error) -> Status {
 
 /// Whether a call failed since its connection broke: the member may have executed it.
 pub(super) fn is_lost(status: &Status) -> bool {
+    // tonic gives a status a source if it stands for an error of the transport, such as a reply that breaks off.
     status.message().starts_with("the connection to the member is lost: ")
+        || std::error::Error::source(status).is_some_and(|source| source.is::<hyper::Error>())
+}
+
+/// Repeats `call` on the next member if its connection breaks or its member stops. The call must be safe to repeat.
+pub(super) async fn with_failover<T, F>(call: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    /// More than a cluster has members.
+    const RETRIES_MAX: usize = 8;
+    for _ in 0..RETRIES_MAX {
+        match call().await {
+            Err(status) if is_lost(&status) || status.message() == Error::Stopped.to_string() => {}
+            answer => return answer,
+        }
+    }
+    call().await
 }
 
 /// The URL of `endpoint`, which may lack the scheme.

@@ -1,316 +1,245 @@
-//! Watch streams of clients. Their watchers follow [shared](shared) watches of the members.
-
-mod shared;
+//! Connects the [`Watches`] state machine to clients' streams, members' streams and the clock.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
-use tokio::sync::{mpsc, watch};
+use quorate_core::Instant;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-pub(super) use self::shared::SharedWatches;
-use self::shared::{Change, Range, Subscription};
 use super::Proxy;
-use super::forward::onward;
+use super::forward::token;
+use super::upstream::{Turn, is_lost};
+use crate::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
 use crate::server::grpc::messages;
 use crate::server::task;
-use crate::service::watch::{WatchReply, fragments};
+use crate::service::watch::WatchReply;
+use crate::status::{self, Code};
 
-/// The watch ID of replies that concern a whole stream.
-const WHOLE_STREAM: i64 = -1;
+/// A client may have this many bytes of unread replies before its watchers are paused.
+pub(super) const UNREAD_BYTES_MAX: u64 = 4 << 20;
 
-/// No event has this revision. A watcher that starts there shows what the member answers to a create.
-pub(super) const NEVER: i64 = i64::MAX - 2;
+/// Bytes that a client has read are reported in batches of this size, so that few replies need the lock.
+const TAKEN_BYTES_MIN: u64 = 64 << 10;
+const _: () = assert!(TAKEN_BYTES_MIN < UNREAD_BYTES_MAX / 2, "paused watchers must resume");
 
-type Replies = mpsc::Sender<Result<WatchReply, Status>>;
-
-pub(super) async fn serve(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
-    /// Replies that may wait for the connection.
-    const REPLIES_AHEAD: usize = 16;
-    let codec = ProstCodec::<WatchReply, pb::WatchRequest>::default();
-    let mut grpc = messages(codec, proxy.send_bytes_max, request.headers());
-    let open = tower::service_fn(|request: tonic::Request<Streaming<pb::WatchRequest>>| {
-        let (replies, stream) = mpsc::channel(REPLIES_AHEAD);
-        let (metadata, _, requests) = request.into_parts();
-        task::spawn(serve_stream(Arc::clone(&proxy), metadata, requests, replies));
-        async { Ok(tonic::Response::new(ReceiverStream::new(stream))) }
-    });
-    grpc.streaming(open, request).await.into_response()
+/// The state machine, and the streams that it knows.
+pub(super) struct WatchDriver {
+    streams: Mutex<Streams>,
+    /// Notified when the state machine's deadline becomes earlier.
+    earlier_deadline: Notify,
 }
 
-/// Serves one stream until either side ends it, or there is no leader and the client wants one.
-async fn serve_stream(
-    proxy: Arc<Proxy>,
-    metadata: MetadataMap,
-    requests: Streaming<pb::WatchRequest>,
-    replies: Replies,
-) {
-    let wants_leader = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
-    let mut stream = ClientStream {
-        proxy: Arc::clone(&proxy),
-        metadata,
-        replies: replies.clone(),
-        watchers: BTreeMap::new(),
-        progress: None,
-    };
-    let end = tokio::select! {
-        end = stream.serve(requests) => end,
-        () = proxy.leader.lost(), if wants_leader => Err(Status::unavailable("etcdserver: no leader")),
-        () = replies.closed() => return,
-    };
-    if let Err(status) = end {
-        let _ = replies.send(Err(status)).await; // The client may have gone.
-    }
+struct Streams {
+    watches: Watches,
+    clients: BTreeMap<ClientId, ClientStream>,
+    upstreams: BTreeMap<UpstreamId, MemberStream>,
+    last_client: u64,
 }
 
 struct ClientStream {
-    proxy: Arc<Proxy>,
-    metadata: MetadataMap,
-    replies: Replies,
-    watchers: BTreeMap<i64, Watcher>,
-    /// Answers the client's last progress request.
-    progress: Option<JoinHandle<()>>,
+    /// The state machine limits how many replies wait here.
+    replies: mpsc::UnboundedSender<Result<WatchReply, Status>>,
+    may_read: Arc<Notify>,
+    _reader: AbortOnDrop,
 }
 
-/// A client's watcher.
-struct Watcher {
-    range: Range,
-    /// Changes whenever the member says that the watcher has everything up to a revision.
-    synced: watch::Receiver<i64>,
-    task: JoinHandle<()>,
+struct MemberStream {
+    requests: mpsc::Sender<pb::WatchRequest>,
+    _reader: AbortOnDrop,
 }
 
-impl Drop for ClientStream {
+struct AbortOnDrop(JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
-        self.watchers.values().map(|watcher| &watcher.task).chain(&self.progress).for_each(JoinHandle::abort);
+        self.0.abort();
     }
 }
 
-impl ClientStream {
-    async fn serve(&mut self, mut requests: Streaming<pb::WatchRequest>) -> Result<(), Status> {
-        while let Some(request) = requests.message().await? {
-            match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,
-                Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
-                Some(RequestUnion::ProgressRequest(_)) => self.request_progress(),
-                None => {}
-            }
-        }
-        // The client sends no more requests, but still reads.
-        std::future::pending().await
+impl WatchDriver {
+    pub(super) fn new(config: Config) -> Self {
+        let watches = Watches::new(config, Instant(0));
+        let streams = Streams { watches, clients: BTreeMap::new(), upstreams: BTreeMap::new(), last_client: 0 };
+        Self { streams: Mutex::new(streams), earlier_deadline: Notify::new() }
     }
 
-    async fn reply(&self, reply: WatchReply) {
-        let _ = self.replies.send(Ok(reply)).await; // The stream ends when the client has gone.
+    fn streams(&self) -> MutexGuard<'_, Streams> {
+        self.streams.lock().expect("nobody panics with it")
     }
 
-    /// Creates a watcher if a member would do so for this client.
-    async fn create(&mut self, create: pb::WatchCreateRequest) -> Result<(), Status> {
-        let answer = self.proxy.try_watch(&self.metadata, &create).await?;
-        let mut reply = WatchReply {
-            header: answer.header,
-            watch_id: WHOLE_STREAM,
-            created: true,
-            canceled: answer.canceled,
-            cancel_reason: answer.cancel_reason,
-            ..Default::default()
-        };
-        if reply.canceled {
-            self.reply(reply).await;
-            return Ok(());
-        }
-        let id = match create.watch_id {
-            0 => (0..).find(|id| !self.watchers.contains_key(id)).expect("there are enough numbers"),
-            id if self.watchers.contains_key(&id) => {
-                reply.canceled = true;
-                reply.cancel_reason = "mvcc: duplicate watch ID provided on the WatchStream".to_owned();
-                self.reply(reply).await;
-                return Ok(());
-            }
-            id => id,
-        };
-        reply.watch_id = id;
-        self.proxy.see(&reply.header);
-        let range = Range::new(&self.proxy.namespace, &create);
-        let follow_now = create.start_revision == 0;
-        let start = if follow_now { self.proxy.revision() + 1 } else { create.start_revision };
-        let (subscription, start) = self.proxy.watches.subscribe(&range, start, follow_now, &self.metadata);
-        if let Some(header) = reply.header.as_mut().filter(|_| follow_now) {
-            header.revision = start - 1;
-        }
-        self.reply(reply).await;
-        let (progress, synced) = watch::channel(0);
-        let follower = Follower {
-            proxy: Arc::clone(&self.proxy),
-            metadata: self.metadata.clone(),
-            range: range.clone(),
-            id,
-            next: start,
-            create,
-            progress,
-            replies: self.replies.clone(),
-        };
-        self.watchers.insert(id, Watcher { range, synced, task: task::spawn(follower.run(subscription)) });
-        Ok(())
-    }
-
-    async fn cancel(&mut self, id: i64) {
-        if let Some(watcher) = self.watchers.remove(&id) {
-            watcher.task.abort();
-            let _ = watcher.task.await; // Nothing of it comes after the reply.
-            let header = Some(self.proxy.header());
-            self.reply(WatchReply { header, watch_id: id, canceled: true, ..Default::default() }).await;
-        }
-    }
-
-    /// Tells the client up to which revision all of its watchers have everything, once the members have said so. (etcd:
-    /// WatchProgressRequest)
-    fn request_progress(&mut self) {
-        let watchers = self.watchers.values().filter(|watcher| !watcher.task.is_finished());
-        let mut synced = Vec::new();
-        for watcher in watchers {
-            let mut revision = watcher.synced.clone();
-            revision.mark_unchanged();
-            synced.push(revision);
-            self.proxy.watches.request_progress(&watcher.range);
-        }
-        // The answer to an earlier request is newer than this one, if it is still to come.
-        if synced.is_empty() || self.progress.as_ref().is_some_and(|progress| !progress.is_finished()) {
-            return;
-        }
-        let (proxy, replies) = (Arc::clone(&self.proxy), self.replies.clone());
-        self.progress = Some(task::spawn(async move {
-            let mut revision = i64::MAX;
-            for mut watcher in synced {
-                if watcher.changed().await.is_ok() {
-                    revision = revision.min(*watcher.borrow());
-                }
-            }
-            if revision < i64::MAX {
-                let header = Some(pb::ResponseHeader { revision, ..proxy.header() });
-                let _ = replies.send(Ok(WatchReply { header, watch_id: WHOLE_STREAM, ..Default::default() })).await;
-            }
-        }));
+    pub(super) fn savings(&self) -> Savings {
+        self.streams().watches.savings()
     }
 }
 
-/// Sends a watcher's events to its client.
-struct Follower {
+pub(super) async fn serve(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+    let codec = ProstCodec::<WatchReply, pb::WatchRequest>::default();
+    let mut grpc = messages(codec, proxy.send_bytes_max, request.headers());
+    let open = tower::service_fn(|request| std::future::ready(Ok(tonic::Response::new(proxy.open_stream(request)))));
+    grpc.streaming(open, request).await.into_response()
+}
+
+/// The receiving end of a client's replies. Dropping it closes the client's stream.
+struct Replies {
     proxy: Arc<Proxy>,
-    metadata: MetadataMap,
-    range: Range,
-    id: i64,
-    /// The revision of the first event that the client has not got.
-    next: i64,
-    create: pb::WatchCreateRequest,
-    progress: watch::Sender<i64>,
-    replies: Replies,
+    client: ClientId,
+    receiver: mpsc::UnboundedReceiver<Result<WatchReply, Status>>,
+    /// The cost of replies that were taken and not reported yet.
+    taken: u64,
 }
 
-impl Follower {
-    async fn run(mut self, mut subscription: Subscription) {
-        loop {
-            while let Some(update) = subscription.next().await {
-                let mut reply = WatchReply { header: update.header, watch_id: self.id, ..Default::default() };
-                let replies = match &update.change {
-                    Change::Events(events) => self.replies_with(reply, events),
-                    Change::Progress { is_requested } => {
-                        let is_told = self.note_progress(update.revision(), *is_requested);
-                        if is_told { vec![reply] } else { vec![] }
-                    }
-                    Change::Compacted { revision } if self.next < *revision => {
-                        (reply.canceled, reply.compact_revision) = (true, *revision);
-                        let _ = self.replies.send(Ok(reply)).await; // The client may have gone.
-                        return;
-                    }
-                    // The client could create it before: its token has run out, or its rights have changed. It learns
-                    // that when it creates its watchers again.
-                    Change::Refused { reason } if subscription.is_first => {
-                        let _ = self.replies.send(Err(Status::unavailable(reason.clone()))).await;
-                        return;
-                    }
-                    Change::Compacted { .. } | Change::Refused { .. } => vec![],
-                };
-                for reply in replies {
-                    if self.replies.send(Ok(reply)).await.is_err() {
-                        return;
-                    }
-                }
+impl Stream for Replies {
+    type Item = Result<WatchReply, Status>;
+
+    fn poll_next(mut self: std::pin::Pin<&mut Self>, context: &mut std::task::Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = std::task::ready!(self.receiver.poll_recv(context));
+        if let Some(Ok(reply)) = &next {
+            self.taken += cost(reply);
+            if self.taken >= TAKEN_BYTES_MIN {
+                let taken = std::mem::take(&mut self.taken);
+                self.proxy.step(Input::Taken(self.client, taken));
             }
-            // The shared watch has ended, or this client was too slow for it.
-            (subscription, _) = self.proxy.watches.subscribe(&self.range, self.next, false, &self.metadata);
         }
+        Poll::Ready(next)
     }
+}
 
-    /// The replies with those of `events` that the client wants and has not got.
-    fn replies_with(&mut self, mut reply: WatchReply, events: &[SharedEvent]) -> Vec<WatchReply> {
-        use pb::watch_create_request::FilterType::{Nodelete, Noput};
-        let is_unwanted = |event: &SharedEvent| {
-            let filter = if event.is_delete { Nodelete } else { Noput };
-            event.revision < self.next || self.create.filters.contains(&(filter as i32))
-        };
-        reply.events = events.iter().filter(|event| !is_unwanted(event)).map(|event| event.bytes.clone()).collect();
-        self.next = self.next.max(events.last().map_or(0, |event| event.revision + 1));
-        match reply.events.is_empty() {
-            true => vec![],
-            false if self.create.fragment => fragments(reply, self.proxy.send_bytes_max as u64),
-            false => vec![reply],
-        }
-    }
-
-    /// Notes that the client has everything up to `revision`. Whether the client is told.
-    fn note_progress(&mut self, revision: i64, is_requested: bool) -> bool {
-        if revision + 1 < self.next {
-            return false; // The client knows more already.
-        }
-        self.next = revision + 1;
-        if is_requested {
-            self.progress.send_replace(revision);
-        }
-        self.create.progress_notify && !is_requested
+impl Drop for Replies {
+    fn drop(&mut self) {
+        self.proxy.step(Input::Close(self.client));
     }
 }
 
 impl Proxy {
-    /// A member's answer to `create`, from a stream that ends with it: who may watch what is for members to decide.
-    pub(super) async fn try_watch(
-        &self,
-        metadata: &MetadataMap,
-        create: &pb::WatchCreateRequest,
-    ) -> Result<pb::WatchResponse, Status> {
-        let mut create = pb::WatchCreateRequest {
-            key: create.key.clone(),
-            range_end: create.range_end.clone(),
-            start_revision: if create.start_revision < 0 { create.start_revision } else { NEVER },
-            ..Default::default()
-        };
-        Range::enter(&self.namespace, &mut create.key, &mut create.range_end);
-        let (requests, stream) = mpsc::channel(1);
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.try_send(create).expect("there is room for one");
-        let mut answers = WatchClient::new(self.upstream.clone())
-            .watch(onward(metadata, ReceiverStream::new(stream)))
-            .await?
-            .into_inner();
-        let answer = answers.message().await?;
-        answer.ok_or_else(|| Status::unavailable("the member has ended the stream"))
+    /// Passes `input` to the state machine and performs its outputs. The lock is held throughout, which keeps the
+    /// replies of each client in order.
+    fn step(self: &Arc<Self>, input: Input) {
+        let streams = &mut *self.watches.streams();
+        match &input {
+            Input::Close(client) => drop(streams.clients.remove(client)),
+            Input::Ended(upstream, _) => drop(streams.upstreams.remove(upstream)),
+            _ => {}
+        }
+        let (deadline, mut outputs) = (streams.watches.deadline(), Vec::new());
+        streams.watches.step(self.now(), input, &mut outputs);
+        if streams.watches.deadline() < deadline {
+            self.watches.earlier_deadline.notify_one();
+        }
+        // Sending to a client fails only if its stream is being closed.
+        for output in outputs {
+            match output {
+                Output::Reply(client, reply) => drop(streams.clients[&client].replies.send(Ok(reply))),
+                Output::ReadRequest(client) => streams.clients[&client].may_read.notify_one(),
+                Output::End(client, status) => {
+                    drop(streams.clients.remove(&client).map(|stream| stream.replies.send(Err(status.into()))));
+                }
+                Output::Connect(upstream, connect) => {
+                    let (requests, receiver) = mpsc::channel(4);
+                    let reader = task::spawn(Arc::clone(self).read_responses(upstream, connect, receiver));
+                    streams.upstreams.insert(upstream, MemberStream { requests, _reader: AbortOnDrop(reader) });
+                }
+                Output::RequestProgress(upstream) => {
+                    let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                    // If the queue is full, the answers to the requests in it will do.
+                    let _ = streams.upstreams[&upstream].requests.try_send(pb::WatchRequest { request_union });
+                }
+                Output::Disconnect(upstream) => drop(streams.upstreams.remove(&upstream)),
+            }
+        }
     }
-}
 
-/// An event, encoded once for all watchers.
-pub(super) struct SharedEvent {
-    revision: i64,
-    is_delete: bool,
-    /// A `mvccpb.Event`.
-    bytes: Bytes,
+    /// Wakes the state machine at each of its deadlines, for as long as the proxy runs.
+    pub(super) async fn run_watch_timers(self: Arc<Self>) {
+        loop {
+            self.step(Input::Wake);
+            let deadline = self.watches.streams().watches.deadline();
+            let pause = deadline.since(self.now());
+            let _ = tokio::time::timeout(pause, self.watches.earlier_deadline.notified()).await;
+        }
+    }
+
+    fn open_stream(self: &Arc<Self>, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Replies {
+        let (metadata, _, requests) = request.into_parts();
+        let ((replies, receiver), may_read) = (mpsc::unbounded_channel(), Arc::new(Notify::new()));
+        let client = {
+            let mut streams = self.watches.streams();
+            streams.last_client += 1;
+            let client = ClientId(streams.last_client);
+            let reader = task::spawn(Arc::clone(self).read_requests(client, requests, Arc::clone(&may_read)));
+            streams.clients.insert(client, ClientStream { replies, may_read, _reader: AbortOnDrop(reader) });
+            client
+        };
+        let requires_leader = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
+        self.step(Input::Open { client, token: token(&metadata), requires_leader });
+        Replies { proxy: Arc::clone(self), client, receiver, taken: 0 }
+    }
+
+    async fn read_requests(
+        self: Arc<Self>,
+        client: ClientId,
+        mut requests: Streaming<pb::WatchRequest>,
+        may_read: Arc<Notify>,
+    ) {
+        loop {
+            may_read.notified().await;
+            match requests.message().await {
+                Ok(Some(request)) => {
+                    let newest = self.cache().newest();
+                    self.step(Input::Request { client, request, newest });
+                }
+                // The client sends no more requests, but still reads.
+                Ok(None) => return,
+                Err(status) => {
+                    drop(self.watches.streams().clients.get(&client).map(|stream| stream.replies.send(Err(status))));
+                    return self.step(Input::Close(client));
+                }
+            }
+        }
+    }
+
+    async fn read_responses(self: Arc<Self>, id: UpstreamId, connect: Connect, more: mpsc::Receiver<pb::WatchRequest>) {
+        let read = async {
+            let mut responses = self.watch_member(connect, more).await?;
+            self.step(Input::Accepted(id));
+            while let Some(response) = responses.message().await? {
+                self.step(Input::Response(id, response));
+            }
+            Ok(())
+        };
+        let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member has ended the stream"));
+        let code = if is_lost(&status) { Code::Unavailable } else { status.code().into() };
+        self.step(Input::Ended(id, status::Status::new(code, status.message())));
+    }
+
+    /// Opens a watch stream on a member. `more` has the requests that follow the first one.
+    pub(super) async fn watch_member(
+        &self,
+        Connect { turn, token, requires_leader, create }: Connect,
+        more: mpsc::Receiver<pb::WatchRequest>,
+    ) -> Result<Streaming<pb::WatchResponse>, Status> {
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut request = tonic::Request::new(tokio_stream::once(create).chain(ReceiverStream::new(more)));
+        request.extensions_mut().insert(Turn(turn));
+        if let Some(token) = token {
+            let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
+            request.metadata_mut().insert("token", MetadataValue::try_from(token.as_bytes()).map_err(invalid)?);
+        }
+        if requires_leader {
+            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        }
+        let mut client = WatchClient::new(self.upstream.clone()).max_decoding_message_size(self.recv_bytes_max);
+        Ok(client.watch(request).await?.into_inner())
+    }
 }

@@ -5,11 +5,12 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::mvccpb::KeyValue;
 
 /// The prefix; empty if there is none.
-#[derive(Clone, Debug)]
-pub(super) struct Namespace(Vec<u8>);
+#[derive(Clone, Debug, Default)]
+pub struct Namespace(Vec<u8>);
 
 impl Namespace {
-    pub(super) fn new(prefix: &str) -> Self {
+    /// The namespace of the keys that begin with `prefix`.
+    pub fn new(prefix: &str) -> Self {
         Self(prefix.as_bytes().to_vec())
     }
 
@@ -25,7 +26,7 @@ impl Namespace {
     }
 
     /// The member's range of a client's.
-    pub(super) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
+    pub fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
         if self.is_empty() || key.is_empty() {
             return;
         }
@@ -39,35 +40,40 @@ impl Namespace {
     }
 
     /// The client's key of a member's.
-    pub(super) fn leave_key(&self, key: &mut Bytes) {
+    pub fn leave_key(&self, key: &mut Bytes) {
         if !self.is_empty() && key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }
     }
 
-    pub(super) fn leave_kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
+    /// Removes the prefix from the keys of `kvs`.
+    pub fn leave_kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
         kvs.into_iter().for_each(|kv| self.leave_key(&mut kv.key));
     }
 
     /// The keys of a lease that are in the namespace, as clients know them.
-    pub(super) fn leave_keys(&self, keys: &mut Vec<Bytes>) {
+    pub fn leave_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.0));
         keys.iter_mut().for_each(|key| self.leave_key(key));
     }
 
-    pub(super) fn enter_range_request(&self, request: &mut pb::RangeRequest) {
+    /// Adds the prefix to the range of `request`.
+    pub fn enter_range_request(&self, request: &mut pb::RangeRequest) {
         self.enter_range(&mut request.key, &mut request.range_end);
     }
 
-    pub(super) fn enter_put(&self, request: &mut pb::PutRequest) {
+    /// Adds the prefix to the key of `request`.
+    pub fn enter_put(&self, request: &mut pb::PutRequest) {
         self.enter_key(&mut request.key);
     }
 
-    pub(super) fn enter_delete(&self, request: &mut pb::DeleteRangeRequest) {
+    /// Adds the prefix to the range of `request`.
+    pub fn enter_delete(&self, request: &mut pb::DeleteRangeRequest) {
         self.enter_range(&mut request.key, &mut request.range_end);
     }
 
-    pub(super) fn enter_txn(&self, request: &mut pb::TxnRequest) {
+    /// Adds the prefix to all comparisons and operations of `request`.
+    pub fn enter_txn(&self, request: &mut pb::TxnRequest) {
         use pb::request_op::Request;
         if self.is_empty() {
             return;
@@ -84,7 +90,8 @@ impl Namespace {
         }
     }
 
-    pub(super) fn leave_txn(&self, reply: &mut pb::TxnResponse) {
+    /// Removes the prefix from all keys in `reply`.
+    pub fn leave_txn(&self, reply: &mut pb::TxnResponse) {
         use pb::response_op::Response;
         if self.is_empty() {
             return;

@@ -1,0 +1,9 @@
+//! The decisions of the gRPC proxy, as state machines without I/O. `server/proxy/grpc` connects them to sockets, and the
+//! simulator puts them in front of simulated members.
+
+pub mod cache;
+pub mod namespace;
+pub mod watch;
+
+/// A client's authentication token. The proxy passes it on to members and never interprets it.
+pub type Token = std::sync::Arc<str>;

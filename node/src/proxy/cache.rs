@@ -1,0 +1,284 @@
+//! The proxy's cache of range replies. Only serializable ranges are answered from it, because those may be stale.
+//!
+//! - A reply is served only to callers with the token that a member gave it to.
+//! - A change through this proxy removes the replies that it may have outdated. Any other change is seen after
+//!   [`AGE_MAX`] at the latest.
+//! - Ranges at a given revision are never cached, because the proxy does not learn of every compaction.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::Instant;
+
+use super::Token;
+
+/// How many replies are kept. (etcd)
+const ENTRIES_MAX: usize = 2048;
+
+/// How large all replies may be together.
+const BYTES_MAX: usize = 64 << 20;
+
+/// How long a reply is served, from the time at which a member was asked for it. etcd's proxy keeps replies for ever.
+pub const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// After a change without a known revision, serializable replies are not cached for this long. Their revision cannot
+/// show whether their member had applied the change.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+
+/// The cache of one proxy.
+#[derive(Debug, Default)]
+pub struct Cache {
+    /// Serializable reads never show an older revision than an earlier reply of this proxy.
+    is_ordered: bool,
+    entries: BTreeMap<Key, Entry>,
+    bytes: usize,
+    /// The highest revision in any reply.
+    newest: i64,
+    /// The highest revision in a reply to a change. Older replies may lack that change, so they are not cached.
+    written: i64,
+    /// When the last change without a known revision ended.
+    unsettled_since: Option<Instant>,
+}
+
+/// The caller's token, and its encoded request.
+type Key = (Option<Token>, Vec<u8>);
+
+#[derive(Debug)]
+struct Entry {
+    key: Bytes,
+    range_end: Bytes,
+    reply: pb::RangeResponse,
+    bytes: usize,
+    asked_at: Instant,
+}
+
+/// The result of [`Cache::lookup`].
+#[derive(Debug)]
+pub enum Lookup {
+    /// The reply for the client.
+    Hit(pb::RangeResponse),
+    /// Send [`Read::request`] to a member, and pass its reply to [`Cache::finish`].
+    Miss(Read),
+}
+
+/// A range that a member has to answer.
+#[derive(Debug)]
+pub struct Read {
+    token: Option<Token>,
+    request: pb::RangeRequest,
+    asked_at: Instant,
+    /// [`Cache::newest`] when the client asked.
+    newest: i64,
+}
+
+impl Read {
+    /// The request for the member.
+    #[must_use]
+    pub fn request(&self) -> &pb::RangeRequest {
+        &self.request
+    }
+}
+
+/// The data that a call may change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Keys in these ranges, each given as `key` and `range_end`.
+    Ranges(Vec<(Bytes, Bytes)>),
+    /// Keys that the request does not name.
+    AnyKey,
+    /// Users, roles, or whether authentication is on.
+    Permissions,
+}
+
+impl Change {
+    /// The key that a put changes.
+    #[must_use]
+    pub fn of_put(put: &pb::PutRequest) -> Self {
+        Self::Ranges(vec![(put.key.clone(), Bytes::new())])
+    }
+
+    /// The range that a delete changes.
+    #[must_use]
+    pub fn of_delete(delete: &pb::DeleteRangeRequest) -> Self {
+        Self::Ranges(vec![(delete.key.clone(), delete.range_end.clone())])
+    }
+
+    /// The ranges that a transaction may write, and those that it compares. A client that reads a cached value and
+    /// then fails a comparison with it must get a new value on its next read.
+    #[must_use]
+    pub fn of_txn(txn: &pb::TxnRequest) -> Self {
+        fn collect(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
+            use pb::request_op::Request;
+            ranges.extend(txn.compare.iter().map(|compare| (compare.key.clone(), compare.range_end.clone())));
+            for op in txn.success.iter().chain(&txn.failure) {
+                match &op.request {
+                    Some(Request::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
+                    Some(Request::RequestDeleteRange(it)) => ranges.push((it.key.clone(), it.range_end.clone())),
+                    Some(Request::RequestTxn(txn)) => collect(txn, ranges),
+                    Some(Request::RequestRange(_)) | None => {}
+                }
+            }
+        }
+        let mut ranges = Vec::new();
+        collect(txn, &mut ranges);
+        Self::Ranges(ranges)
+    }
+
+    /// The change made by a method outside the KV service, given its gRPC path. `None` if it outdates no reply.
+    #[must_use]
+    pub fn of_method(path: &str) -> Option<Self> {
+        match path.strip_prefix('/')?.split_once('/')? {
+            ("etcdserverpb.Lease", "LeaseRevoke")
+            | ("v3lockpb.Lock", _)
+            | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Resign") => Some(Self::AnyKey),
+            ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList") => {
+                None
+            }
+            ("etcdserverpb.Auth", _) => Some(Self::Permissions),
+            _ => None,
+        }
+    }
+}
+
+/// The revision in the header of an encoded reply of any method; `None` if it has no header.
+#[must_use]
+pub fn revision_of_reply(reply: &[u8]) -> Option<i64> {
+    /// Every reply of the API has its header in field 1.
+    #[derive(prost::Message)]
+    struct AnyReply {
+        #[prost(message, optional, tag = "1")]
+        header: Option<pb::ResponseHeader>,
+    }
+    Some(AnyReply::decode(reply).ok()?.header?.revision)
+}
+
+impl Cache {
+    /// An empty cache. If `is_ordered`, a serializable read never shows an older revision than an earlier reply of this
+    /// proxy. (etcd: `--experimental-serializable-ordering`)
+    #[must_use]
+    pub fn new(is_ordered: bool) -> Self {
+        Self { is_ordered, ..Self::default() }
+    }
+
+    /// Begins a range for the caller with `token`.
+    #[must_use]
+    pub fn lookup(&self, now: Instant, token: Option<Token>, request: pb::RangeRequest) -> Lookup {
+        let is_usable = |entry: &&Entry| {
+            now.since(entry.asked_at) < AGE_MAX && !(self.is_ordered && revision(&entry.reply) < self.newest)
+        };
+        if request.serializable
+            && let Some(entry) = self.entries.get(&(token.clone(), request.encode_to_vec())).filter(is_usable)
+        {
+            return Lookup::Hit(entry.reply.clone());
+        }
+        Lookup::Miss(Read { token, request, asked_at: now, newest: self.newest })
+    }
+
+    /// Takes a member's reply to `read`. Returns `None` if the client gets that reply, or another read to send if the
+    /// member was too far behind.
+    #[must_use]
+    pub fn finish(&mut self, mut read: Read, reply: &pb::RangeResponse) -> Option<Read> {
+        if revision(reply) < read.newest {
+            if !read.request.serializable {
+                // A linearizable read goes back only if the cluster was restored from a backup.
+                *self = Self { unsettled_since: self.unsettled_since, ..Self::new(self.is_ordered) };
+            } else if self.is_ordered {
+                read.request.serializable = false;
+                return Some(read);
+            }
+        }
+        self.newest = self.newest.max(revision(reply));
+        let settling = if read.request.serializable { SETTLING_TIME } else { Duration::ZERO };
+        let is_settled = self.unsettled_since.is_none_or(|since| read.asked_at > since + settling);
+        if is_settled && read.request.revision <= 0 && revision(reply) >= self.written {
+            self.insert(read, reply);
+        }
+        None
+    }
+
+    fn insert(&mut self, Read { token, mut request, asked_at, .. }: Read, reply: &pb::RangeResponse) {
+        let bytes = reply.encoded_len() + request.encoded_len() + token.as_ref().map_or(0, |token| token.len());
+        // A linearizable reply serves serializable requests, too.
+        request.serializable = true;
+        let key = (token, request.encode_to_vec());
+        if let Some(old) = self.entries.get(&key) {
+            if revision(&old.reply) > revision(reply) {
+                return;
+            }
+            self.bytes -= old.bytes;
+            self.entries.remove(&key);
+        }
+        if bytes > BYTES_MAX / 16 {
+            return;
+        }
+        while self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
+            self.remove_older_half();
+        }
+        self.bytes += bytes;
+        let entry = Entry { key: request.key, range_end: request.range_end, reply: reply.clone(), bytes, asked_at };
+        self.entries.insert(key, entry);
+    }
+
+    /// Removes the replies that `change` may have outdated. Call this when its call ends, before the client is answered.
+    /// `revision` is that of the reply, or `None` if the call failed or was canceled, and may still have taken effect.
+    pub fn changed(&mut self, now: Instant, change: &Change, revision: Option<i64>) {
+        self.written = self.written.max(revision.unwrap_or(0));
+        self.newest = self.newest.max(self.written);
+        // A change of permissions creates no revision.
+        if revision.is_none() || *change == Change::Permissions {
+            self.unsettled_since = Some(now);
+        }
+        match change {
+            Change::Ranges(ranges) => self
+                .remove_if(|entry| ranges.iter().any(|(key, end)| overlap((&entry.key, &entry.range_end), (key, end)))),
+            Change::AnyKey | Change::Permissions => self.remove_if(|_| true),
+        }
+    }
+
+    /// The highest revision in any reply that has passed through this cache.
+    #[must_use]
+    pub fn newest(&self) -> i64 {
+        self.newest
+    }
+
+    /// The number of cached replies.
+    #[must_use]
+    pub fn replies(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn remove_if(&mut self, condition: impl Fn(&Entry) -> bool) {
+        self.entries.retain(|_, entry| {
+            let is_removed = condition(entry);
+            self.bytes -= if is_removed { entry.bytes } else { 0 };
+            !is_removed
+        });
+    }
+
+    fn remove_older_half(&mut self) {
+        let mut times: Vec<Instant> = self.entries.values().map(|entry| entry.asked_at).collect();
+        let middle = times.len() / 2;
+        let (_, &mut median, _) = times.select_nth_unstable(middle);
+        self.remove_if(|entry| entry.asked_at <= median);
+    }
+}
+
+fn revision(reply: &pb::RangeResponse) -> i64 {
+    reply.header.map_or(0, |header| header.revision)
+}
+
+/// Whether two ranges, as requests have them, may have a key in common.
+fn overlap(a: (&[u8], &[u8]), b: (&[u8], &[u8])) -> bool {
+    let begins_before_end = |key: &[u8], (start, end): (&[u8], &[u8])| match end {
+        [] => key <= start,
+        [0] => true,
+        end => key < end,
+    };
+    begins_before_end(a.0, b) && begins_before_end(b.0, a)
+}
+
+#[cfg(test)]
+mod tests;

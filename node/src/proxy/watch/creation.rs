@@ -1,0 +1,129 @@
+//! Creates watchers. For each one, a probe with the client's token asks a member whether the client may watch the keys.
+
+use std::time::Duration;
+
+use quorate_api::etcdserverpb as pb;
+
+use super::client::{Client, Watcher};
+use super::feed::Range;
+use super::timers::{Timer, backoff};
+use super::{ClientId, Connect, NEVER, Purpose, UpstreamId, WHOLE_STREAM, Watches, is_permanent, is_undecided};
+use crate::service::watch::WatchReply;
+use crate::status::Status;
+
+/// How long the first probe waits for its member. Each retry waits this much longer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// If this many probes find their member behind a revision that the proxy has seen, the cluster has gone back, for
+/// example to a backup.
+const STALE_ANSWERS_MAX: u32 = 8;
+
+/// A create request that waits for a member.
+#[derive(Debug)]
+pub(super) struct Creation {
+    request: pb::WatchCreateRequest,
+    range: Range,
+    /// The client may have seen this revision already, so a watcher "from now on" should start after it.
+    newest: i64,
+    pub(super) upstream: Option<UpstreamId>,
+    first_turn: u64,
+    probes: u32,
+    stale_answers: u32,
+}
+
+impl Client {
+    /// The ID of a new watcher, chosen as members choose it. `None` if the requested ID is in use.
+    fn choose_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.watchers.contains_key(&requested)).then_some(requested);
+        }
+        // An ID is never chosen twice. Otherwise a late cancel request could remove a newer watcher.
+        let id = (self.next_id..).find(|id| !self.watchers.contains_key(id))?;
+        self.next_id = id + 1;
+        Some(id)
+    }
+}
+
+impl Watches {
+    pub(super) fn begin_creation(&mut self, id: ClientId, request: pb::WatchCreateRequest, newest: i64) {
+        self.last_probe += 1;
+        self.client(id).creation = Some(Creation {
+            range: Range::new(&self.config.namespace, &request),
+            request,
+            newest: newest.max(self.newest.revision),
+            upstream: None,
+            first_turn: self.last_probe,
+            probes: 0,
+            stale_answers: 0,
+        });
+        self.probe(id);
+    }
+
+    fn creation(&mut self, id: ClientId) -> &mut Creation {
+        self.client(id).creation.as_mut().expect("probes end with their creation")
+    }
+
+    /// Sends a probe to the next member, and gives up on the previous probe.
+    pub(super) fn probe(&mut self, id: ClientId) {
+        let token = self.client(id).token.clone();
+        let creation = self.creation(id);
+        creation.probes += 1;
+        // A negative revision is passed on, so that the member refuses it.
+        let start = if creation.request.start_revision < 0 { creation.request.start_revision } else { NEVER };
+        let (turn, create) = (creation.first_turn + u64::from(creation.probes), creation.range.request(start));
+        let (previous, timeout) = (creation.upstream, PROBE_TIMEOUT * creation.probes.min(5));
+        self.disconnect(previous);
+        let upstream = self.connect(Purpose::Probe(id), Connect { turn, token, requires_leader: false, create });
+        self.creation(id).upstream = Some(upstream);
+        self.timers.set(Timer::Probe(id), self.now + timeout);
+    }
+
+    pub(super) fn probe_ended(&mut self, id: ClientId, status: Status) {
+        if is_permanent(&status) { self.end_client(id, status) } else { self.probe_later(id) }
+    }
+
+    fn probe_later(&mut self, id: ClientId) {
+        let pause = backoff(self.creation(id).probes);
+        self.timers.set(Timer::Probe(id), self.now + pause);
+    }
+
+    pub(super) fn probe_answered(&mut self, id: ClientId, answer: pb::WatchResponse) {
+        let upstream = self.creation(id).upstream.take();
+        self.disconnect(upstream);
+        if is_undecided(&answer) {
+            return self.probe_later(id);
+        }
+        let header = answer.header.unwrap_or_default();
+        let creation = self.creation(id);
+        if !answer.canceled && creation.request.start_revision == 0 && header.revision < creation.newest {
+            creation.stale_answers += 1;
+            if creation.stale_answers < STALE_ANSWERS_MAX {
+                return self.probe(id);
+            }
+            self.newest = header;
+        }
+        self.timers.cancel(Timer::Probe(id));
+        let Creation { request, range, .. } = self.client(id).creation.take().expect("it was just used");
+        let created = WatchReply { header: Some(header), created: true, ..WatchReply::default() };
+        let watch_id = match answer.canceled {
+            true => Err(answer.cancel_reason),
+            false => (self.client(id).choose_id(request.watch_id))
+                .ok_or_else(|| "mvcc: duplicate watch ID provided on the WatchStream".to_owned()),
+        };
+        match watch_id {
+            Ok(watch_id) => {
+                self.await_new_watcher((id, watch_id));
+                self.reply(id, WatchReply { watch_id, ..created });
+                let next = if request.start_revision == 0 { header.revision + 1 } else { request.start_revision };
+                let watcher = Watcher::new(range, &request, next, self.now);
+                self.client(id).watchers.insert(watch_id, watcher);
+                // Only a member knows whether a past revision is compacted.
+                if next <= header.revision { self.add_feed((id, watch_id)) } else { self.attach((id, watch_id)) }
+            }
+            Err(cancel_reason) => {
+                self.reply(id, WatchReply { watch_id: WHOLE_STREAM, canceled: true, cancel_reason, ..created });
+            }
+        }
+        self.read_request(id);
+    }
+}
