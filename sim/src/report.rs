@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::check::{Violation, audit, cache, lock};
+use crate::check::{Violation, audit, cache, lock, proxy};
 use crate::schedule::ScheduledFault;
 use crate::script::ClientAction;
 use crate::time::SECOND;
@@ -132,6 +132,15 @@ totals! {
         writes_won "conditional writes won",
         writes_lost "conditional writes lost",
         caches_compared "caches compared",
+    }
+    proxy: proxy::Counters {
+        watchers_created "proxy: watchers created",
+        watchers_shared "proxy: ticks with sharing",
+        progress_answers "proxy: progress answers",
+        upstreams_broken "proxy: upstreams broken",
+        streams_ended "proxy: streams ended",
+        restarts "proxy: restarts",
+        cache_hits "proxy: cache hits",
     }
 }
 

@@ -19,6 +19,7 @@ use crate::time::{MICRO, MILLI, Nanos, SECOND};
 mod draw;
 mod faults;
 pub mod policies;
+pub mod proxy;
 
 pub(crate) use draw::pick;
 use draw::ppm;
@@ -54,6 +55,7 @@ pub enum Stream {
     IdleRestart = 120,
     LateStart = 140,
     OldImage = 330,
+    Proxy = 377,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.
@@ -626,10 +628,11 @@ impl Setup {
             wall_clocks,
             ..
         } = self;
+        let proxy = self.proxy().map_or(String::new(), |proxy| format!("\n# {proxy:?}"));
         format!(
             "# seed {seed}: {members} members, {clients} clients, {keys} keys\n# {mix:?}\n# {churn:?}\n# {contest:?}\n# {control_plane:?}\n# \
              {classes:?}\n# late start: {late_start:?}, with former data: {has_former_data}\n# {knobs:?}\n# {policies:?}\n# {latencies:?}\n# {network:?}\n# {degraded_links:?}\n# \
-             clocks {clocks:?}, wall clocks ahead by {wall_clocks:?} s"
+             clocks {clocks:?}, wall clocks ahead by {wall_clocks:?} s{proxy}"
         )
     }
 }

@@ -71,6 +71,7 @@ mod membership;
 mod nemesis;
 mod old_images;
 mod operators;
+mod proxy;
 pub(crate) mod reseed;
 mod script;
 mod snapshot_allowance;
@@ -108,7 +109,7 @@ pub struct World {
     controllers: Vec<Controller>,
     compactors: Vec<Compactor>,
     /// In this order: clients of keys, watch clients, the probe, operators, administrators, contenders, observers,
-    /// controllers, compactors, external watches.
+    /// controllers, compactors, the proxy or external watches.
     client_links: Vec<ClientLink>,
     /// They change users, free space and compare hashes.
     operators: Vec<Operator>,
@@ -172,6 +173,8 @@ pub struct World {
     is_reseeded: bool,
     /// Requests and watches of the program that embeds this simulation.
     external: Option<external_clients::ExternalClients>,
+    /// The gRPC proxy that some clients use, if the run has one.
+    proxy: Option<Box<proxy::Proxy>>,
     /// The current simulated second, and the number of events in it so far.
     events_this_second: (Nanos, u64),
 }
@@ -295,6 +298,7 @@ impl World {
             stragglers: Vec::new(),
             is_reseeded: false,
             external: None,
+            proxy: None,
             events_this_second: (0, 0),
             setup,
         };
@@ -327,6 +331,7 @@ impl World {
     /// The first promise that was broken.
     pub fn run(&mut self) -> Verdict {
         let (time, mut reached) = (madsim::time::TimeHandle::current(), 0);
+        self.start_proxy();
         while let Some((now, event)) = self.events.pop() {
             if now > reached {
                 time.advance(std::time::Duration::from_nanos(now - reached));
@@ -377,6 +382,9 @@ impl World {
 
     fn handle(&mut self, now: Nanos, event: Event) -> Verdict {
         self.check_history_so_far(now)?;
+        if self.proxy.is_some() && self.proxy_intercepts(now, &event)? {
+            return Ok(());
+        }
         if let Some(member) = self.paused_receiver(&event) {
             self.machines[member].deferred.push(event);
             return Ok(());
@@ -445,6 +453,7 @@ impl World {
             Event::AdminStep { admin } => self.admin_step(now, admin),
             Event::LockClientStep { link, timer } => self.lock_client_step(now, link, timer),
             Event::ControlPlaneStep { link, timer } => self.control_plane_step(now, link, timer),
+            Event::Proxy(timer) => self.proxy_timer(now, timer)?,
             Event::ReopenExternalWatch { watch } => self.connect_external_watch(now, watch),
             Event::RenewLease { link, lease } => self.renew_lease(now, link, lease),
             Event::FinalPhaseStep => self.final_phase_step(now)?,

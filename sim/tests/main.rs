@@ -9,6 +9,7 @@ mod discarded_log;
 mod flat;
 mod library;
 mod page;
+mod proxy;
 mod schedules;
 mod script;
 mod seeds;

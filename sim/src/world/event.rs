@@ -83,6 +83,8 @@ pub(super) enum Event {
     RenewLease { link: usize, lease: LeaseId },
     /// A controller takes its next step, if this is still its latest timer; or a compactor does.
     ControlPlaneStep { link: usize, timer: u64 },
+    /// A timer of the gRPC proxy fires.
+    Proxy(super::proxy::ProxyTimer),
     /// An external watch whose stream broke is opened again.
     ReopenExternalWatch { watch: usize },
     /// The final phase takes its next step.

@@ -448,6 +448,7 @@ impl World {
                 return Err(Violation::new("progress", text));
             }
         }
+        self.check_proxy_answered(now)?;
         self.check_controller_progress(now)?;
         self.check_external_progress(now)
     }

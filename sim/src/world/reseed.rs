@@ -28,6 +28,7 @@ impl World {
             link.rng = reseeded(&link.rng, sample);
         }
         self.network.reseed(sample);
+        self.proxy.iter_mut().for_each(|proxy| proxy.reseed(sample));
         self.leader_disruption.reseed(sample);
         self.leader_isolation.reseed(sample);
         self.transitions.reseed(sample);

@@ -1,0 +1,32 @@
+//! Clusters behind a gRPC proxy keep every promise. A fifth of the seeds of `quorate-sim --seeds` have a proxy, too.
+
+use quorate_sim::report::Totals;
+use quorate_sim::run::run;
+use quorate_sim::swarm::Setup;
+use quorate_sim::time::SECOND;
+
+#[test]
+fn a_run_with_a_proxy_is_deterministic() {
+    let setup = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).find(|setup| setup.proxy().is_some());
+    let hash = || run(setup.clone().unwrap(), false).hash;
+    assert_eq!(hash(), hash());
+}
+
+/// Runs the first seeds that have a proxy. `QUORATE_PROXY_SEEDS` is their number, and `QUORATE_PROXY_FROM` the seed at
+/// which the search for them begins.
+#[test]
+fn clients_of_a_proxy_get_what_members_would_give_them() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let setups = (number("QUORATE_PROXY_FROM", 0)..).map(|seed| Setup::draw_with(seed as u64, Some(20 * SECOND)));
+    let mut totals = Totals::default();
+    for setup in setups.filter(|setup| setup.proxy().is_some()).take(number("QUORATE_PROXY_SEEDS", 14)) {
+        let report = run(setup, false);
+        if let Some((violation, at)) = report.violation {
+            panic!("`--seed {} --duration 20` broke a promise after {at} ns: {violation}", report.seed);
+        }
+        totals.add(&report.totals);
+    }
+    let proxy = totals.proxy;
+    assert!(proxy.watchers_created > 100 && proxy.watchers_shared > 0 && proxy.progress_answers > 0, "{totals}");
+    assert!(proxy.upstreams_broken > 0 && proxy.restarts > 0 && proxy.cache_hits > 0, "{totals}");
+}
