@@ -209,6 +209,8 @@ pub struct Applier<B: Backends> {
     store: Store,
     hub: WatchHub,
     sessions: Arc<Mutex<Sessions>>,
+    /// See [`Applier::with_log_tail`]. Empty once the log is applied beyond it.
+    log_tail: BTreeMap<LogIndex, Term>,
     published: Arc<Published<Snap<B>>>,
     hub_outputs: Vec<watch::Output>,
     /// The flush under way, if any, makes everything up to here durable.
@@ -292,6 +294,7 @@ impl<B: Backends> Applier<B> {
             store,
             hub,
             sessions,
+            log_tail: BTreeMap::new(),
             published,
             hub_outputs: Vec::new(),
             flushing,
@@ -309,6 +312,14 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub fn without_state(mut self) -> Self {
         self.is_state_lost = true;
+        self
+    }
+
+    /// Names the entries that the log had at the start and that were not known to be committed. A leader may replace them.
+    /// The sessions that the new entries open are accepted, although they are within [`Config::sessions_since`].
+    #[must_use]
+    pub(crate) fn with_log_tail<'a>(mut self, entries: impl Iterator<Item = &'a Entry>) -> Self {
+        self.log_tail = entries.map(|entry| (entry.index, entry.term)).collect();
         self
     }
 
@@ -451,6 +462,9 @@ impl<B: Backends> Applier<B> {
             self.backend.commit(self.published.applied, &batch.writes[..batch.writes.len().saturating_sub(1)])?;
         }
         self.backend.commit(batch.applied.index, &batch.writes)?;
+        if !self.log_tail.is_empty() {
+            self.compare_with_log_tail(entries);
+        }
         if !batch.sessions.is_empty() {
             self.sessions.lock().expect("no holder panics").apply(now, &batch.sessions);
         }
@@ -468,6 +482,15 @@ impl<B: Backends> Applier<B> {
         self.flush()?;
         effects.driver.push(replica::Input::Applied { applied: batch.applied, durable: self.backend.durable() });
         Ok(())
+    }
+
+    /// Tells the sessions if a leader has replaced entries that the log had at the start.
+    fn compare_with_log_tail(&mut self, entries: &[Entry]) {
+        let is_replaced = |entry: &&Entry| self.log_tail.get(&entry.index).is_some_and(|term| *term != entry.term);
+        if let Some(first) = entries.iter().find(is_replaced) {
+            self.sessions.lock().expect("no holder panics").accept_from(first.index);
+        }
+        self.log_tail = self.log_tail.split_off(&self.applied().next());
     }
 
     fn publish(&mut self, effects: &mut Effects<Snap<B>>) {

@@ -341,6 +341,7 @@ fn open_state<S: Storage>(
     let sessions_since = last_index(recovered);
     let config = applier::Config { member, sessions_since, ..config.clone() };
     let applier = Applier::open(config, storage.state(member, recovered.generation)?, recovered.generation)?;
+    let applier = applier.with_log_tail(recovered.entries.iter().filter(|it| it.index > recovered.hard_state.commit));
     let (revision, applied) = (applier.published().view.revision(), applier.applied());
     report(StartEvent::StateOpened { revision, applied });
     Ok(applier)

@@ -42,6 +42,12 @@ impl Sessions {
         Self { ttl, since, open: BTreeMap::new(), sweep: Instant::default() }
     }
 
+    /// Accepts the sessions that entry `index` and later ones open, because a leader has replaced the entries that the log
+    /// had there when the process started.
+    pub fn accept_from(&mut self, index: LogIndex) {
+        self.since = self.since.min(LogIndex(index.0.saturating_sub(1)));
+    }
+
     /// The token of the session that entry `index` opened.
     #[must_use]
     pub fn token(secret: &str, index: LogIndex) -> String {
