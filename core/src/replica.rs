@@ -31,6 +31,7 @@ mod lease;
 mod membership;
 mod peer;
 mod proposal;
+mod publication;
 mod read;
 mod snapshot;
 mod state_hash;
@@ -47,6 +48,7 @@ use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
 use membership::Membership;
 use proposal::Proposals;
+use publication::Publication;
 use read::Reads;
 use snapshot::{SnapshotReceiver, SnapshotSender};
 use state_hash::StateHashes;
@@ -309,6 +311,7 @@ pub struct Replica {
     applied: LogIndex,
     waiting: WaitingRequests,
     proposals: Proposals,
+    publication: Publication,
     reads: Reads,
     leader_requests: LeaderRequests,
     leases: Leases,
@@ -353,6 +356,7 @@ impl Replica {
             applied,
             waiting: WaitingRequests::default(),
             proposals: Proposals::new(member, &config),
+            publication: Publication::new(member, &config, &members),
             reads: Reads::default(),
             leader_requests: LeaderRequests::new(),
             leases: Leases::new(&config, leases),
@@ -452,6 +456,22 @@ impl Replica {
         self.check();
     }
 
+    /// This member's stream to `to` has been opened, so messages sent there before may be lost. If `to` leads, the next step
+    /// sends it all unanswered requests again. Otherwise forwarded proposals would wait until they time out.
+    pub fn stream_opened(&mut self, to: NodeId) {
+        if self.remote_leader() == Some(to) {
+            self.resubmit_requests();
+        }
+    }
+
+    /// Makes all unanswered requests wait to be sent to the present leader. The store applies each proposal at most once.
+    fn resubmit_requests(&mut self) {
+        self.proposals.leader_changed(self.status.leader);
+        self.publication.leader_changed();
+        self.reads.requeue_outstanding();
+        self.leader_requests.leader_changed();
+    }
+
     /// When [`Input::Wake`] is due at the latest.
     #[must_use]
     pub fn deadline(&self) -> Instant {
@@ -465,6 +485,7 @@ impl Replica {
             self.leader_requests.deadline(),
             self.leases.deadline(),
             self.proposals.deadline(),
+            self.publication.deadline(),
             self.compactor.deadline(),
             self.exclusion_deadline(),
             self.senders.values().map(SnapshotSender::deadline).min().unwrap_or(Instant::FAR),
@@ -473,6 +494,12 @@ impl Replica {
         .into_iter()
         .min()
         .expect("the list is not empty")
+    }
+
+    /// The settings that the member runs with.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Role, term, leader, recovery state and indexes of consensus.
@@ -628,9 +655,7 @@ impl Replica {
                     out.extend(self.waiting.remove_all().into_iter().map(|id| refusal(id, Error::TooManyRequests)));
                 }
             }
-            self.proposals.leader_changed(status.leader);
-            self.reads.requeue_outstanding();
-            self.leader_requests.leader_changed();
+            self.resubmit_requests();
             if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
                 self.transfer = None;
                 let result = if leader == to { Ok(Response::Transferred) } else { Err(Error::TimeoutLeaderTransfer) };

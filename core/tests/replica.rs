@@ -120,6 +120,19 @@ fn a_member_that_loses_its_leader_before_it_has_published_itself_does_not_spin()
 }
 
 #[test]
+fn a_write_that_was_forwarded_without_a_stream_is_sent_again_when_the_stream_opens() {
+    let mut cluster = elected(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let id = cluster.ask(follower, put("k", "v"));
+    cluster.deliver_unless(|_, message| matches!(message, PeerMessage::Forward { .. }));
+    cluster.run(200 * MILLI);
+    assert_eq!(cluster.answer(follower, id), None);
+    cluster.members.get_mut(&follower).unwrap().replica.stream_opened(leader);
+    cluster.run(200 * MILLI);
+    assert!(matches!(cluster.answer(follower, id), Some(Ok(_))));
+}
+
+#[test]
 fn without_a_quorum_writes_and_reads_time_out() {
     let mut cluster = elected(3);
     let leader = cluster.leader();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_core::auth::Author;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
@@ -78,6 +79,19 @@ fn the_initial_members_are_recorded_and_each_publishes_itself() {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["published"; 3], "no more than are in the configuration");
     }
+}
+
+#[test]
+fn a_member_publishes_itself_again_if_its_record_is_overwritten_and_its_first_proposal_is_lost() {
+    let mut cluster = elected(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    // A proposal of the follower's previous process, which had another name, is committed late.
+    cluster.ask(leader, Request::CommandBy(Author::Member, Command::Publish(info(follower.0, "previous"))));
+    cluster.deliver_unless(|_, message| matches!(message, PeerMessage::Forward { .. }));
+    assert!(!cluster.members[&follower].replica.is_published());
+    cluster.run(600 * MILLI);
+    assert!(cluster.members[&follower].replica.is_published());
+    assert_eq!(cluster.members[&leader].store.members().get(follower).unwrap().name, "published");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! simulator calls the same [`Driver::turn`] and carries them out on its models.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::entry::Record;
@@ -14,13 +15,14 @@ use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, RequestId, WriteId, raft};
 
 use crate::applier;
+use crate::lifecycle::{Gate, Lifecycle, START_READ};
 
 /// Something that happened to this member.
 #[derive(Debug)]
 pub enum Event {
     /// A peer's frame arrived, late, twice or out of order.
     Frame(NodeId, Bytes),
-    /// A client's request. Its answer comes in [`Effects::responses`].
+    /// A client's request. Its answer comes in [`Effects::responses`]. The ID `u64::MAX` is reserved for the driver.
     Request(RequestId, Request),
     /// Anything else, such as what the log writer and the applier report.
     Input(replica::Input),
@@ -72,10 +74,11 @@ pub struct Effects {
     pub malformed: Vec<(NodeId, CodecError)>,
 }
 
-/// One member's replica.
+/// One member's replica, from its start to its stop.
 #[derive(Debug)]
 pub struct Driver {
     replica: Replica,
+    lifecycle: Lifecycle,
     outputs: Vec<replica::Output>,
     requests: Vec<(RequestId, Request)>,
 }
@@ -84,7 +87,7 @@ impl Driver {
     /// Drives `replica`.
     #[must_use]
     pub fn new(replica: Replica) -> Self {
-        Self { replica, outputs: Vec::new(), requests: Vec::new() }
+        Self { lifecycle: Lifecycle::new(&replica), replica, outputs: Vec::new(), requests: Vec::new() }
     }
 
     /// [`quorate_core::raft::Raft::reseed`]
@@ -101,7 +104,29 @@ impl Driver {
     /// When the next turn is due at the latest, whatever arrives.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.replica.deadline()
+        self.replica.deadline().min(self.lifecycle.deadline())
+    }
+
+    /// What the member does with clients, as of the last turn.
+    #[must_use]
+    pub fn gate(&self) -> Gate {
+        self.lifecycle.gate()
+    }
+
+    /// Makes the member go through the [phases](crate::lifecycle::Phase) of a stop, from the next turn on. A leader waits
+    /// at most `handover_timeout` for its successor. Later calls change nothing.
+    pub fn stop(&mut self, handover_timeout: Duration) {
+        self.lifecycle.stop(handover_timeout);
+    }
+
+    /// See [`Replica::stream_opened`]. Takes effect in the next turn.
+    pub fn stream_opened(&mut self, to: NodeId) {
+        self.replica.stream_opened(to);
+    }
+
+    /// Reports that the last client of a stopping member has disconnected. Takes effect in the next turn.
+    pub fn clients_gone(&mut self) {
+        self.lifecycle.clients_gone();
     }
 
     /// Takes everything in `events` at time `now` and adds what must be done about it to `effects`.
@@ -120,6 +145,9 @@ impl Driver {
                 },
             }
         }
+        if self.lifecycle.begin_read(now) {
+            self.requests.push((START_READ, Request::ReadIndex));
+        }
         if !self.requests.is_empty() {
             let requests = std::mem::take(&mut self.requests);
             self.replica.step(now, replica::Input::Requests(requests), &mut self.outputs);
@@ -127,8 +155,25 @@ impl Driver {
         if now >= self.replica.deadline() {
             self.replica.step(now, replica::Input::Wake, &mut self.outputs);
         }
+        self.collect_outputs(now, effects);
+        if self.lifecycle.advance(now, &self.replica) {
+            self.replica.step(now, replica::Input::StepDown, &mut self.outputs);
+            self.collect_outputs(now, effects);
+        }
+    }
+
+    fn collect_outputs(&mut self, now: Instant, effects: &mut Effects) {
         for output in self.outputs.drain(..) {
-            effects.add(output);
+            match output {
+                replica::Output::Respond { id: START_READ, result } => {
+                    self.lifecycle.read_answered(now, result.map(drop), &self.replica);
+                }
+                replica::Output::Excluded => {
+                    self.lifecycle.excluded();
+                    effects.add(output);
+                }
+                output => effects.add(output),
+            }
         }
     }
 }

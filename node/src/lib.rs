@@ -17,6 +17,7 @@ pub mod boot;
 pub mod disk;
 pub mod driver;
 pub mod etcd_dir;
+pub mod lifecycle;
 pub mod log_writer;
 pub mod proxy;
 pub mod quorum_info;

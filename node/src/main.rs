@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorate_node::lifecycle::handover_timeout;
 use quorate_node::server::config::{Config, ConfigError, FLAGS_TEXT, Invocation, USAGE_TEXT};
 use quorate_node::server::launch::{self, LaunchError, Running};
 use quorate_node::server::service_manager::{self, State};
@@ -218,8 +219,6 @@ fn notify(state: State) {
 /// Serves until the process must end, and returns how. `None`: the cluster goes on without this incarnation, and the
 /// member must be launched again as if its disk had been lost.
 async fn until_end(config: &Config, mut running: Running, signals: &mut Signals) -> Option<End> {
-    /// The longest wait for another member to take over the leadership. The member stops within 1.5 s.
-    const PATIENCE_MAX: Duration = Duration::from_millis(900);
     /// How long a removed member goes on, so that clients and peers learn from it that it was removed. (etcd)
     const REMOVED_DELAY: Duration = Duration::from_secs(1);
     let ready = running.ready();
@@ -249,7 +248,7 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
                 warn!(error = error.to_string(), "the data directory cannot be marked");
             }
             tokio::time::sleep(REMOVED_DELAY).await;
-            running.stop(config.election_timeout.min(PATIENCE_MAX)).await;
+            running.stop(handover_timeout(config.election_timeout)).await;
             return Some(End::Code(ExitCode::SUCCESS));
         }
         reason = running.failed() => {
@@ -258,7 +257,7 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
         }
     };
     info!(name = config.name, data_dir = config.data_dir.display().to_string(), "closing etcd server");
-    running.stop(config.election_timeout.min(PATIENCE_MAX)).await;
+    running.stop(handover_timeout(config.election_timeout)).await;
     info!(name = config.name, data_dir = config.data_dir.display().to_string(), "closed etcd server");
     Some(end)
 }

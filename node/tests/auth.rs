@@ -19,7 +19,7 @@ use quorate_node::service::Method;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get};
+use crate::process::{Node, cluster, http_get, wait_for};
 
 /// The status of a call: gRPC's code and etcd's text.
 type Expected = (Code, &'static str);
@@ -546,8 +546,31 @@ async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
     nodes[2].start();
     let (read, watch) = first_anonymous_calls(&nodes[2]).await;
     assert_eq!((read.0, outcome(watch).0), (Code::Unavailable, Code::Unavailable), "{read:?}");
-    // It says how it is, though.
-    unary(nodes[2].channel().await, "", pb::StatusRequest {}).await.unwrap();
-    unary(nodes[2].channel().await, "", pb::MemberListRequest { linearizable: false }).await.unwrap();
     assert!(http_get(nodes[2].client_port, "/livez").starts_with("HTTP/1.1 200"));
+}
+
+/// The new entries have indexes that the member's log already had when it started.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_leader_accepts_new_tokens_after_its_log_tail_was_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 3);
+    secured(&nodes).await;
+    let leads = |node: &Node| http_get(node.client_port, "/metrics").contains("\netcd_server_is_leader 1");
+    let leader = nodes.iter().position(leads).unwrap();
+    nodes.swap(0, leader);
+    let (root, channel) = (token(&nodes[0], "root").await.unwrap(), nodes[0].channel().await);
+    nodes[1..].iter_mut().for_each(Node::kill);
+    let puts = futures_util::future::join_all((0..100).map(|_| unary(channel.clone(), &root, put("a", "lost"))));
+    tokio::select! {
+        _ = puts => {}
+        () = wait_for("it keeps leading alone", &nodes[0], async || !leads(&nodes[0])) => {}
+    }
+    nodes[0].kill();
+    nodes[1..].iter_mut().for_each(Node::start);
+    nodes[1..].iter_mut().for_each(|node| node.wait_ready(2));
+    nodes[0].start();
+    nodes[0].wait_ready(2);
+    let new = token(&nodes[0], "root").await.unwrap();
+    assert_eq!(unary(nodes[0].channel().await, &new, get("a")).await.unwrap().kvs[0].value, "1");
+    assert_eq!(outcome(unary(nodes[0].channel().await, &root, get("a")).await).0, INVALID.0);
 }

@@ -146,27 +146,6 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
     assert_eq!(members(&new).await.len(), 2);
 }
 
-/// Regression: its first answers came from its last flush, and said that there are no keys.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_starts_without_a_quorum_serves_what_its_log_has_committed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    let kv = nodes[0].kv().await;
-    let put =
-        async |key: String| kv.clone().put(pb::PutRequest { key: key.into(), ..Default::default() }).await.unwrap();
-    for round in 0..10 {
-        futures_util::future::join_all((0..500).map(|n| put(format!("k{round}.{n}")))).await;
-    }
-    put("its log says that the others are committed".into()).await;
-    nodes.iter_mut().for_each(Node::kill);
-    nodes[0].start();
-    nodes[0].wait_listening().await;
-    let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), serializable: true, ..Default::default() };
-    assert_eq!(nodes[0].kv().await.range(all).await.unwrap().into_inner().count, 5000);
-}
-
 /// A client ends its watch for good when it is told that there is no leader, so a member that starts must not say that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_wants_a_leader_waits_for_a_starting_member() {

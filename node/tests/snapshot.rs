@@ -166,13 +166,7 @@ async fn a_restored_cluster_begins_with_a_majority_and_the_last_member_joins() {
 
     let mut nodes = cluster(folder.path(), 3);
     restored(&nodes, &file);
-    // Alone it serves what it was restored with.
-    nodes[0].start();
-    nodes[0].wait_listening().await;
-    let old = pb::RangeRequest { key: "old".into(), serializable: true, ..Default::default() };
-    assert_eq!(nodes[0].kv().await.range(old).await.unwrap().into_inner().count, 1);
-    started(&mut nodes[1..2], 1);
-    nodes[0].wait_ready(1);
+    started(&mut nodes[..2], 1);
     let revision = put(&nodes[0], "new", b"2", 0).await;
     nodes[2].start();
     nodes[2].wait_ready(1);

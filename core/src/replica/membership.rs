@@ -136,6 +136,7 @@ impl Replica {
 
     /// The members' records changed.
     pub(super) fn members_changed(&mut self, members: Arc<Members>, out: &mut Vec<Output>) {
+        self.publication.compare(self.member, &self.config, &members);
         self.membership.records = Arc::clone(&members);
         self.membership.target_term = None;
         out.push(Output::Members(members));

@@ -13,7 +13,7 @@ use crate::command::{Command, Envelope, Origin};
 use crate::error::Error;
 use crate::format::codec;
 use crate::mutant::{self, Mutant};
-use crate::request::{Lease, Member};
+use crate::request::Lease;
 use crate::rng::Rng;
 use crate::{Blob, Incarnation, Instant, LeaseId, NodeId, RequestId, Ttl};
 
@@ -92,10 +92,6 @@ pub(super) struct Proposals {
     blocked_until: Option<Instant>,
     /// This member leads and collects a batch, until then at the latest.
     collecting_until: Option<Instant>,
-    /// What this member has yet to tell the cluster about itself.
-    publish: Option<Member>,
-    /// The number of the proposal that does so, and when to try again.
-    publishing: Option<(u64, Instant)>,
 }
 
 impl Proposals {
@@ -118,8 +114,6 @@ impl Proposals {
             timed_out: BTreeSet::new(),
             blocked_until: None,
             collecting_until: None,
-            publish: config.publish.clone(),
-            publishing: None,
         }
     }
 
@@ -161,10 +155,6 @@ impl Proposals {
             origin.incarnation != self.boot_id && !mutant::is_on(Mutant::AnswerWithResultOfFormerBoot);
         if origin.member != self.member || is_of_other_boot {
             return None;
-        }
-        if self.publishing.is_some_and(|(sequence, _)| sequence == origin.sequence) {
-            self.publishing = None;
-            self.publish = None;
         }
         let (id, command) = self.waiting.remove(&origin.sequence)?;
         self.waiting_bytes -= command.len() as u64;
@@ -229,12 +219,7 @@ impl Proposals {
 
     pub(super) fn deadline(&self) -> Instant {
         let unblocked = self.blocked_until.or(self.collecting_until);
-        let unblocked = unblocked.filter(|_| !self.held.is_empty()).unwrap_or(Instant::FAR);
-        let publishing = match (&self.publish, self.publishing) {
-            (Some(_), Some((_, retry))) => retry,
-            _ => Instant::FAR,
-        };
-        unblocked.min(publishing)
+        unblocked.filter(|_| !self.held.is_empty()).unwrap_or(Instant::FAR)
     }
 
     /// The next command to propose.
@@ -395,25 +380,5 @@ impl Replica {
         self.proposals.collecting_until = None;
         self.consensus(raft::Input::Propose { commands }, out);
         self.proposals.proposing.clear();
-    }
-
-    /// Tells the cluster this member's name and URLs, once, as soon as there is a leader. (etcd: publish)
-    pub(super) fn publish(&mut self) {
-        let due = self.proposals.publishing.is_none_or(|(_, retry)| self.now >= retry);
-        if !due {
-            return;
-        }
-        // The store ignores it for a member without a record.
-        if self.status.leader.is_none() || self.membership.records.get(self.member).is_none() {
-            // If the deadline stayed in the past, this member would wake up without end.
-            if let Some((_, retry)) = &mut self.proposals.publishing {
-                *retry = self.now + self.config.raft.election_timeout;
-            }
-            return;
-        }
-        let Some(member) = self.proposals.publish.clone() else { return };
-        let (sequence, bytes) = self.proposals.encode(Author::Member, Command::Publish(member));
-        self.proposals.publishing = Some((sequence, self.now + self.config.request_timeout));
-        self.proposals.hold(bytes, Meta::own(sequence));
     }
 }

@@ -25,8 +25,6 @@ use axum::Router;
 use axum::http::{HeaderMap, header};
 use prometheus::IntGauge;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::error::Error;
-use quorate_core::raft;
 use quorate_core::replica::{Request, Response};
 use quorate_core::rows::Rows;
 use tokio::sync::Semaphore;
@@ -66,7 +64,7 @@ pub struct Server<S> {
     pub slow: SlowRequests,
     /// Sends a span of each call, if that is on.
     pub spans: Option<Spans>,
-    /// Calls wait for it.
+    /// Decides when calls are served.
     pub catch_up: Arc<CatchUp>,
 }
 
@@ -307,52 +305,6 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
 
     pub(crate) fn message_bytes_max(&self) -> usize {
         usize::try_from(self.settings.limits.message_bytes_max()).unwrap_or(usize::MAX)
-    }
-
-    /// Refuses a call that wants a leader when there is none. (etcd: metadata `hasleader`)
-    ///
-    /// A member that has just started waits for its first leader instead, and then tells clients to try elsewhere: at "no
-    /// leader" they end their watches for good. (etcd serves nobody before it is ready.)
-    async fn check_leader(&self, is_wanted: bool) -> Result<(), Error> {
-        if !is_wanted || self.member.status().raft.leader.is_some() {
-            return Ok(());
-        }
-        if self.metrics.leader_changes.get() > 0 {
-            return Err(Error::NoLeader);
-        }
-        let mut changes = self.member.status_changes();
-        let first = changes.wait_for(|status| status.leader.is_some());
-        match Box::pin(tokio::time::timeout(3 * self.settings.election_timeout, first)).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(Error::Unhealthy),
-        }
-    }
-
-    /// Returns why any stream must end now: the member's state has diverged, or there is no leader and the call wants
-    /// one.
-    async fn interrupted(&self, wants_leader: bool) -> Error {
-        tokio::select! {
-            () = self.member.diverged() => Error::Stopped,
-            () = self.leader_lost(wants_leader) => Error::NoLeader,
-        }
-    }
-
-    /// Returns once there was no leader for three election timeouts; never, unless the call wants one.
-    async fn leader_lost(&self, wanted: bool) {
-        if !wanted {
-            return std::future::pending().await;
-        }
-        let mut changes = self.member.status_changes();
-        let led = |status: &raft::Status| status.leader.is_some();
-        loop {
-            if changes.wait_for(|status| !led(status)).await.is_err() {
-                return; // The member has stopped.
-            }
-            let back = changes.wait_for(led);
-            if tokio::time::timeout(3 * self.settings.election_timeout, back).await.is_err() {
-                return;
-            }
-        }
     }
 }
 

@@ -20,6 +20,7 @@ use quorate_core::error::Error;
 use quorate_core::replica::Request::ReadIndex;
 use quorate_core::rows::Rows;
 
+use crate::lifecycle::Phase;
 use crate::server::gateway;
 use crate::server::grpc::{self, Caller, Server};
 use crate::server::listener::fallback::{get, plain_text};
@@ -124,6 +125,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         if !serializable {
             if let Some(reason) = self.awaited_members() {
                 return Err(reason);
+            }
+            match self.catch_up.gate().phase() {
+                Phase::Starting => return Err("the member is starting".to_owned()),
+                Phase::Serving => {}
+                _ => return Err("the member is stopping".to_owned()),
             }
             // Not part of the read below: a learner is healthy too, although it serves no linearizable reads. (etcd)
             self.request(ReadIndex).await.map_err(|status| status.message)?;

@@ -10,15 +10,17 @@ use std::time::Duration;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
-use quorate_core::raft::Raft;
-use quorate_core::replica::Request;
 use quorate_core::request::Member as MemberInfo;
 use quorate_tls::TlsError;
+use tokio::sync::broadcast;
 use tokio::task::JoinSet;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
 use crate::backend::{Backend, BackendError};
 use crate::boot::{BootError, Started};
+use crate::lifecycle::Phase;
 use crate::server::auth::{Authenticator, Jwt, Tokens};
 use crate::server::config::{AuthToken, ClusterState, Config, InitialMember, Tls};
 use crate::server::datadir::{DataDir, DataDirError};
@@ -90,13 +92,12 @@ pub enum LaunchError {
 /// copy of that, and of all that it awaits in turn.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Between two attempts to read, until the member is ready.
-const READY_PAUSE: Duration = Duration::from_millis(10);
-
 /// A member that serves.
 pub struct Running {
     member: Member<Rows>,
-    catch_up: Arc<grpc::CatchUp>,
+    /// The listeners for clients, which end when their connections are drained.
+    client_servers: JoinSet<()>,
+    /// The listeners for peers and metrics, and other tasks that run until the member has stopped.
     servers: JoinSet<()>,
     helpers: Vec<tokio::task::AbortHandle>,
     directory: Arc<Directory>,
@@ -162,6 +163,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
     let identity = peer::Identity { cluster, member, incarnation };
     let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, &metrics);
+    let opened_streams = directory.opened_streams();
     others.iter().for_each(|(id, urls)| directory.connect(*id, urls));
     if !config.forces_new_cluster {
         directory.update(&applier.members()); // Otherwise the others are about to be removed.
@@ -178,7 +180,6 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
 
     let (settings, slow) = (settings(config), SlowRequests::new(config.slow));
-    let catch_up = Arc::new(grpc::CatchUp::begin());
     let server = Arc::new(Server {
         member: member.clone(),
         settings,
@@ -186,9 +187,9 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
         authenticator,
         slow,
         spans: spans.clone(),
-        catch_up: Arc::clone(&catch_up),
+        catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
-    let mut servers = JoinSet::new();
+    let (mut servers, mut client_servers) = (JoinSet::new(), JoinSet::new());
     let mut helpers = vec![
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(quorum::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
@@ -204,6 +205,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
             task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),
         );
     }
+    servers.spawn(report_opened_streams(opened_streams, member.clone()));
     for (listener, security) in peer_listeners {
         info!(address = listener.address(), "serving peer traffic");
         let routes = peer::router(&server, &directory);
@@ -222,34 +224,25 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
             } else {
                 info!(traffic, address, "serving client traffic securely");
             }
-            servers.spawn(listener::serve(listener, security, config.tuning, routes.clone()));
+            let (routes, gate) = (routes.clone(), member.gate());
+            client_servers.spawn(listener::serve_clients(listener, security, config.tuning, routes, gate));
         }
     }
     for (listener, security) in metrics_listeners {
         info!(address = listener.address(), "serving metrics");
         servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
     }
-    Ok(Running { member, catch_up, servers, helpers, directory, data_dir, spans })
+    Ok(Running { member, client_servers, servers, helpers, directory, data_dir, spans })
 }
 
 impl Running {
-    /// Returns once the member has a leader and has answered a linearizable read: it can serve everything. Keeps the
-    /// member alive until then, or until it is dropped.
+    /// Returns once the member serves clients: it has caught up with the leader, and has published its name and client
+    /// URLs. Never returns if the member stops first.
     pub fn ready(&self) -> Boxed<'static, ()> {
-        let (member, catch_up) = (self.member.clone(), Arc::clone(&self.catch_up));
+        let mut gate = self.member.gate();
         Box::pin(async move {
-            while member.request(Request::ReadIndex).await.is_err() {
-                tokio::time::sleep(READY_PAUSE).await; // A member whose state is wrong answers at once.
-            }
-            catch_up.finish();
-            // A learner may be promoted now: the leader counts what it has acknowledged, which is what is durable.
-            while member.with_raft(|raft| raft.durable() < raft.status().commit) {
-                tokio::time::sleep(READY_PAUSE).await;
-            }
-            // An acknowledgement from before this member's streams were open is lost. The next heartbeat's answer repeats it.
-            let answered = member.with_raft(Raft::heartbeats_answered);
-            while member.with_raft(|raft| raft.is_learner() && raft.heartbeats_answered() == answered) {
-                tokio::time::sleep(READY_PAUSE).await;
+            if gate.wait_for(|gate| gate.phase() == Phase::Serving).await.is_err() {
+                std::future::pending::<()>().await;
             }
         })
     }
@@ -279,7 +272,11 @@ impl Running {
     /// Returns if a listener fails, with the reason.
     pub fn failed(&mut self) -> Boxed<'_, String> {
         Box::pin(async {
-            match self.servers.join_next().await {
+            let ended = tokio::select! {
+                ended = self.servers.join_next() => ended,
+                Some(ended) = self.client_servers.join_next() => Some(ended),
+            };
+            match ended {
                 Some(Err(error)) => error.to_string(),
                 Some(Ok(())) | None => "a listener ended".to_owned(),
             }
@@ -300,14 +297,21 @@ impl Running {
         self.data_dir.mark_removed()
     }
 
-    /// Hands leadership over, syncs what was written, and ends all streams. Takes little longer than `patience`.
+    /// Hands leadership over, waiting at most `patience` for a successor. Then sends GOAWAY, finishes the calls in flight,
+    /// and syncs what was written. [`crate::lifecycle`] decides the order and the timeouts.
     pub fn stop(mut self, patience: Duration) -> Boxed<'static, ()> {
         Box::pin(async move {
             self.helpers.iter().for_each(tokio::task::AbortHandle::abort);
+            self.member.begin_stop(patience);
+            tokio::select! {
+                () = async { while self.client_servers.join_next().await.is_some() {} } => {}
+                () = self.member.reached(Phase::Leaving) => {}
+            }
             self.member.stop(patience).await;
             let (incarnation, commit) =
                 self.member.with_raft(|raft| (raft.identity().incarnation, raft.status().commit.min(raft.durable())));
             self.data_dir.stamp_commit(incarnation, commit);
+            self.client_servers.shutdown().await;
             self.directory.close();
             self.servers.shutdown().await;
             if let Some(spans) = self.spans {
@@ -344,6 +348,14 @@ async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Vec<(List
         listeners.push((listener, security));
     }
     Ok(listeners)
+}
+
+/// Tells `member` of every stream to a peer that is opened, so that it repeats the requests that were lost without one.
+async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Member<Rows>) {
+    let mut opened = BroadcastStream::new(opened);
+    while let Some(peer) = opened.next().await {
+        peer.into_iter().for_each(|peer| member.stream_opened(peer));
+    }
 }
 
 /// Gives space on disk back if it is at least `threshold` bytes. (etcd: `--bootstrap-defrag-threshold-megabytes`)

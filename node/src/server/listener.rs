@@ -6,6 +6,7 @@ mod cork;
 pub(crate) mod deadline;
 pub(crate) mod fallback;
 mod frame;
+mod gate;
 mod normalize;
 mod opening;
 mod ping_limit;
@@ -18,7 +19,7 @@ mod wakeup;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,16 +29,18 @@ use axum::body::Body;
 use axum::http::{Version, header};
 use axum::response::Response;
 use axum::routing::future::RouteFuture;
+use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
 use quorate_tls::{Acceptor, Rejected, Stream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use self::cork::Corked;
 pub(crate) use self::fallback::{PLAIN, not_found};
+use self::gate::ConnectionGate;
 use self::normalize::Normalized;
 use self::ping_limit::PingLimit;
 use self::rejections::Rejections;
@@ -46,6 +49,7 @@ pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
+use crate::lifecycle::Gate;
 use crate::server::fd_limits::ConnectionLimit;
 use crate::server::task;
 
@@ -177,18 +181,42 @@ pub fn serve(
     Box::pin(accept(listener.into(), Connections::new(security, tuning, routes.into())))
 }
 
-/// Accepts connections and serves each in a task of its own.
+/// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member turns clients away
+/// and all connections have ended.
+pub(crate) fn serve_clients(
+    listener: Listener,
+    security: Security,
+    tuning: Tuning,
+    routes: Routes,
+    gate: watch::Receiver<Gate>,
+) -> task::Boxed {
+    let gate = ConnectionGate::new(gate);
+    Box::pin(accept(listener, Connections { gate, ..Connections::new(security, tuning, routes) }))
+}
+
+/// Accepts connections and serves each in a task of its own, until the gate closes and they have ended.
 async fn accept(listener: Listener, connections: Connections) {
     /// Accepting fails when file descriptors run out. This is the time for some to be closed.
     const PAUSE: Duration = Duration::from_millis(50);
     let connections = Arc::new(connections);
     let local_addr = listener.address();
     let slots = Slots { free: connections.tuning.limit.slots(), local_addr: local_addr.clone() };
+    let serve = |stream, address, slot| -> task::Boxed {
+        let (connections, local_addr) = (Arc::clone(&connections), local_addr.clone());
+        Box::pin(async move {
+            let _slot: OwnedSemaphorePermit = slot;
+            if let Err(client) = connections.serve(stream, address).await {
+                connections.rejections.log(&client, &local_addr, address, connections.security.endpoint);
+            }
+        })
+    };
     let mut tasks = JoinSet::new();
+    let mut closed = pin!(connections.gate.closed());
     loop {
         let slot = tokio::select! {
             slot = slots.acquire() => slot,
             Some(_) = tasks.join_next() => continue,
+            () = &mut closed => break,
         };
         let (stream, address) = tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -200,16 +228,18 @@ async fn accept(listener: Listener, connections: Connections) {
                 }
             },
             Some(_) = tasks.join_next() => continue,
+            () = &mut closed => break,
         };
-        let (connections, local_addr) = (Arc::clone(&connections), local_addr.clone());
-        let serving: task::Boxed = Box::pin(async move {
-            let _slot = slot;
-            if let Err(client) = connections.serve(stream, address).await {
-                connections.rejections.log(&client, &local_addr, address, connections.security.endpoint);
-            }
-        });
-        tasks.spawn(serving);
+        tasks.spawn(serve(stream, address, slot));
     }
+    // Closing the listener resets the connections in its backlog, whose clients may have sent a request already.
+    while let Ok(slot) = Arc::clone(&slots.free).try_acquire_owned()
+        && let Some(Ok((stream, address))) = listener.accept().now_or_never()
+    {
+        tasks.spawn(serve(stream, address, slot));
+    }
+    drop(listener);
+    while tasks.join_next().await.is_some() {}
 }
 
 /// How many more connections a listener may have.
@@ -238,6 +268,7 @@ struct Connections {
     first_request_max: Duration,
     routes: Routes,
     rejections: Rejections,
+    gate: ConnectionGate,
 }
 
 impl Connections {
@@ -250,12 +281,13 @@ impl Connections {
             first_request_max: opening::LIMIT,
             routes,
             rejections: Rejections::default(),
+            gate: ConnectionGate::default(),
         }
     }
 
     /// Serves one connection until it ends. An error is from the TLS handshake, or there was no request.
     async fn serve(&self, stream: Accepted, address: RemoteAddress) -> Result<(), Box<Rejected>> {
-        let acceptor = self.security.acceptor(&stream).await;
+        let Some(acceptor) = self.gate.handshake(self.security.acceptor(&stream)).await else { return Ok(()) };
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
             return self.answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None).await;
         };
@@ -263,7 +295,8 @@ impl Connections {
             RemoteAddress::Tcp(address) => Some(address.ip()),
             RemoteAddress::Unix => None,
         };
-        let accepted = acceptor.accept(stream.into_stream(), ip).await?;
+        let accepted = self.gate.handshake(acceptor.accept(stream.into_stream(), ip)).await;
+        let Some(accepted) = accepted.transpose()? else { return Ok(()) };
         let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
         self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name).await
     }
@@ -274,6 +307,8 @@ impl Connections {
         info: ConnectionInfo,
         name: Option<CommonName>,
     ) -> Result<(), Box<Rejected>> {
+        let Some(stream) = self.gate.hold(stream).await else { return Ok(()) };
+        let (stream, drain) = self.gate.watch(stream);
         let successor = Successor::default();
         let service = Connection { routes: self.routes.clone(), info, name, successor: successor.clone() };
         let stream = match self.ping_min.filter(|_| !info.is_secure || self.security.limits_pings_over_tls) {
@@ -285,6 +320,7 @@ impl Connections {
         let builder = builder(&self.tuning, streams.clone());
         let stream = Corked::new(Normalized::new(stream));
         let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
+        let http = drain.run(http, |http| http.graceful_shutdown(), stream.clone());
         let connection = stream.run(successor.after(http));
         tokio::select! {
             biased;

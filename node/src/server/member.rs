@@ -35,6 +35,7 @@ use crate::applier::{self, Applier, HistoryRead, Published};
 use crate::backend::{Backend, BackendError, Backends};
 use crate::disk::Disk;
 use crate::driver::{Driver, Event, Frame};
+use crate::lifecycle::{Gate, Phase};
 use crate::quorum_info::QuorumInfo;
 use crate::server::listener::{after_neighbours, has_neighbours};
 use crate::service::MemberStatus;
@@ -132,6 +133,7 @@ struct Shared<S> {
     is_diverged: tokio::sync::watch::Receiver<bool>,
     /// The cluster has excluded this incarnation.
     is_excluded: tokio::sync::watch::Receiver<bool>,
+    gate: tokio::sync::watch::Receiver<Gate>,
     next_stream: AtomicU64,
     /// Held by the one handler that stands in for the log's or the applier's thread.
     stand_in: Mutex<()>,
@@ -171,14 +173,16 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         let read_side = Arc::new(ReadSide::new(&applier));
         let (diverged, is_diverged) = tokio::sync::watch::channel(replica.is_diverged());
         let (excluded, is_excluded) = tokio::sync::watch::channel(false);
+        let driver = Driver::new(replica);
+        let (gate_changed, gate) = tokio::sync::watch::channel(driver.gate());
         let driver = DriverWorker::new(
-            Driver::new(replica),
+            driver,
             epoch,
             Box::new(peers),
             Arc::clone(&observer),
             to_log.clone(),
             to_applier.clone(),
-            StatusSenders { raft: status_changed, is_diverged: diverged, is_excluded: excluded },
+            StatusSenders { raft: status_changed, is_diverged: diverged, is_excluded: excluded, gate: gate_changed },
         );
         let apply_worker = ApplyWorker {
             applier,
@@ -199,6 +203,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             status,
             is_diverged,
             is_excluded,
+            gate,
             next_stream: AtomicU64::new(1),
             stand_in: Mutex::new(()),
             threads: Mutex::new(Vec::new()),
@@ -245,6 +250,12 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// A peer opened a stream to this member.
     pub fn peer_connected(&self, from: NodeId) {
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::PeerConnected { from }))]);
+    }
+
+    /// This member opened its stream to a peer.
+    pub(crate) fn stream_opened(&self, to: NodeId) {
+        self.shared.driver.with(|worker| worker.driver.stream_opened(to));
+        self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
     /// Takes frames that a peer has sent. May wait for the disk, if nobody else does.
@@ -347,6 +358,17 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.status.clone()
     }
 
+    /// Follows what the member does with clients.
+    #[must_use]
+    pub fn gate(&self) -> tokio::sync::watch::Receiver<Gate> {
+        self.shared.gate.clone()
+    }
+
+    /// Returns once the member has reached `phase` or a later one.
+    pub(crate) async fn reached(&self, phase: Phase) {
+        let _ = self.gate().wait_for(|gate| gate.phase() >= phase).await; // The sender lives as long as `self`.
+    }
+
     /// Opens a watch stream.
     #[must_use]
     pub fn watch(&self) -> WatchStream<S> {
@@ -376,19 +398,19 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         answered.await.unwrap_or_else(|_| Err(BackendError::Failed("the member stopped".to_owned())))
     }
 
+    /// Begins the [phases](Phase) of a stop. A leader waits at most `handover_timeout` for its successor.
+    /// [`Member::stop`] has to follow.
+    pub(crate) fn begin_stop(&self, handover_timeout: Duration) {
+        self.shared.driver.with(|worker| worker.driver.stop(handover_timeout));
+        self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
+    }
+
     /// Hands leadership over, waiting for it at most `patience`, and ends the threads once all that was written is
-    /// synced. Later requests are answered [`Error::Stopped`].
+    /// synced. Does not wait for clients: their requests are answered [`Error::Stopped`] from then on.
     pub async fn stop(&self, patience: Duration) {
-        let member = {
-            let status = self.shared.status.borrow();
-            (status.role == raft::Role::Leader && status.config.voters.len() > 1).then_some(status.leader)
-        };
-        if let Some(this) = member {
-            let mut changes = self.status_changes();
-            self.shared.send([DriverItem::Event(Event::Input(replica::Input::StepDown))]);
-            let other = changes.wait_for(|status| status.leader.is_some() && status.leader != this);
-            let _ = tokio::time::timeout(patience, other).await;
-        }
+        self.shared.driver.with(|worker| worker.driver.clients_gone());
+        self.begin_stop(patience);
+        self.reached(Phase::Stopped).await;
         self.shared.driver.with(DriverWorker::stop);
         self.shared.driver.close();
         let threads = std::mem::take(&mut *self.shared.threads.lock().expect("no holder panics"));

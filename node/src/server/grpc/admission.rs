@@ -10,7 +10,7 @@ use axum::middleware::{self, Next};
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 
-use super::{Server, stream, wants_leader};
+use super::{Server, health, stream, wants_leader};
 use crate::service;
 use crate::status::Status;
 
@@ -31,9 +31,11 @@ pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: 
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
     async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
-        service::admit(path == stream::SNAPSHOT, &self.snapshot().state())?;
-        self.check_leader(wants_leader).await?;
-        // Whatever the reason, clients are to try elsewhere: at "no leader" they end their watches for good.
-        self.caught_up(path).await.map_err(|error| if error == Error::Stopped { error } else { Error::Unhealthy })
+        // A health check has to report that the member is starting. All other calls wait, since the state may be old.
+        if path.starts_with(health::PREFIX) && self.catch_up.gate().holds_connections() {
+            return Ok(());
+        }
+        self.pass_gate(wants_leader).await?;
+        service::admit(path == stream::SNAPSHOT, &self.snapshot().state())
     }
 }

@@ -1,5 +1,5 @@
-//! The standard health check. (etcd) The only service has the empty name: the whole server, which is serving if it
-//! answers.
+//! The standard health check. (etcd) The only service has the empty name: the whole server, which is not serving
+//! while the member starts or stops.
 
 use std::sync::Arc;
 
@@ -12,6 +12,10 @@ use tonic::{Request, Response, Status};
 
 use super::stream::Replies;
 use super::{Server, wants_leader};
+use crate::lifecycle::Gate;
+
+/// The paths of the health service begin with this.
+pub(super) const PREFIX: &str = "/grpc.health.v1.Health/";
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let service = HealthServer::new(Checks(Arc::clone(server)));
@@ -23,6 +27,10 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
 
 struct Checks<S>(Arc<Server<S>>);
 
+fn status(gate: Gate) -> ServingStatus {
+    if gate.is_healthy() { ServingStatus::Serving } else { ServingStatus::NotServing }
+}
+
 fn answer(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
@@ -31,30 +39,34 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 impl<S: Rows + Send + Sync + 'static> Health for Checks<S> {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match request.get_ref().service.as_str() {
-            "" => Ok(Response::new(answer(ServingStatus::Serving))),
+            "" => Ok(Response::new(answer(status(self.0.catch_up.gate())))),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
     async fn list(&self, _: Request<HealthListRequest>) -> Result<Response<HealthListResponse>, Status> {
-        let statuses = [(String::new(), answer(ServingStatus::Serving))].into();
+        let statuses = [(String::new(), answer(status(self.0.catch_up.gate())))].into();
         Ok(Response::new(HealthListResponse { statuses }))
     }
 
     type WatchStream = Replies<HealthCheckResponse>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let status = match request.get_ref().service.as_str() {
-            "" => ServingStatus::Serving,
-            _ => ServingStatus::ServiceUnknown,
-        };
+        let is_known = request.get_ref().service.is_empty();
+        let status = move |gate| if is_known { status(gate) } else { ServingStatus::ServiceUnknown };
         let wanted = wants_leader(request.metadata().as_ref());
-        Ok(Arc::clone(&self.0).run_stream(wanted, 2, |_, sender| {
-            sender.try_send(Ok(answer(status))).expect("nothing was sent yet, and the receiver is still here");
+        Ok(Arc::clone(&self.0).run_stream(wanted, 2, |server, sender| {
+            let mut sent = status(server.catch_up.gate());
+            sender.try_send(Ok(answer(sent))).expect("nothing was sent yet, and the receiver is still here");
             async move {
-                // The stream stays open, and the status never changes.
-                sender.closed().await;
-                Ok(())
+                loop {
+                    let changed = server.catch_up.decided(move |gate| Some(status(gate)).filter(|new| *new != sent));
+                    tokio::select! {
+                        Some(new) = changed => sent = new,
+                        () = sender.closed() => return Ok(()),
+                    }
+                    let _ = sender.send(Ok(answer(sent))).await; // The client may have gone.
+                }
             }
         }))
     }

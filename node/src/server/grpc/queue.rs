@@ -12,6 +12,7 @@ use quorate_core::watch::{Create, Input};
 use quorate_core::{Blob, Revision};
 
 use super::{Caller, Server};
+use crate::lifecycle::StreamKind;
 use crate::server::task;
 use crate::status::{Code, Status};
 
@@ -89,7 +90,7 @@ impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
             let range = KeyRange::Key(Blob(ahead.key));
             let now = reply.header.map_or(0, |header| header.revision);
             tokio::select! {
-                () = self.server.member.diverged() => return Err(Error::Stopped.into()),
+                why = self.server.interrupted(StreamKind::Endless, false) => return Err(why.into()),
                 event = next_event(&self.server, range, now + 1, true) => event?,
             }
         }
@@ -110,7 +111,8 @@ impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
 
 impl<S: Rows + Send + Sync + 'static> Drop for QueuedKey<S> {
     fn drop(&mut self) {
-        if self.is_kept {
+        // A client that a stopping member turns away asks another member, and may get the lock with this very key.
+        if self.is_kept || self.server.catch_up.gate().turns_clients_away() {
             return;
         }
         let (server, caller) = (Arc::clone(&self.server), self.caller.clone());

@@ -1,7 +1,7 @@
 //! Streams other than watches: keep-alives, ranges in chunks, snapshots.
 
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use axum::Router;
@@ -20,6 +20,7 @@ use tonic_prost::ProstCodec;
 
 use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, messages, wants_leader};
+use crate::lifecycle::StreamKind;
 use crate::server::listener::{leave_connection, spawn_neighbour};
 use crate::server::metrics::MethodMetrics;
 use crate::server::task;
@@ -87,7 +88,7 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::LeaseKeepAliveRequest
         Box::pin(async move {
             let metrics = server.metrics.method(KEEP_ALIVE);
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
-            Ok(server.run_stream(wanted, REPLIES_AHEAD, |server, sender| async move {
+            Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.keep_alive(&caller, request.into_inner(), &sender, &metrics).await
             }))
         })
@@ -111,7 +112,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::RangeRequest> f
                 server.request(request).await?;
             }
             server.authorize(&caller, range.access()).await?;
-            Ok(server.run_stream(wanted, REPLIES_AHEAD, |server, sender| async move {
+            Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.range_stream(&caller, range, &sender, &metrics).await
             }))
         })
@@ -131,7 +132,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
             let metrics = server.metrics.method(SNAPSHOT);
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
             server.authorize(&caller, Access::State(Need::Root)).await?;
-            Ok(server.run_stream(wanted, REPLIES_AHEAD, |server, sender| async move {
+            Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.send_snapshot(&caller, &sender, &metrics).await
             }))
         })
@@ -139,7 +140,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Opens a stream. The future that `serve` returns sends the replies, in the connection's task, until it ends or the
+    /// Opens a stream that a stopping member ends. The future that `serve` returns sends the replies, in the connection's task, until it ends or the
     /// stream is [interrupted](Server::interrupted). An error of either is sent last. Up to `ahead` replies may wait
     /// for the client.
     ///
@@ -154,12 +155,27 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         T: Send + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
+        self.run_stream_of(StreamKind::Endless, wants_leader, ahead, serve)
+    }
+
+    /// Opens a stream as [`Server::run_stream`] does. `kind` says whether a stopping member waits for it.
+    fn run_stream_of<T, F>(
+        self: Arc<Self>,
+        kind: StreamKind,
+        wants_leader: bool,
+        ahead: usize,
+        serve: impl FnOnce(Arc<Self>, Sender<T>) -> F,
+    ) -> tonic::Response<Replies<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
         let (sender, replies) = mpsc::channel(ahead);
         let served = serve(Arc::clone(&self), sender.clone());
         spawn_neighbour(Box::pin(async move {
             let end = tokio::select! {
                 biased;
-                why = self.interrupted(wants_leader) => Err(why.into()),
+                why = self.interrupted(kind, wants_leader) => Err(why.into()),
                 end = served => end,
             };
             if let Err(status) = end {
@@ -203,7 +219,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         Ok(())
     }
 
-    /// Answers keep-alives in order until the client ends the stream.
+    /// Answers keep-alives in order until the client ends the stream. A stopping member ends it between two requests.
     async fn keep_alive(
         &self,
         caller: &Caller,
@@ -211,8 +227,14 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         replies: &Sender<pb::LeaseKeepAliveResponse>,
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
+        let mut stopping = pin!(self.interrupted(StreamKind::Endless, false));
         loop {
-            let request = match requests.message().await {
+            let request = tokio::select! {
+                biased;
+                request = requests.message() => request,
+                why = &mut stopping => return Err(why.into()),
+            };
+            let request = match request {
                 Ok(Some(request)) => request,
                 Ok(None) => return Ok(()),
                 Err(end) => return transport_error(&end).map_or(Ok(()), Err),

@@ -98,11 +98,10 @@ impl<S: Rows + Send + Sync + 'static> tonic::server::UnaryService<Bytes> for Una
         let Self { server, metrics, method, decode } = self.clone();
         Box::pin(async move {
             let caller = Caller::from(&request);
-            let leader = server.check_leader(wants_leader(request.metadata().as_ref())).await;
+            let admitted = server.pass_gate(wants_leader(request.metadata().as_ref())).await;
             let request = request.into_inner();
             metrics.received(request.len());
-            leader.map_err(Status::from)?;
-            server.caught_up(METHODS[method].0).await.map_err(Status::from)?;
+            admitted.map_err(Status::from)?;
             let (call, subject) = decode(request, caller.is_anonymous())?;
             let reply = server.answer(&caller, method, subject, call).await?;
             metrics.sent(reply.encoded_len());

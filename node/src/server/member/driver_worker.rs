@@ -15,6 +15,7 @@ use super::worker::{DriverItem, LogItem, Wakeups, Worker};
 use super::{Observer, Peers, deadline, since};
 use crate::applier;
 use crate::driver::{Driver, Effects, Event};
+use crate::lifecycle::Gate;
 
 /// Tells others about this member's condition.
 pub(super) struct StatusSenders {
@@ -24,6 +25,8 @@ pub(super) struct StatusSenders {
     pub(super) is_diverged: watch::Sender<bool>,
     /// The cluster has excluded this incarnation.
     pub(super) is_excluded: watch::Sender<bool>,
+    /// What the member does with clients.
+    pub(super) gate: watch::Sender<Gate>,
 }
 
 pub(super) struct DriverWorker {
@@ -77,9 +80,13 @@ impl Worker for DriverWorker {
         if now > self.due {
             self.observer.delayed(Duration::from_nanos(now.0 - self.due.0));
         }
+        let gate = self.driver.gate();
         self.driver.turn(now, &mut self.events, &mut self.effects);
         self.due = self.driver.deadline();
         self.carry_out(wakeups);
+        if self.driver.gate() != gate {
+            self.status.gate.send_replace(self.driver.gate());
+        }
     }
 
     fn deadline(&self) -> Option<std::time::Instant> {

@@ -114,7 +114,7 @@ impl Dial {
                 *pause = RETRY_MIN;
                 told.clear();
                 if *kind == Kind::Urgent {
-                    directory.active(to).set(1);
+                    directory.note_connected(to);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
                     // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
                     // stream would not prove that, because peers also dial removed members.

@@ -11,7 +11,7 @@ use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
@@ -24,6 +24,9 @@ use crate::url::Url;
 /// tell it.
 const CLOSE_DELAY: Duration = Duration::from_secs(5);
 
+/// How many announcements of opened streams may wait for a subscriber.
+const OPENED_MAX: usize = 64;
+
 /// The other members, as this one knows them.
 pub struct Directory {
     identity: Identity,
@@ -33,6 +36,8 @@ pub struct Directory {
     state: Mutex<State>,
     /// Whether another member has said that this one was removed.
     is_removed: watch::Sender<bool>,
+    /// Announces the peers to which a stream has been opened.
+    opened: broadcast::Sender<NodeId>,
 }
 
 #[derive(Default)]
@@ -73,6 +78,7 @@ impl Directory {
             runtime: Handle::current(),
             state: Mutex::new(State { urls, ..State::default() }),
             is_removed: watch::Sender::new(false),
+            opened: broadcast::Sender::new(OPENED_MAX),
         })
     }
 
@@ -237,6 +243,17 @@ impl Directory {
     pub(super) fn active(&self, id: NodeId) -> IntGauge {
         let labels = [format!("{:x}", self.identity.member.0), format!("{:x}", id.0)];
         self.metrics.active_peers.with_label_values(&[&labels[0], &labels[1]])
+    }
+
+    /// Subscribes to the peers to which a stream is opened from now on.
+    pub(crate) fn opened_streams(&self) -> broadcast::Receiver<NodeId> {
+        self.opened.subscribe()
+    }
+
+    /// The stream to `id` has been opened.
+    pub(super) fn note_connected(&self, id: NodeId) {
+        self.active(id).set(1);
+        let _ = self.opened.send(id); // There may be no subscriber.
     }
 
     /// The stream to `id` has ended, if there was one.

@@ -1,0 +1,247 @@
+//! When a member begins to serve clients, and in which order it stops.
+//!
+//! The [driver](crate::driver::Driver) runs this state machine, so the server and the simulator make the same decisions.
+//! Both read them from the member's [`Gate`].
+//!
+//! ```text
+//! Starting ──► Serving ──► HandingOver ──► Draining ──► Closing ──► Leaving ──► Stopped
+//!     └────────────────────────── stopped while starting ─────────────┘
+//! ```
+//!
+//! # Start
+//!
+//! A member starts with the state of its last flush, or with none. That state may lack keys that the member has served
+//! before, and authentication may be off in it. The member's own disk cannot tell how far it had come: the commit index
+//! is written lazily, and the disk may be new or an old copy. So the member serves nothing until a quorum has confirmed
+//! a read index, and it has applied the log up to there.
+
+use std::time::Duration;
+
+use quorate_core::error::Error;
+use quorate_core::raft::Role;
+use quorate_core::replica::Replica;
+use quorate_core::{Instant, LogIndex, RequestId, Term};
+
+mod gate;
+#[cfg(test)]
+mod tests;
+
+use gate::Leadership;
+pub use gate::{Admission, Gate, Phase, StreamKind};
+
+/// The ID of the read index request of a starting member. Requests of clients count up from 1.
+pub(crate) const START_READ: RequestId = RequestId(u64::MAX);
+
+/// The time between GOAWAY and the end of the streams. A client must see GOAWAY first, or it would open its streams
+/// again on the same connection, with a token that this process is about to forget.
+const GOAWAY_LEAD: Duration = Duration::from_millis(50);
+
+/// Streams that require a leader end after this many election timeouts without one. (etcd)
+const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+
+/// The longest time that a call waits for [`Admission::Serve`]. It equals the timeout of a request to consensus.
+#[must_use]
+pub fn admission_timeout(election_timeout: Duration) -> Duration {
+    Duration::from_secs(5) + 2 * election_timeout
+}
+
+/// The longest time that a stopping leader waits for its successor.
+#[must_use]
+pub fn handover_timeout(election_timeout: Duration) -> Duration {
+    election_timeout.min(Duration::from_millis(900))
+}
+
+/// The steps of a member's life, each with what it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// Waits for a read index. `ask_at` is the time of the next request, or `None` while one is outstanding.
+    CatchingUp { ask_at: Option<Instant> },
+    /// Waits until the log is durable up to `commit`.
+    Storing { commit: LogIndex },
+    /// A learner waits until it has answered more than `heartbeats`. The answer tells the leader what is durable here, so
+    /// the learner can be promoted as soon as it is ready.
+    Acknowledging { heartbeats: u64 },
+    /// Waits until the member's name and client URLs are in its record. `record_due` limits only the wait for the record
+    /// itself, and is `None` once it has passed.
+    Publishing { record_due: Option<Instant> },
+    /// See [`Phase::Serving`].
+    Serving,
+    /// See [`Phase::HandingOver`].
+    HandingOver { until: Instant },
+    /// See [`Phase::Draining`].
+    Draining { until: Instant },
+    /// See [`Phase::Closing`].
+    Closing { until: Instant },
+    /// See [`Phase::Leaving`].
+    Leaving { until: Instant },
+    /// See [`Phase::Stopped`].
+    Stopped,
+}
+
+/// The start and the stop of one process.
+#[derive(Debug)]
+pub(crate) struct Lifecycle {
+    step: Step,
+    /// Set once the member is told to stop: how long it waits for another leader.
+    handover_timeout: Option<Duration>,
+    /// The last term in which the member tried to hand its leadership over.
+    handover_term: Option<Term>,
+    /// No client is connected any more.
+    are_clients_gone: bool,
+    /// The cluster has excluded this incarnation.
+    is_excluded: bool,
+    is_diverged: bool,
+    leadership: Leadership,
+    /// When `leadership` changes next unless a leader is found.
+    leadership_due: Instant,
+}
+
+impl Lifecycle {
+    /// The lifecycle of a member that starts now.
+    pub(crate) fn new(replica: &Replica) -> Self {
+        Self {
+            step: Step::CatchingUp { ask_at: Some(replica.deadline()) },
+            handover_timeout: None,
+            handover_term: None,
+            are_clients_gone: false,
+            is_excluded: false,
+            is_diverged: replica.is_diverged(),
+            leadership: Leadership::Lost,
+            leadership_due: Instant::FAR,
+        }
+    }
+
+    pub(crate) fn gate(&self) -> Gate {
+        let phase = match self.step {
+            Step::CatchingUp { .. } | Step::Storing { .. } | Step::Acknowledging { .. } | Step::Publishing { .. } => {
+                Phase::Starting
+            }
+            Step::Serving => Phase::Serving,
+            Step::HandingOver { .. } => Phase::HandingOver,
+            Step::Draining { .. } => Phase::Draining,
+            Step::Closing { .. } => Phase::Closing,
+            Step::Leaving { .. } => Phase::Leaving,
+            Step::Stopped => Phase::Stopped,
+        };
+        Gate { phase, leadership: self.leadership, is_diverged: self.is_diverged }
+    }
+
+    /// When [`Lifecycle::advance`] is due at the latest.
+    pub(crate) fn deadline(&self) -> Instant {
+        let step = match self.step {
+            Step::CatchingUp { ask_at: due } | Step::Publishing { record_due: due } => due.unwrap_or(Instant::FAR),
+            Step::HandingOver { until }
+            | Step::Draining { until }
+            | Step::Closing { until }
+            | Step::Leaving { until } => until,
+            Step::Storing { .. } | Step::Acknowledging { .. } | Step::Serving | Step::Stopped => Instant::FAR,
+        };
+        step.min(self.leadership_due)
+    }
+
+    /// Whether the read index request [`START_READ`] is outstanding.
+    pub(crate) fn is_reading(&self) -> bool {
+        self.step == Step::CatchingUp { ask_at: None }
+    }
+
+    /// Returns whether the driver has to request a read index now, under the ID [`START_READ`].
+    pub(crate) fn begin_read(&mut self, now: Instant) -> bool {
+        let Step::CatchingUp { ask_at } = &mut self.step else { return false };
+        ask_at.take_if(|at| now >= *at).is_some()
+    }
+
+    /// Takes the answer to [`START_READ`].
+    pub(crate) fn read_answered(&mut self, now: Instant, answer: Result<(), Error>, replica: &Replica) {
+        if !self.is_reading() {
+            return;
+        }
+        self.step = match answer {
+            Ok(()) => Step::Storing { commit: replica.raft().status().commit },
+            // A member whose state is wrong or lost refuses at once. Without a pause it would spin.
+            Err(Error::Stopped) => Step::CatchingUp { ask_at: Some(now + replica.config().raft.heartbeat) },
+            Err(_) => Step::CatchingUp { ask_at: Some(now) },
+        };
+    }
+
+    pub(crate) fn stop(&mut self, handover_timeout: Duration) {
+        self.handover_timeout.get_or_insert(handover_timeout);
+    }
+
+    pub(crate) fn clients_gone(&mut self) {
+        self.are_clients_gone = true;
+    }
+
+    pub(crate) fn excluded(&mut self) {
+        self.is_excluded = true;
+    }
+
+    /// Takes all steps that are due at `now`. Returns whether consensus has to transfer the leadership.
+    pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
+        self.is_diverged = self.is_excluded || replica.is_diverged();
+        self.follow_leadership(now, replica);
+        let handover_term = self.handover_term;
+        while let Some(next) = self.next_step(now, replica) {
+            self.step = next;
+        }
+        self.handover_term != handover_term
+    }
+
+    fn follow_leadership(&mut self, now: Instant, replica: &Replica) {
+        let timeout = replica.config().raft.election_timeout;
+        (self.leadership, self.leadership_due) = match self.leadership {
+            _ if replica.status().leader.is_some() => (Leadership::Known, Instant::FAR),
+            Leadership::Known => (Leadership::Changing, now + timeout),
+            _ if now < self.leadership_due => return,
+            Leadership::Changing => (Leadership::Missing, now + (LEADERLESS_TIMEOUTS_MAX - 1) * timeout),
+            Leadership::Missing | Leadership::Lost => (Leadership::Lost, Instant::FAR),
+        };
+    }
+
+    fn next_step(&mut self, now: Instant, replica: &Replica) -> Option<Step> {
+        let (raft, request_timeout) = (replica.raft(), replica.config().request_timeout);
+        let has_successor = || replica.status().role != Role::Leader && replica.status().leader.is_some();
+        match self.step {
+            _ if self.handover_timeout.is_some() && self.gate().phase == Phase::Starting => {
+                Some(Step::Leaving { until: self.hand_over(now, replica) })
+            }
+            Step::Storing { commit } if raft.durable() >= commit => {
+                Some(Step::Acknowledging { heartbeats: raft.heartbeats_answered() })
+            }
+            Step::Acknowledging { heartbeats } if !raft.is_learner() || raft.heartbeats_answered() > heartbeats => {
+                Some(Step::Publishing { record_due: Some(now + request_timeout) })
+            }
+            Step::Publishing { .. } if replica.is_published() => Some(Step::Serving),
+            // Only a leader that was started with `--initial-cluster-state new` creates the records of the initial members.
+            // If all were restarted with `existing` before that, the cluster must still serve.
+            Step::Publishing { record_due: Some(due) } if now >= due => {
+                Some(if replica.has_record() { Step::Publishing { record_due: None } } else { Step::Serving })
+            }
+            Step::Serving if self.handover_timeout.is_some() => {
+                Some(Step::HandingOver { until: self.hand_over(now, replica) })
+            }
+            Step::HandingOver { until } if now >= until || has_successor() => {
+                Some(Step::Draining { until: now + GOAWAY_LEAD })
+            }
+            // By this deadline consensus has answered every request of the calls in flight, or timed it out.
+            Step::Draining { until } if now >= until || self.are_clients_gone => {
+                Some(Step::Closing { until: now + request_timeout })
+            }
+            Step::Closing { until } if now >= until || self.are_clients_gone => {
+                Some(Step::Leaving { until: self.hand_over(now, replica) })
+            }
+            Step::Leaving { until } if now >= until || has_successor() => Some(Step::Stopped),
+            _ => None,
+        }
+    }
+
+    /// Starts to hand the leadership over if the member leads, once per term. Returns until when to wait for a successor.
+    fn hand_over(&mut self, now: Instant, replica: &Replica) -> Instant {
+        let status = replica.status();
+        let can_hand_over = status.role == Role::Leader && status.config.voters.len() > 1;
+        if !can_hand_over || self.handover_term == Some(status.term) {
+            return now;
+        }
+        self.handover_term = Some(status.term);
+        now + self.handover_timeout.unwrap_or_default()
+    }
+}

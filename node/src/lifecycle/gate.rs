@@ -1,0 +1,120 @@
+//! What a member does with connections, calls and streams in each phase of its life.
+
+use quorate_core::error::Error;
+
+/// The phases of a member's process, in their order. A member may skip phases, but never returns to an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// The member has not caught up with the leader, or has not published its name and client URLs. It serves no call.
+    Starting,
+    /// The member serves clients.
+    Serving,
+    /// The member was told to stop, and transfers its leadership. It still serves, but is no longer healthy.
+    HandingOver,
+    /// The member accepts no new connection and sends GOAWAY. Calls in flight and streams continue.
+    Draining,
+    /// Streams that have no end of their own are ended. Other calls in flight continue.
+    Closing,
+    /// The member serves no call. It transfers its leadership if it has been elected meanwhile.
+    Leaving,
+    /// The process may sync its log and exit.
+    Stopped,
+}
+
+/// Whether a member knows a leader, and for how long it has known none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leadership {
+    Known,
+    /// The member has had no leader for less than an election timeout, as in every transfer of leadership.
+    Changing,
+    /// The member has had no leader for longer than an election timeout.
+    Missing,
+    /// The member has had no leader for three election timeouts, or has never had one.
+    Lost,
+}
+
+/// What to do with a call that has arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Serve the call.
+    Serve,
+    /// Ask again when the gate changes, for at most [`admission_timeout`](super::admission_timeout).
+    Wait,
+    /// Fail the call with this error.
+    Refuse(Error),
+}
+
+/// Whether a stopping member waits for a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamKind {
+    /// The stream ends by itself, like a backup. A stopping member lets it finish.
+    Finite,
+    /// The stream lasts as long as its client wants, like a watch. A stopping member ends it.
+    Endless,
+}
+
+/// A member's present decisions about its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gate {
+    pub(super) phase: Phase,
+    pub(super) leadership: Leadership,
+    /// The member's state is wrong or lost, or the cluster has excluded this incarnation.
+    pub(super) is_diverged: bool,
+}
+
+impl Gate {
+    /// The member's phase.
+    #[must_use]
+    pub fn phase(self) -> Phase {
+        self.phase
+    }
+
+    /// Whether health checks may report that the member is ready for clients.
+    #[must_use]
+    pub fn is_healthy(self) -> bool {
+        self.phase == Phase::Serving && !self.is_diverged
+    }
+
+    /// Whether the member withholds the HTTP/2 handshake from gRPC clients. They send calls only to endpoints that have
+    /// completed it.
+    #[must_use]
+    pub fn holds_connections(self) -> bool {
+        self.phase == Phase::Starting
+    }
+
+    /// Whether the member refuses new connections, and tells connected clients to send no more calls.
+    #[must_use]
+    pub fn turns_clients_away(self) -> bool {
+        self.phase >= Phase::Draining
+    }
+
+    /// Decides on a call or a new stream. `wants_leader` is true if the call requires a leader. (etcd: metadata
+    /// `hasleader`)
+    ///
+    /// Clients end a watch for good when they are told that there is no leader. So a call waits for a short election.
+    #[must_use]
+    pub fn admit(self, wants_leader: bool) -> Admission {
+        match (self.phase, self.leadership) {
+            (Phase::Starting, _) if self.is_diverged => Admission::Refuse(Error::Stopped),
+            (Phase::Starting, _) => Admission::Wait,
+            (Phase::Leaving | Phase::Stopped, _) => Admission::Refuse(Error::Stopped),
+            (_, Leadership::Changing) if wants_leader => Admission::Wait,
+            (_, Leadership::Missing | Leadership::Lost) if wants_leader => Admission::Refuse(Error::NoLeader),
+            _ => Admission::Serve,
+        }
+    }
+
+    /// The error that ends an open stream now, if any. After [`Error::Stopped`] clients resume on another member.
+    #[must_use]
+    pub fn interruption(self, kind: StreamKind, wants_leader: bool) -> Option<Error> {
+        let ends_from = match kind {
+            StreamKind::Endless => Phase::Closing,
+            StreamKind::Finite => Phase::Leaving,
+        };
+        if self.is_diverged || self.phase >= ends_from {
+            return Some(Error::Stopped);
+        }
+        let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;
+        (wants_leader && is_leaderless).then_some(Error::NoLeader)
+    }
+}

@@ -1,0 +1,133 @@
+//! Rare turns of a member's start and stop. The simulator covers the usual ones under faults.
+
+use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::replica::{self, Input};
+use quorate_core::request::Member;
+use quorate_core::rows::MemRows;
+use quorate_core::store::Store;
+use quorate_core::{ClusterId, Generation, Incarnation, NodeId, raft};
+
+use super::*;
+use crate::applier;
+use crate::driver::{Driver, Effects, Event};
+
+const ID: NodeId = NodeId(1);
+const SECOND: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The only voter of a cluster, with a disk that takes no time.
+struct Alone {
+    driver: Driver,
+    store: Store,
+    now: Instant,
+}
+
+impl Alone {
+    /// `creates_record` is false for a member that was started with `--initial-cluster-state existing`.
+    fn start(creates_record: bool) -> Self {
+        let own = Member { id: ID, name: "m".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
+        let config = replica::Config {
+            raft: raft::Config {
+                heartbeat: SECOND / 10,
+                election_timeout: SECOND,
+                seed: 1,
+                append_bytes_max: 1 << 20,
+                inflight_messages_max: 8,
+                inflight_bytes_max: 1 << 20,
+                catchup_entries: 100,
+                catchup_bytes: 1 << 20,
+                feature_level_max: FEATURE_LEVEL,
+            },
+            boot_id: Incarnation(2),
+            request_timeout: REQUEST_TIMEOUT,
+            read_retry: SECOND / 2,
+            apply_lag_max: 100,
+            held_max: 100,
+            lease_checkpoint: 300 * SECOND,
+            auto_compaction: None,
+            initial_members: if creates_record { vec![own.clone()] } else { vec![] },
+            publish: Some(Member { client_urls: vec!["http://m:2379".into()], ..own }),
+        };
+        let (incarnation, recovery_state) = (Incarnation(1), RecoveryState::Normal);
+        let recovered = Recovered {
+            identity: Identity { cluster: ClusterId(1), member: ID, incarnation, recovery_state },
+            hard_state: HardState::default(),
+            start_index: LogIndex(0),
+            start_term: Term(0),
+            config: Configuration { voters: [(ID, incarnation)].into(), ..Configuration::default() },
+            entries: Vec::new(),
+            generation: Generation(0),
+        };
+        let store = Store::load(ID, &MemRows::default()).unwrap();
+        let replica = Replica::new(config, recovered, LogIndex(0), &[], store.members(), Instant(0));
+        Self { driver: Driver::new(replica), store, now: Instant(0) }
+    }
+
+    /// Runs the member until it reaches `phase`, and returns how long that took.
+    fn run_until(&mut self, phase: Phase) -> Duration {
+        let (began, mut events) = (self.now, Vec::new());
+        for _ in 0..1_000 {
+            let mut effects = Effects::default();
+            self.driver.turn(self.now, &mut events, &mut effects);
+            events.extend(effects.persist_through.map(|write| Event::Input(Input::Persisted { write })));
+            for input in effects.applier {
+                let applier::Input::Apply(entries) = input else { panic!("{input:?}") };
+                let applied = self.store.apply(&entries, &MemRows::default()).applied;
+                events.push(Event::Input(Input::Applied { applied, durable: LogIndex(0) }));
+            }
+            if events.is_empty() && self.driver.gate().phase() == phase {
+                return self.now.since(began);
+            }
+            if events.is_empty() {
+                self.now = self.driver.deadline();
+            }
+        }
+        panic!("the member is {:?}, not {phase:?}", self.driver.gate());
+    }
+}
+
+#[test]
+fn a_member_serves_as_soon_as_it_is_published() {
+    let mut member = Alone::start(true);
+    assert!(member.run_until(Phase::Serving) < SECOND);
+    assert_eq!(member.store.members().get(ID).unwrap().client_urls, ["http://m:2379"]);
+}
+
+#[test]
+fn a_cluster_without_member_records_serves_after_a_timeout() {
+    assert_eq!(Alone::start(false).run_until(Phase::Serving), REQUEST_TIMEOUT);
+}
+
+#[test]
+fn a_member_that_is_stopped_while_it_starts_never_admits_a_call() {
+    let mut member = Alone::start(false);
+    member.run_until(Phase::Starting);
+    member.driver.stop(SECOND);
+    assert_eq!(member.run_until(Phase::Stopped), Duration::ZERO);
+    assert_eq!(member.driver.gate().admit(false), Admission::Refuse(Error::Stopped));
+}
+
+#[test]
+fn a_client_that_stays_delays_the_stop_by_one_request_timeout() {
+    let mut member = Alone::start(true);
+    member.run_until(Phase::Serving);
+    member.driver.stop(SECOND);
+    assert_eq!(member.run_until(Phase::Draining), Duration::ZERO);
+    assert_eq!(member.driver.gate().interruption(StreamKind::Endless, true), None, "GOAWAY comes first");
+    assert_eq!(member.run_until(Phase::Closing), GOAWAY_LEAD);
+    assert_eq!(member.driver.gate().interruption(StreamKind::Endless, true), Some(Error::Stopped));
+    assert_eq!(member.driver.gate().interruption(StreamKind::Finite, true), None);
+    assert_eq!(member.run_until(Phase::Stopped), REQUEST_TIMEOUT);
+}
+
+#[test]
+fn a_missing_leader_is_reported_to_calls_after_an_election_and_to_streams_later() {
+    let decisions = |leadership| {
+        let gate = Gate { phase: Phase::Serving, leadership, is_diverged: false };
+        assert_eq!((gate.admit(false), gate.interruption(StreamKind::Endless, false)), (Admission::Serve, None));
+        (gate.admit(true), gate.interruption(StreamKind::Endless, true))
+    };
+    assert_eq!(decisions(Leadership::Changing), (Admission::Wait, None));
+    assert_eq!(decisions(Leadership::Missing), (Admission::Refuse(Error::NoLeader), None));
+    assert_eq!(decisions(Leadership::Lost), (Admission::Refuse(Error::NoLeader), Some(Error::NoLeader)));
+}
