@@ -39,6 +39,11 @@
 //! | `proxy` | a gRPC proxy answers its clients' watch requests in order, keeps their streams open, and caches only what it may | `check/proxy.rs`, `check/proxy/cache.rs` |
 //! | `exclusion` | a diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that lost its state does not serve, and leads only if no other can | `world/lost_state.rs`, `world/divergence.rs` |
 //! | `recovery` | a member restarts, tells a damaged log from an intact one, keeps its log as long as its votes count, and stays out if that is of a former cluster | `world/actions.rs`, `world/former_member.rs`, `world/lost_state.rs`, `world/machine.rs` |
+//! | `served` | a member never serves an older state than it has served before, across restarts and lost disks | `check/restart.rs` |
+//! | `published` | a member reports ready only once its name and client URLs are published | `check/restart.rs` |
+//! | `session` | a member accepts the token of every login that was sent after its start | `check/restart.rs` |
+//! | `stop` | a stopping member hands its leadership over first, and finishes the calls that it has accepted | `world/lifecycle.rs` |
+//! | `rolling` | a rolling restart of a healthy cluster fails no call, and no member reports a missing leader | `world/rolling_restart.rs` |
 //! | `backend` | a member can store its applied state, and keeps the one that its durable log continues | `world/machine.rs` |
 //! | `codec` | a member can decode what another one sends | `world/actions.rs` |
 //! | `liveness` | a healed majority makes progress, whatever is wrong with the others; after all are healed, everything works; both in bounded time | `world/final_phase.rs` |
@@ -71,6 +76,7 @@ pub mod reads;
 pub mod reference;
 pub mod reload;
 pub mod replication;
+pub mod restart;
 pub mod sequence;
 pub mod space;
 pub mod starvation;

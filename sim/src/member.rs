@@ -38,6 +38,7 @@ use crate::swarm::{Churn, Knobs};
 use crate::workload::Token;
 
 mod calls;
+mod lifecycle;
 mod watches;
 
 pub(crate) use calls::hash_password;
@@ -655,7 +656,7 @@ fn tamper(entry: &mut Entry) -> Option<LogIndex> {
 
 fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
     let Start { machine, member, knobs, policies, .. } = *start;
-    let published = Published { client_urls: vec![format!("http://m{machine}:2379")], ..record(machine, member) };
+    let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
     replica::Config {
         raft: raft::Config {
             heartbeat: Duration::from_nanos(knobs.heartbeat),

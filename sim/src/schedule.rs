@@ -34,7 +34,7 @@ pub enum Fault {
         /// How long it is down.
         down: Nanos,
     },
-    /// The process stops and restarts after `down` with another build, newer or older. Skipped if a member could then
+    /// The process stops gracefully and restarts after `down` with another build, newer or older. Skipped if a member could then
     /// meet a feature level that it does not support: others may still act on what it said before.
     Upgrade {
         /// The member.

@@ -20,6 +20,7 @@ use crate::check::membership::Membership;
 use crate::check::reads::Reads;
 use crate::check::reference::Reference;
 use crate::check::replication::Replication;
+use crate::check::restart::Restarts;
 use crate::check::space::Space;
 use crate::check::starvation::Starvation;
 use crate::check::terms::Terms;
@@ -65,6 +66,7 @@ mod incremental_check;
 mod late_frames;
 mod leader_isolation;
 mod leader_rotation;
+mod lifecycle;
 mod lost_state;
 mod machine;
 mod membership;
@@ -73,6 +75,7 @@ mod old_images;
 mod operators;
 mod proxy;
 pub(crate) mod reseed;
+mod rolling_restart;
 mod script;
 mod snapshot_allowance;
 mod traffic;
@@ -157,6 +160,8 @@ pub struct World {
     transitions: transitions::Transitions,
     idle_restarts: idle_restarts::IdleRestarts,
     old_images: old_images::OldImages,
+    rolling_restart: rolling_restart::RollingRestart,
+    restarts: Restarts,
     /// The highest revision that any client was told.
     newest_revision: Revision,
     /// The highest revision that a client or a member asked to compact: it may have taken effect whatever was answered.
@@ -208,6 +213,7 @@ impl World {
                 frames_valid_since: 0,
                 paused: false,
                 deferred: Vec::new(),
+                connections: lifecycle::Connections::default(),
                 is_normal: false,
                 has_new_disk: false,
                 is_log_damaged: false,
@@ -289,6 +295,8 @@ impl World {
             transitions: transitions::Transitions::new(setup.stream(Stream::Schedule, 97)),
             idle_restarts: idle_restarts::IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
             old_images: old_images::OldImages::default(),
+            rolling_restart: rolling_restart::RollingRestart::default(),
+            restarts: Restarts::default(),
             newest_revision: Revision(1),
             compacted_revision: Revision(-1),
             recorded_revision: Revision(1),
@@ -397,6 +405,7 @@ impl World {
             self.events.push(now + 10 * MILLI, queue::client(client, 2), event);
             return Ok(());
         }
+        let Some(event) = self.pass_gate(now, event) else { return Ok(()) };
         match event {
             Event::Frame { from, to, epoch, sender, receiver, bytes, clock } => {
                 self.deliver(now, (from, to), epoch, (sender, receiver), bytes, &clock)?;

@@ -15,6 +15,8 @@ fn leak(member: usize, what: &str) -> Verdict {
 /// It has no leader, and more reads that nobody waits for than others.
 pub fn check_reads(member: usize, process: &Process) -> Verdict {
     let (reads, waiting) = (process.replica().memory_for_clients().1, process.requests_waiting());
+    // A starting member has a read of its own.
+    let waiting = waiting + usize::from(process.gate().holds_connections());
     if process.status().leader.is_some() || reads <= 2 * waiting + 1 {
         return Ok(());
     }

@@ -219,6 +219,7 @@ impl World {
     /// A member answers a client. If its state has diverged or is lost, the client sees a broken connection instead.
     pub(super) fn answer(&mut self, now: Nanos, member: usize, call: CallId, answer: Result<Bytes, Status>) -> Verdict {
         self.leases.observe_renewal_reply(now, member, &Requester::of(call));
+        self.finish_in_flight(now, member, call, &answer)?;
         if self.is_diverged(member) || self.is_state_lost(member) {
             self.check_answer_allowed(now, member, answer.is_ok())?;
             self.send_answer(now, call, Err(CallError::Broken));
@@ -266,6 +267,7 @@ impl World {
                 self.machines[member].has_restored = true;
                 self.audit.observe_restore(member);
                 self.drills.observe_restore(member, index);
+                self.machines[member].id.inspect(|id| self.restarts.observe_restore(now, *id));
                 if let Some(process) = &self.machines[member].process {
                     self.starvation.observe_restore(member, process.last_request());
                 }

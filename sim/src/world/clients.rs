@@ -490,8 +490,8 @@ impl World {
         token: Option<Token>,
         requests: Vec<pb::WatchRequest>,
     ) -> Verdict {
-        // A learner serves no watches.
-        let serves = |process: &&mut Process| !process.is_learner();
+        // A learner serves no watches, nor does a member that starts or stops.
+        let serves = |process: &&mut Process| !process.is_learner() && process.accepts_streams();
         let Some(process) = self.machines[member].process.as_mut().filter(serves) else {
             self.break_stream(now, subscription);
             return Ok(());

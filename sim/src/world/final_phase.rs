@@ -216,7 +216,7 @@ impl World {
             Phase::Recovering { until } => {
                 let enough = OPERATIONS_PER_MINUTE_MIN * self.setup.duration / (60 * SECOND);
                 let is_enough = self.setup.script.is_none() && self.totals.operations >= enough;
-                if now >= until || is_enough {
+                if (now >= until || is_enough) && self.roll_restarts(now)? {
                     self.final_phase.phase = Phase::Draining;
                 }
             }
@@ -314,6 +314,7 @@ impl World {
             .unfinished_membership_change()
             .or_else(|| self.unfinished_exclusion())
             .or_else(|| self.unfinished_level_raise())
+            .or_else(|| self.unfinished_start())
             .map_or(String::new(), |text| format!("\n  {text}"));
         let status = |machine: &Machine| {
             machine.process.as_ref().map_or("down".into(), |p| format!("{:?}", p.replica().raft().status()))
@@ -340,7 +341,7 @@ impl World {
             // Voters and learners must match the member records, removed members must be gone, and the cluster must
             // have the highest feature level that all members support.
             let unfinished = self.unfinished_membership_change().or_else(|| self.unfinished_exclusion());
-            if unfinished.or_else(|| self.unfinished_level_raise()).is_some() {
+            if unfinished.or_else(|| self.unfinished_level_raise()).or_else(|| self.unfinished_start()).is_some() {
                 return Ok(());
             }
             if after_power_cut {

@@ -61,6 +61,7 @@ pub(super) struct Machine {
     /// The process is paused: what it would receive waits in `deferred`.
     pub(super) paused: bool,
     pub(super) deferred: Vec<Event>,
+    pub(super) connections: super::lifecycle::Connections,
     /// The member's recovery state is `Normal`, as far as the nemesis knows: its votes and its log count.
     pub(super) is_normal: bool,
     /// The disk was replaced, and the member has not been `Normal` since.
@@ -260,6 +261,7 @@ impl World {
             self.consensus.observe_start(member, LogIndex(0));
         }
         self.totals.starts += 1;
+        self.observe_process_start(now, member);
         self.audit.observe_start(member);
         self.leadership.observe_start(member);
         self.starvation.observe_start(member);
@@ -349,6 +351,7 @@ impl World {
         self.check_between_turns(now, member)?;
         self.record_config(member);
         self.check_transition(now, member)?;
+        self.follow_gate(now, member)?;
         self.schedule_turns(now, member);
         Ok(())
     }
@@ -447,6 +450,7 @@ impl World {
         self.perform_actions(now, member)?;
         self.check_published_state(now, member)?;
         self.check_state_survives(member)?;
+        self.observe_own_record(member);
         self.schedule_turns(now, member);
         Ok(())
     }

@@ -120,7 +120,7 @@ impl World {
                 machine.supported_level = FeatureLevel(level);
                 machine.advertised_level = machine.advertised_level.max(machine.supported_level);
                 self.totals.upgrades += 1;
-                self.kill(now, member, down, CrashKind::Process);
+                self.stop_gracefully(now, member, down);
             }
             Fault::Upgrade { .. } => {}
             Fault::Power { member, down } => self.kill(now, member, down, CrashKind::Power),
@@ -308,7 +308,12 @@ impl World {
         self.trace.event(now, Kind::Fault, 0, 0, &[], || format!("ends {end:?}"));
         match end {
             FaultEnd::Partition(side) => self.for_each_crossing_link(side, |network, from, to| network.heal(from, to)),
-            FaultEnd::Cut(from, to) => self.network.heal(from, to),
+            FaultEnd::Cut(from, to) => {
+                self.network.heal(from, to);
+                if let Some(to) = self.machines[to].id.filter(|_| !self.machines[from].paused) {
+                    self.with_process(now, from, |process| process.stream_opened(to));
+                }
+            }
             FaultEnd::LeaderIsolation(since) => self.end_leader_isolation(now, since),
             FaultEnd::Links(number) => self.network.end_degradation(number),
             FaultEnd::Pause(member, epoch) if self.machines[member].epoch == epoch => self.resume(now, member),
@@ -368,6 +373,7 @@ impl World {
         self.network.reset(quality);
         // Machines without a member are healed, too: one may be assigned later.
         for member in 0..self.machines.len() {
+            self.cut_stop_short(now, member);
             self.restore_speed(now, member);
             self.resume(now, member);
             let machine = &mut self.machines[member];
@@ -454,6 +460,7 @@ impl World {
         if matches!(crash, CrashKind::DiskLost | CrashKind::LogBitRot) {
             self.membership.observe_lost_disk(id);
         }
+        self.close_connections(now, member);
         for call in calls {
             self.send_answer(now, call, Err(CallError::Broken));
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_core::raft::{Body, Message, Role};
 use quorate_core::replica::{LeaderRequest, PeerMessage};
 use quorate_core::{LeaseId, NodeId};
@@ -166,7 +167,7 @@ impl World {
             CallProgress::Waiting => {}
             // As in `answer`: no client sees what a wrong state gives.
             CallProgress::Streaming(_) if self.is_diverged(member) || self.is_state_lost(member) => {
-                self.send_answer(now, call, Err(CallError::Broken));
+                self.answer(now, member, call, Err(Error::Stopped.into()))?;
             }
             CallProgress::Streaming(resumed) => {
                 let at = now + 1 + long_tail(&mut self.machines[member].rng, 5 * MILLI);
