@@ -10,7 +10,10 @@ use tokio::time::timeout;
 
 use crate::client::Config;
 use crate::connection::{Channel, Pings};
-use crate::terminal;
+use crate::{terminal, web};
+
+/// The error of a connection that was not established within the dial timeout, in Go's words.
+const TIMED_OUT: &str = "i/o timeout";
 
 /// Why an endpoint cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,6 +162,11 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
         false if is_cut(&error) && speaks_tls(config, endpoint).await => {
             Err(Cause::new("tls", "demands TLS", "use https://, and --cacert with the file of its authority"))
         }
+        _ if error == TIMED_OUT && is_alive(config, endpoint).await => Err(Cause::new(
+            "unreachable",
+            "is starting, and has not caught up with a leader yet",
+            "start a majority of the members; its log and /health say what it waits for",
+        )),
         _ => Err(Cause::of(&error)),
     }
 }
@@ -172,7 +180,13 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), String> {
     let (url, connector) = config.target(endpoint)?;
     let pings = Pings { interval: config.keepalive_time, timeout: config.keepalive_timeout };
     let opened = timeout(config.dial_timeout, Channel::open(connector, url, pings)).await;
-    opened.map_err(|_| "i/o timeout".to_owned())?.map(drop)
+    opened.map_err(|_| TIMED_OUT.to_owned())?.map(drop)
+}
+
+/// Whether the server at `endpoint` answers `/livez`. A starting member does, although it withholds the handshake of gRPC.
+async fn is_alive(config: &Config, endpoint: &str) -> bool {
+    let limit = config.dial_timeout.min(Duration::from_millis(500));
+    timeout(limit, web::fetch(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
 }
 
 /// Whether the server at `endpoint`, which is one without TLS, answers as one with TLS does.
