@@ -20,7 +20,7 @@ use tonic::codegen::{Service, http};
 
 use crate::go;
 
-/// In the metadata of a status if the request never left this process, so that it may be sent again.
+/// In the metadata of a status if no server has taken the request, so that it may be sent again.
 pub(crate) const NOT_SENT: &str = "not-sent";
 
 /// Sends calls over one connection. Clones share it.
@@ -101,7 +101,7 @@ impl Service<http::Request<Body>> for Channel {
             match answer.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(lost as fn(hyper::Error) -> Status))),
                 Err(mut error) => {
-                    let is_unsent = error.take_message().is_some();
+                    let is_unsent = error.take_message().is_some() || is_refused_by_goaway(error.error());
                     let mut status = lost(error.into_error());
                     if is_unsent {
                         status.metadata_mut().insert(NOT_SENT, tonic::metadata::MetadataValue::from_static("true"));
@@ -116,6 +116,13 @@ impl Service<http::Request<Body>> for Channel {
 /// The connection broke, or the server gave up on the request.
 fn lost(error: hyper::Error) -> Status {
     Status::unavailable(format!("error reading from server: {}", root_cause(&error)))
+}
+
+/// Whether the server has said by GOAWAY that it did not take the request. h2 gives this error only to streams beyond the
+/// last one that the server accepts.
+fn is_refused_by_goaway(error: &hyper::Error) -> bool {
+    let error = root(error).downcast_ref::<h2::Error>();
+    error.is_some_and(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
 /// Whether the system refused something, rather than the other side.
