@@ -45,10 +45,11 @@ pub use members::Members;
 use crate::command::{Origin, Outcome};
 use crate::entry::{Entry, FEATURE_LEVEL};
 use crate::error::Error;
+use crate::mutant::{self, Mutant};
 use crate::parallel::{Parallel, Sequential};
 use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
-use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 pub use export::Change;
 pub use import::{History, Import, ImportError, Imported, import, import_member};
@@ -205,6 +206,8 @@ pub enum LoadError {
 pub struct Store {
     /// This member: only the answers to its own proposals are kept.
     member: NodeId,
+    /// The boot ID of the running process, if only its proposals are answered.
+    boot_id: Option<Incarnation>,
     /// The state that readers see once it is published.
     view: View,
     /// The last applied entry.
@@ -287,6 +290,7 @@ impl Store {
         };
         Self {
             member,
+            boot_id: None,
             view,
             applied: (LogIndex(0), Term(0)),
             hash: 0,
@@ -295,6 +299,22 @@ impl Store {
             dedup: dedup::Dedup::default(),
             compaction: compact::Progress::default(),
         }
+    }
+
+    /// Answers only the proposals of the process with this boot ID, instead of all proposals of this member.
+    ///
+    /// No client waits for a proposal of an earlier process, and its reply can be far larger than the command: a txn of
+    /// 2 kB can read the whole store 127 times. If such a reply exhausts the memory of the member that was asked, the
+    /// member must still be able to replay the entry at its next start.
+    pub fn answer_only(&mut self, boot_id: Incarnation) {
+        self.boot_id = Some(boot_id);
+    }
+
+    /// Whether a client may be waiting here for the reply to this proposal.
+    fn answers(&self, origin: Origin) -> bool {
+        let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.incarnation);
+        let is_own = origin.member == self.member && !origin.is_in_etcd();
+        is_own && (is_this_process || mutant::is_on(Mutant::AnswerWithResultOfFormerBoot))
     }
 
     /// Applies `entries` in order, up to one that this build does not support ([`Batch::too_new`]). `rows` is the

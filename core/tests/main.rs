@@ -20,6 +20,7 @@ mod store_auth;
 mod store_hash;
 mod store_import;
 mod store_model;
+mod store_replies;
 mod store_rows;
 mod store_scenarios;
 mod wal_golden;

@@ -18,7 +18,7 @@ use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
 use quorate_core::watch::{self, WatchHub};
-use quorate_core::{Blob, FeatureLevel, Generation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
+use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
 
 pub use self::read::HistoryRead;
 use self::read::Read;
@@ -225,6 +225,8 @@ pub struct Applier<B: Backends> {
     incoming: Option<(SnapshotId, B::Filling)>,
     /// The state that the log continues is lost.
     is_state_lost: bool,
+    /// See [`Applier::answering_only`].
+    boot_id: Option<Incarnation>,
 }
 
 /// A snapshot being read for a follower.
@@ -304,6 +306,7 @@ impl<B: Backends> Applier<B> {
             outgoing: BTreeMap::new(),
             incoming: None,
             is_state_lost: false,
+            boot_id: None,
         })
     }
 
@@ -320,6 +323,14 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub(crate) fn with_log_tail<'a>(mut self, entries: impl Iterator<Item = &'a Entry>) -> Self {
         self.log_tail = entries.map(|entry| (entry.index, entry.term)).collect();
+        self
+    }
+
+    /// Builds replies only for the proposals of the process with this boot ID. See [`Store::answer_only`].
+    #[must_use]
+    pub fn answering_only(mut self, boot_id: Incarnation) -> Self {
+        self.boot_id = Some(boot_id);
+        self.store.answer_only(boot_id);
         self
     }
 
@@ -528,6 +539,9 @@ impl<B: Backends> Applier<B> {
         let Config { member, feature_level_max, .. } = self.config;
         let loaded = Store::load_as(member, feature_level_max, &self.backend.snapshot(), &self.backends.readers());
         self.store = loaded?;
+        if let Some(boot_id) = self.boot_id {
+            self.store.answer_only(boot_id);
+        }
         // Users may have been deleted or changed meanwhile.
         let closed = if mutant::is_on(Mutant::KeepSessionsOnRestore) { &[][..] } else { &[SessionChange::AllClosed] };
         self.sessions.lock().expect("no holder panics").apply(now, closed);

@@ -39,6 +39,9 @@ pub(super) struct Builder<'a> {
     pub(super) sessions: Vec<SessionChange>,
     pub(super) alarms_changed: bool,
     members_changed: bool,
+    /// The current entry is answered here. Otherwise its ranges and previous values are not read, because they have no
+    /// effect on the state or its hash.
+    pub(super) builds_reply: bool,
 }
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
@@ -56,6 +59,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         sessions: Vec::new(),
         alarms_changed: false,
         members_changed: false,
+        builds_reply: false,
     };
     let (mut results, mut hashes) = (Vec::new(), Vec::with_capacity(entries.len()));
     let mut too_new = None;
@@ -113,6 +117,8 @@ impl Builder<'_> {
             let is_new = !is_hashed || self.store.dedup.admit(origin, entry.index);
             let is_new = is_new || mutant::is_on(Mutant::ApplyDuplicates);
             if is_new {
+                let is_answered = self.store.answers(origin);
+                self.builds_reply = is_answered;
                 let outcome = if origin.is_in_etcd() {
                     self.etcd_command(command, &author, entry.index)
                 } else {
@@ -124,7 +130,7 @@ impl Builder<'_> {
                 if let Err(error) = &outcome {
                     self.hasher.refused(error);
                 }
-                result = (origin.member == self.store.member).then_some((origin, outcome));
+                result = is_answered.then_some((origin, outcome));
             } else {
                 reach!(ProposalRepeated);
                 self.hasher.effect(Effect::Duplicate);

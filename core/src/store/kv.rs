@@ -11,7 +11,7 @@ use crate::Blob;
 use crate::error::Error;
 use crate::mutant::{self, Mutant};
 use crate::request::{
-    DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RequestOp, ResponseOp, TxnRequest,
+    DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RangeResult, RequestOp, ResponseOp, TxnRequest,
     TxnResult,
 };
 
@@ -35,7 +35,7 @@ impl Builder<'_> {
         let mut prev_kv = None;
         if let Some((rev, meta)) = previous {
             self.store.logical_size.supersede(key.len(), rev.value_bytes());
-            if request.prev_kv {
+            if request.prev_kv && self.builds_reply {
                 let value = self.values().value(key, rev.main(), rev.sub());
                 prev_kv = Some(KeyValue { value, ..key_value(key.clone(), rev, meta) });
             }
@@ -52,14 +52,15 @@ impl Builder<'_> {
             Some((key_value(key.to_blob(), rev, meta), rev.sub()))
         });
         let mut found: Vec<(KeyValue, u32)> = live.collect();
-        if request.prev_kv {
+        let returns_previous = request.prev_kv && self.builds_reply;
+        if returns_previous {
             self.values().fill(&mut found);
         }
         for (kv, _) in &found {
             self.delete(kv.key.clone());
         }
         let deleted = i64::try_from(found.len()).expect("keys fit in memory");
-        let prev_kvs = if request.prev_kv { found.into_iter().map(|(kv, _)| kv).collect() } else { Vec::new() };
+        let prev_kvs = if returns_previous { found.into_iter().map(|(kv, _)| kv).collect() } else { Vec::new() };
         DeleteRangeResult { revision: self.current_revision(), deleted, prev_kvs }
     }
 
@@ -86,6 +87,10 @@ impl Builder<'_> {
 
     fn operation(&mut self, op: &RequestOp) -> ResponseOp {
         match op {
+            RequestOp::Range(_) if !self.builds_reply => {
+                let revision = self.current_revision();
+                ResponseOp::Range(RangeResult { revision, kvs: Vec::new(), more: false, count: 0 })
+            }
             RequestOp::Range(range) => {
                 ResponseOp::Range(self.store.view.read(&self.values(), range, self.current_revision()))
             }

@@ -149,7 +149,8 @@ fn rewrite(path: &Path, version: Option<StorageVersion>) -> Result<(), OfflineEr
 fn snapshot(member: &Member) -> Result<DiskFile, OfflineError> {
     let mut rows = Overlay { below: member.backend.snapshot(), above: BTreeMap::new() };
     let log = member.log.as_ref();
-    let mut store = Store::load(log.map_or(NodeId(0), |log| log.identity.member), &rows)?;
+    // No member has ID 0, so the replay builds no replies to clients.
+    let mut store = Store::load(NodeId(0), &rows)?;
     let applied = store.applied().0;
     match log {
         Some(log) if applied < log.start_index => {
