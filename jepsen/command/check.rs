@@ -1,9 +1,10 @@
 //! `quorate-jepsen check`: judges a recorded history.
 
 mod edn;
+mod lines;
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -55,11 +56,11 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<bool> {
 
 /// What is wrong with a history, if anything is.
 fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
-    let mut lines = BufReader::new(File::open(file)?).lines().map(|line| line.map(|line| line.trim_end().to_owned()));
+    let mut lines = lines::read(BufReader::new(File::open(file)?));
     let first = lines.next().context("the file is empty")??;
     let first = first.trim_start_matches('\u{feff}');
     if first != TITLE {
-        let lines: Vec<String> = std::iter::once(Ok(first.to_owned())).chain(lines).collect::<Result<_, _>>()?;
+        let lines = lines::collect(std::iter::once(Ok(first.to_owned())).chain(lines))?;
         let log = Log { lines: &lines, steps: flags.steps };
         if first.starts_with("INFO  jepsen.util - ") {
             let calls = register::parse(lines.join("\n").trim_end()).map_err(anyhow::Error::msg)?;

@@ -71,11 +71,11 @@ impl Entry {
             }
             "answer" => Event::Answer { operation: operation()?, reply: bytes(rest)? },
             "refuse" => Event::Refuse { operation: operation()?, message: rest.to_owned() },
-            "fail" => Event::Fail { operation: operation()? },
-            "lose" => Event::Lose { operation: operation()? },
+            "fail" if rest.is_empty() => Event::Fail { operation: operation()? },
+            "lose" if rest.is_empty() => Event::Lose { operation: operation()? },
             "watch" => Event::Watch { watcher: number.parse().ok()?, request: bytes(rest)? },
             "notify" => Event::Notify { watcher: number.parse().ok()?, response: bytes(rest)? },
-            "unwatch" => Event::Unwatch { watcher: number.parse().ok()? },
+            "unwatch" if rest.is_empty() => Event::Unwatch { watcher: number.parse().ok()? },
             _ => return None,
         };
         Some(Self { at: at.parse().ok()?, event })
@@ -104,7 +104,7 @@ mod tests {
             let entry = Entry { at, event };
             assert_eq!(Entry::parse(entry.to_string().trim_end()), Some(entry));
         }
-        for line in ["", "1", "1 answer", "1 answer x ", "x lose 1", "1 notify 2 ~"] {
+        for line in ["", "1", "1 answer", "1 answer x ", "x lose 1", "1 notify 2 ~", "1 lose 1 2 lose 2"] {
             assert_eq!(Entry::parse(line), None, "{line}");
         }
     }

@@ -1,10 +1,12 @@
 //! Jepsen's `history.edn`: a map on each line, such as `{:process 3, :type :ok, :f :cas, :value [1 2]}`. The functions
 //! that are called tell which kind of object it is about.
 
+mod line;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use clojure_reader::edn::{Edn, read_string};
+use clojure_reader::edn::Edn;
 use quorate_jepsen::linearize::{Call, Independent, Spec, kv, lock, queue, register, set};
 
 use super::Log;
@@ -57,15 +59,20 @@ fn search<S: Spec<Op: Clone>>(
 /// Pairs invocations with their ends. Calls that failed had no effect, and reads without an answer say nothing.
 fn calls(lines: &[String]) -> anyhow::Result<Vec<Call<Op<'_>>>> {
     let (mut calls, mut pending) = (Vec::new(), BTreeMap::new());
-    for (line, at) in lines.iter().zip(0..).filter(|(line, _)| !line.trim().is_empty()) {
+    for (line, at) in lines.iter().zip(0..).filter(|(line, _)| !line::is_blank(line)) {
         let number = at + 1;
-        let read = read_string(line).map_err(|error| anyhow!("line {number} is not EDN: {error}"))?;
+        let read = line::parse(line).map_err(|error| anyhow!("line {number} {error}"))?;
         let event = if let Edn::Tagged(_, map) = &read { map } else { &read };
         let field = |name: &'static str| event.get(&Edn::key(name));
         let (Some(process), Some(Edn::Key(kind))) = (field("process"), field("type")) else {
             bail!("line {number} is no map with :process and :type");
         };
-        let Some(process) = integer(process) else { continue }; // the nemesis
+        let process = match process {
+            Edn::Int(process) => *process,
+            Edn::Key(_) => continue, // A keyword, such as :nemesis, names a process that is not a client.
+            Edn::Str(name) | Edn::Symbol(name) if name == "nemesis" => continue,
+            other => bail!("line {number}: the process {other} is neither an integer nor a keyword"),
+        };
         let value = field("value").cloned().unwrap_or(Edn::Nil);
         if kind == "invoke" {
             let Some(Edn::Key(function)) = field("f") else { bail!("line {number} has no :f") };
@@ -77,6 +84,9 @@ fn calls(lines: &[String]) -> anyhow::Result<Vec<Call<Op<'_>>>> {
         }
         let call =
             pending.remove(&process).with_context(|| format!("line {number}: process {process} is in no call"))?;
+        let is_same_function =
+            field("f").is_none_or(|name| matches!(name, Edn::Key(name) if *name == call.op.function));
+        ensure!(is_same_function, "line {number}: process {process} invoked :{}, not this function", call.op.function);
         match &**kind {
             "ok" => calls.push(Call { op: Op { value, is_answered: true, ..call.op }, returned: Some(at), ..call }),
             "info" => calls.push(call),
@@ -182,6 +192,21 @@ mod tests {
             for history in histories {
                 assert_eq!(is_linearizable(history).unwrap(), expected, "{history:?}");
             }
+        }
+    }
+
+    #[test]
+    fn no_event_is_left_out_silently() {
+        let event =
+            |kind, process, function| format!("{{:type :{kind}, :process {process}, :f :{function}, :value 2}}");
+        let histories = [
+            (vec![event("invoke", "0", "read") + " " + &event("ok", "0", "read")], "line 1 has text after its event"),
+            (vec![event("invoke", "\"0\"", "read"), event("ok", "\"0\"", "read")], "line 1: the process \"0\" is"),
+            (vec![event("invoke", "0", "write"), event("ok", "0", "read")], "line 2: process 0 invoked :write"),
+        ];
+        for (lines, expected) in histories {
+            let error = check(&Log { lines: &lines, steps: 1000 }, false).map(drop).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 

@@ -71,7 +71,9 @@ pub fn parse(log: &str) -> Result<Vec<Call<Op>>, String> {
                     ":append" => Action::Append(value.to_owned()),
                     _ => return Err(bad()),
                 };
-                pending.insert(process, calls.len());
+                if pending.insert(process, calls.len()).is_some() {
+                    return Err(bad());
+                }
                 calls.push(Call { op: Op { key: key.to_owned(), action }, invoked: at, returned: None });
             }
             ":ok" => {
@@ -94,5 +96,8 @@ fn fields(line: &str) -> Option<(&str, &str, &str, &str, &str)> {
     let (kind, line) = line.split_once(", :f ")?;
     let (name, line) = line.split_once(", :key ")?;
     let (key, value) = line.split_once(", :value ")?;
+    if value.contains("{:process ") {
+        return None; // A second event is on this line.
+    }
     Some((process, kind, name, key.trim_matches('"'), value.trim_matches('"')))
 }

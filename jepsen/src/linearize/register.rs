@@ -60,16 +60,20 @@ impl Spec for Register {
 /// # Errors
 /// The first line that is not understood.
 pub fn parse(log: &str) -> Result<Vec<Call<Op>>, String> {
+    const PREFIX: &str = "INFO  jepsen.util - ";
     let mut calls: Vec<Option<Call<Op>>> = Vec::new();
     let mut pending: BTreeMap<&str, usize> = BTreeMap::new();
     for (line, at) in log.lines().zip(0..) {
         let bad = || format!("line {}: {line}", at + 1);
-        let mut words = line.strip_prefix("INFO  jepsen.util - ").ok_or_else(bad)?.split('\t');
+        let event = line.strip_prefix(PREFIX).filter(|event| !event.contains(PREFIX));
+        let mut words = event.ok_or_else(bad)?.split('\t');
         let mut word = || words.next().ok_or_else(bad);
         let (process, kind, name, value) = (word()?.trim(), word()?, word()?, word()?);
         match kind {
             ":invoke" => {
-                pending.insert(process, calls.len());
+                if pending.insert(process, calls.len()).is_some() {
+                    return Err(bad());
+                }
                 let op = invoked(name, value).ok_or_else(bad)?;
                 calls.push(Some(Call { op, invoked: at, returned: None }));
             }
