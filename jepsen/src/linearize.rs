@@ -5,6 +5,9 @@
 //! configuration (the calls linearized so far, and the state) that it has reached. A read is linearized as soon as
 //! it can be, and the search never backtracks over it: linearizing it later gains nothing.
 //!
+//! A call that overlaps no remaining call is *forced*: it has to be next. The search neither remembers the configuration
+//! after a forced call nor keeps the state before it, so a sequential history needs memory linear in its length.
+//!
 //! Unanswered calls make the search exponential, since each may take effect at any later time. But none has to, so a
 //! configuration that has used fewer of them can do all that another one can. They are therefore tried last, never right before
 //! a call that overwrites them, and a configuration is not new if it was reached with a subset of them.
@@ -36,6 +39,18 @@ pub enum Effect<S> {
     To(S),
 }
 
+impl<S> Effect<S> {
+    /// Stores the new state, if there is one. Returns whether the answer is right.
+    fn apply(self, state: &mut S) -> bool {
+        match self {
+            Self::Wrong => return false,
+            Self::Same => {}
+            Self::To(next) => *state = next,
+        }
+        true
+    }
+}
+
 /// A sequential object.
 pub trait Spec {
     /// A call together with its answer, as far as it is known.
@@ -53,6 +68,12 @@ pub trait Spec {
 
     /// What `op` does to `state`. If it was not answered: what it does if it takes effect.
     fn step(&self, state: &Self::State, op: &Self::Op) -> Effect<Self::State>;
+
+    /// Does a [step](Spec::step) in place. Returns false, and leaves `state` as it was, if the answer is wrong. An object
+    /// with a large state overrides this method to avoid copying the state.
+    fn apply(&self, state: &mut Self::State, op: &Self::Op) -> bool {
+        self.step(state, op).apply(state)
+    }
 }
 
 /// Objects of one kind, each with a number.
@@ -74,6 +95,10 @@ impl<S: Spec> Spec for Independent<S> {
 
     fn step(&self, state: &S::State, (_, op): &Self::Op) -> Effect<S::State> {
         self.0.step(state, op)
+    }
+
+    fn apply(&self, state: &mut S::State, (_, op): &Self::Op) -> bool {
+        self.0.apply(state, op)
     }
 }
 
@@ -168,7 +193,7 @@ struct Entry {
 struct Linearized<S> {
     /// Its invocation.
     entry: usize,
-    /// The state before it; `None` if it is a read, so that trying another call instead gains nothing.
+    /// The state before it; `None` if it is a read or forced, so that trying another call instead gains nothing.
     before: Option<S>,
 }
 
@@ -190,11 +215,12 @@ struct Search<'c, S: Spec> {
     state: S::State,
     /// The partial linearization.
     order: Vec<Linearized<S::State>>,
-    /// Its calls as bit sets: the answered ones, and the others.
-    linearized: Vec<u64>,
+    /// Its unanswered calls, as a bit set.
     used: Vec<u64>,
     /// For each configuration, one after the other, the sets of unanswered calls that it was reached with.
     reached: HashMap<Configuration<S::State>, Vec<u64>, BuildHasherDefault<Mix>>,
+    /// A buffer for building a [`Configuration`].
+    remaining: Vec<usize>,
     /// The entry to look at next.
     at: usize,
     /// The latest return at which the search was stuck, and how many calls were linearized then.
@@ -202,9 +228,12 @@ struct Search<'c, S: Spec> {
     longest: Option<Counterexample>,
 }
 
-/// The set of answered calls linearized so far, and the state they led to.
+/// The answered calls linearized so far, and the state they led to.
+///
+/// The calls are identified by the remaining entries up to the first remaining return, because exactly the other calls
+/// invoked before that return are linearized. The size therefore depends on the concurrency, not on the history's length.
 #[derive(PartialEq, Eq, Hash)]
-struct Configuration<S>(Box<[u64]>, S);
+struct Configuration<S>(Box<[usize]>, S);
 
 impl<'c, S: Spec> Search<'c, S> {
     fn new(spec: &'c S, calls: &'c [Call<S::Op>], indices: &'c [usize]) -> Self {
@@ -241,9 +270,9 @@ impl<'c, S: Spec> Search<'c, S> {
             returns,
             state: spec.initial(),
             order: Vec::new(),
-            linearized: vec![0; indices.len().div_ceil(64)],
             used: vec![0; (indices.len() - answered).div_ceil(64)],
             reached: HashMap::default(),
+            remaining: Vec::new(),
         }
     }
 
@@ -278,9 +307,20 @@ impl<'c, S: Spec> Search<'c, S> {
             self.furthest = (first_return, self.order.len());
             self.longest = Some(self.counterexample(self.entries[first_return].call));
         }
+        self.unanswered_candidate(self.at.max(unanswered), first_return)
+    }
+
+    /// The first unused unanswered call from entry `from` on, if it was invoked by the time of `first_return`.
+    fn unanswered_candidate(&self, from: usize, first_return: usize) -> Option<usize> {
         let is_used = |bit: usize| self.used[bit / 64] >> (bit % 64) & 1 == 1;
-        let entry = (self.at.max(unanswered)..self.entries.len()).find(|entry| !is_used(entry - unanswered))?;
+        let entry = (from..self.entries.len()).find(|entry| !is_used(entry - self.next.len()))?;
         (Some(self.call(entry).invoked) <= self.call(first_return).returned).then_some(entry)
+    }
+
+    /// Whether the call of `entry` is the only one that can be linearized next.
+    fn is_forced(&self, entry: usize) -> bool {
+        let end = self.returns[self.entries[entry].call];
+        entry == self.next[0] && self.next[entry] == end && self.unanswered_candidate(self.next.len(), end).is_none()
     }
 
     /// The entry to look at after `entry`.
@@ -295,30 +335,29 @@ impl<'c, S: Spec> Search<'c, S> {
     /// Appends the call of `entry` to the linearization, if its answer is right there and the configuration is new.
     fn linearize(&mut self, entry: usize) -> bool {
         let Call { op, returned, .. } = self.call(entry);
-        let before = match self.spec.step(&self.state, op) {
-            Effect::Wrong if mutant::is_on(Mutant::TakeWrongForUnchanged) => None,
-            Effect::Wrong => return false,
-            // An unanswered call that changes nothing need not be linearized.
-            Effect::Same if returned.is_none() => return false,
-            Effect::To(state) if returned.is_none() && state == self.state => return false,
-            Effect::Same => None,
-            Effect::To(state) if self.overwrites_unanswered(op, &state) => return false,
-            Effect::To(state) => {
-                self.toggle(entry);
-                let is_new = self.reach(state.clone());
-                self.toggle(entry);
-                if !is_new {
-                    return false;
-                }
-                Some(std::mem::replace(&mut self.state, state))
+        let next = if self.is_forced(entry) {
+            if !self.spec.apply(&mut self.state, op) && !mutant::is_on(Mutant::TakeWrongForUnchanged) {
+                return false;
+            }
+            None
+        } else {
+            match self.spec.step(&self.state, op) {
+                Effect::Wrong if mutant::is_on(Mutant::TakeWrongForUnchanged) => None,
+                Effect::Wrong => return false,
+                // An unanswered call that changes nothing need not be linearized.
+                Effect::Same if returned.is_none() => return false,
+                Effect::To(state) if returned.is_none() && state == self.state => return false,
+                Effect::Same => None,
+                Effect::To(state) if self.overwrites_unanswered(op, &state) => return false,
+                Effect::To(state) => Some(state),
             }
         };
-        self.toggle(entry);
-        if returned.is_some() {
-            self.lift(entry);
-            self.lift(self.returns[self.entries[entry].call]);
-            self.left -= 1;
+        self.take(entry);
+        if next.as_ref().is_some_and(|state| !self.reach(state.clone())) {
+            self.put_back(entry);
+            return false;
         }
+        let before = next.map(|state| std::mem::replace(&mut self.state, state));
         self.order.push(Linearized { entry, before });
         true
     }
@@ -331,9 +370,14 @@ impl<'c, S: Spec> Search<'c, S> {
 
     /// Remembers that the linearized calls lead to `state`; whether that is new.
     fn reach(&mut self, state: S::State) -> bool {
-        let linearized = if mutant::is_on(Mutant::MergeStatesOfDifferentCalls) { &[] } else { &self.linearized[..] };
+        self.remaining.clear();
+        let mut entry = self.next[0];
+        while entry != 0 && !mutant::is_on(Mutant::MergeStatesOfDifferentCalls) {
+            self.remaining.push(entry);
+            entry = if self.entries[entry].is_return { 0 } else { self.next[entry] };
+        }
         let known = self.reached.len();
-        let sets = self.reached.entry(Configuration(linearized.into(), state)).or_default();
+        let sets = self.reached.entry(Configuration(self.remaining[..].into(), state)).or_default();
         if self.used.is_empty() {
             return self.reached.len() > known;
         }
@@ -345,17 +389,11 @@ impl<'c, S: Spec> Search<'c, S> {
         is_new
     }
 
-    /// Undoes calls up to and including the latest one that changed the state; the entry of that one.
+    /// Undoes calls up to and including the latest one that had an alternative, and returns its entry.
     fn backtrack(&mut self) -> Option<usize> {
         loop {
             let Linearized { entry, before } = self.order.pop()?;
-            let call = self.entries[entry].call;
-            if self.returns[call] != 0 {
-                self.unlift(self.returns[call]);
-                self.unlift(entry);
-                self.left += 1;
-            }
-            self.toggle(entry);
+            self.put_back(entry);
             if let Some(before) = before {
                 self.state = before;
                 return Some(entry);
@@ -368,13 +406,26 @@ impl<'c, S: Spec> Search<'c, S> {
         Counterexample { longest, stuck: self.indices[stuck] }
     }
 
-    /// Adds the call of `entry` to its bit set, or removes it.
-    fn toggle(&mut self, entry: usize) {
-        let (set, bit) = match entry.checked_sub(self.next.len()) {
-            Some(unanswered) => (&mut self.used, unanswered),
-            None => (&mut self.linearized, self.entries[entry].call),
-        };
-        set[bit / 64] ^= 1 << (bit % 64);
+    /// Marks the call of `entry` as linearized.
+    fn take(&mut self, entry: usize) {
+        if let Some(bit) = entry.checked_sub(self.next.len()) {
+            self.used[bit / 64] |= 1 << (bit % 64);
+        } else {
+            self.lift(entry);
+            self.lift(self.returns[self.entries[entry].call]);
+            self.left -= 1;
+        }
+    }
+
+    /// Undoes the latest [`Self::take`] that was not undone.
+    fn put_back(&mut self, entry: usize) {
+        if let Some(bit) = entry.checked_sub(self.next.len()) {
+            self.used[bit / 64] &= !(1 << (bit % 64));
+        } else {
+            self.unlift(self.returns[self.entries[entry].call]);
+            self.unlift(entry);
+            self.left += 1;
+        }
     }
 
     /// Removes `entry` from the list.

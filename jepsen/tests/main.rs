@@ -4,6 +4,7 @@
 
 mod auth;
 mod checkpoint;
+mod memory;
 mod objects;
 mod recorded;
 mod search;

@@ -31,15 +31,24 @@ impl Spec for Ordered {
     fn partition(&self, _: &Op) {}
 
     fn step(&self, state: &VecDeque<i64>, op: &Op) -> Effect<VecDeque<i64>> {
-        let mut next = state.clone();
         match op {
-            Op::Enqueue(item) => next.push_back(*item),
-            Op::Dequeue(None) if state.is_empty() => return Effect::Same,
-            Op::Dequeue(taken) if next.pop_front() == *taken && taken.is_some() => {}
-            Op::Dequeue(_) => return Effect::Wrong,
-            Op::DequeueUnanswered => drop(next.pop_front()),
+            Op::Dequeue(taken) if state.front() != taken.as_ref() => Effect::Wrong,
+            Op::Dequeue(None) => Effect::Same,
+            _ => {
+                let mut next = state.clone();
+                self.apply(&mut next, op);
+                Effect::To(next)
+            }
         }
-        Effect::To(next)
+    }
+
+    fn apply(&self, state: &mut VecDeque<i64>, op: &Op) -> bool {
+        match op {
+            Op::Enqueue(item) => state.push_back(*item),
+            Op::Dequeue(taken) if state.front() != taken.as_ref() => return false,
+            Op::Dequeue(_) | Op::DequeueUnanswered => _ = state.pop_front(),
+        }
+        true
     }
 }
 

@@ -37,4 +37,12 @@ impl Spec for Set {
             Op::Read(_) => Effect::Wrong,
         }
     }
+
+    fn apply(&self, state: &mut Arc<BTreeSet<i64>>, op: &Op) -> bool {
+        match op {
+            Op::Add(element) => _ = Arc::make_mut(state).insert(*element),
+            Op::Read(found) => return *found == **state,
+        }
+        true
+    }
 }
