@@ -20,6 +20,7 @@ mod lifecycle;
 mod maintenance;
 mod members;
 mod monitoring;
+mod observe;
 mod offline;
 mod proxy;
 mod released;

@@ -5,6 +5,7 @@ mod any_call;
 mod caller;
 mod catch_up;
 mod election;
+mod election_observer;
 pub mod exchange;
 mod health;
 mod lock;

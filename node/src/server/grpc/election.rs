@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use axum::Router;
 use quorate_api::etcdserverpb as pb;
-use quorate_api::mvccpb::KeyValue;
 use quorate_api::v3electionpb::election_server::{Election, ElectionServer};
 use quorate_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use quorate_core::Blob;
-use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
 use tonic::{Request, Response};
 
-use super::queue::{self, QueuedKey, created_at, next_event, op, prefix, prefix_end, without_code};
-use super::stream::{Replies, Sender};
+use super::election_observer::ElectionObserver;
+use super::queue::{self, QueuedKey, created_at, op, prefix, without_code};
+use super::stream::Replies;
 use super::{Caller, Server, wants_leader};
 use crate::status::{Code, Status};
 
@@ -65,7 +63,7 @@ impl<S: Rows + Send + Sync + 'static> Election for Elections<S> {
         Ok(server.run_stream(wanted, 1, |server, sender| async move {
             tokio::select! {
                 biased;
-                end = observe(&server, &caller, &prefix, &sender) => end.map_err(without_code),
+                end = ElectionObserver::new(&server, &caller, &prefix, &sender).run() => end.map_err(without_code),
                 () = sender.closed() => Ok(()),
             }
         }))
@@ -116,29 +114,4 @@ async fn proclaim<S: Rows + Send + Sync + 'static>(
     };
     let reply = server.call(caller, txn).await?;
     if reply.succeeded { Ok(reply.header) } else { Err(Status::new(Code::Unknown, "election: not leader")) }
-}
-
-/// Sends the leader's key, and again whenever it changes or there is a new leader. Of several quick changes only the
-/// last one is sure to be sent.
-async fn observe<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    caller: &Caller,
-    prefix: &[u8],
-    sender: &Sender<LeaderResponse>,
-) -> Result<(), Status> {
-    let mut last: Option<KeyValue> = None;
-    loop {
-        let reply = server.call(caller, queue::oldest(prefix)).await?;
-        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-        let leader = reply.kvs.into_iter().next();
-        if let Some(kv) = &leader
-            && last.as_ref().is_none_or(|last| (&last.key, last.mod_revision) != (&kv.key, kv.mod_revision))
-            && sender.send(Ok(LeaderResponse { header: reply.header, kv: Some(kv.clone()) })).await.is_err()
-        {
-            return Ok(());
-        }
-        last = leader.or(last);
-        let range = KeyRange::Bounded { start: Blob::copy(prefix), end: prefix_end(prefix).into() };
-        next_event(server, range, revision + 1, false).await?;
-    }
 }

@@ -13,6 +13,7 @@ use quorate_core::{Blob, Revision};
 
 use super::{Caller, Server};
 use crate::lifecycle::StreamKind;
+use crate::server::member::WatchStream;
 use crate::server::task;
 use crate::status::{Code, Status};
 
@@ -91,7 +92,7 @@ impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
             let now = reply.header.map_or(0, |header| header.revision);
             tokio::select! {
                 why = self.server.interrupted(StreamKind::Endless, false) => return Err(why.into()),
-                event = next_event(&self.server, range, now + 1, true) => event?,
+                event = next_delete(&self.server, range, now + 1) => event?,
             }
         }
     }
@@ -185,15 +186,14 @@ pub(super) fn op(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// Waits for an event in `range` at revision `from` or later, or only for a delete. Also returns if that history is
-/// compacted: the caller reads the keys again anyway.
-pub(super) async fn next_event<S: Rows + Send + Sync + 'static>(
+/// Opens a watch of `range` from revision `from` on.
+pub(super) fn watch_from<S: Rows + Send + Sync + 'static>(
     server: &Server<S>,
     range: KeyRange,
     from: i64,
     only_deletes: bool,
-) -> Result<(), Status> {
-    let mut stream = server.member.watch();
+) -> WatchStream<S> {
+    let stream = server.member.watch();
     let create = Create {
         range: Some(range),
         start: Some(Revision(from)),
@@ -205,6 +205,17 @@ pub(super) async fn next_event<S: Rows + Send + Sync + 'static>(
         fragment: false,
     };
     stream.send(Input::Create(stream.id, create));
+    stream
+}
+
+/// Waits for a delete in `range` at revision `from` or later. Also returns if that history is compacted, because the
+/// caller reads the keys again anyway.
+async fn next_delete<S: Rows + Send + Sync + 'static>(
+    server: &Server<S>,
+    range: KeyRange,
+    from: i64,
+) -> Result<(), Status> {
+    let mut stream = watch_from(server, range, from, true);
     while let Some(response) = stream.next().await {
         if response.canceled || !response.events.is_empty() {
             return Ok(());
