@@ -4,6 +4,7 @@
 //! Synchronous, like the driver. The server's `member` runs it on a thread of its own, because a backend stalls its
 //! writer now and then, and consensus must not wait for that. The simulator calls the same [`Applier::turn`].
 
+mod output;
 mod read;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +21,7 @@ use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, Ses
 use quorate_core::watch::{self, WatchHub};
 use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
 
+pub use self::output::Output;
 pub use self::read::HistoryRead;
 use self::read::Read;
 use crate::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
@@ -146,7 +148,7 @@ pub struct Figures {
     pub compacted_rows: u64,
 }
 
-/// What one turn asks of the world, in this order.
+/// The results of one turn. [`Effects::outputs`] orders those that clients can observe.
 pub struct Effects<S> {
     /// The newest state: readers must see it before `driver` is delivered.
     pub published: Option<Arc<Published<S>>>,

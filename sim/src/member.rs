@@ -39,6 +39,7 @@ use crate::workload::Token;
 
 mod calls;
 mod lifecycle;
+mod outputs;
 mod watches;
 
 pub(crate) use calls::hash_password;
@@ -140,6 +141,7 @@ pub struct Actions {
 /// A running member. Dropping it is a crash of its process.
 pub struct Process {
     driver: Driver,
+    boot_id: Incarnation,
     events: Vec<driver::Event>,
     effects: driver::Effects,
     log: LogWriter<SimDisk>,
@@ -274,6 +276,7 @@ impl Process {
             replica: replica_config(start, rng),
             now,
         };
+        let boot_id = options.replica.boot_id;
         let mut storage = SimStorage { disk, backends };
         let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
         let responder = Responder { cluster: CLUSTER, member };
@@ -296,6 +299,7 @@ impl Process {
         };
         Ok(Self {
             driver: Driver::new(replica),
+            boot_id,
             events: Vec::new(),
             effects: driver::Effects::default(),
             log: LogWriter::new(wal),
@@ -482,7 +486,7 @@ impl Process {
         self.opened += 1;
         let stream = StreamId(self.opened);
         self.watch_requests.insert(stream, WatchRequests::new(token));
-        self.outboxes.insert(stream, Outbox::default());
+        self.outboxes.insert(stream, Outbox::new(stream));
         self.streams.insert(stream, subscription);
         self.stream_ids.insert(subscription, stream);
         self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Open(stream)));
@@ -491,7 +495,7 @@ impl Process {
     /// The client took responses of so many bytes.
     pub fn taken(&mut self, subscription: Subscription, bytes: u64) {
         if let Some(&stream) = self.stream_ids.get(&subscription) {
-            self.outboxes.entry(stream).or_default().taken(bytes);
+            self.outboxes.get_mut(&stream).expect("an open stream has an outbox").taken(bytes);
             self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Taken(stream, bytes)));
         }
     }
@@ -602,23 +606,10 @@ impl Process {
         let result = self.applier.turn(now, &mut self.applier_inputs, &mut self.applier_effects);
         self.applier_inputs.extend(rest);
         result?;
+        self.deliver_applier_outputs(actions);
         let effects = &mut self.applier_effects;
-        if let Some(published) = effects.published.take() {
-            self.status.applied = published.applied;
-            self.published = published;
-        }
         actions.changes.append(effects.changes.as_mut().expect("asked for at the start"));
-        actions.applied.extend(effects.driver.iter().cloned());
-        self.events.extend(effects.driver.drain(..).map(driver::Event::Input));
-        for (stream, response) in effects.watch.drain(..) {
-            if let Some(outbox) = self.outboxes.get_mut(&stream) {
-                outbox.waiting.push_back(response);
-            }
-        }
         actions.history.append(&mut effects.history);
-        if let Some(revision) = effects.compacted.take() {
-            actions.resumed_calls.extend(self.compaction_waiters.release(revision));
-        }
         if let Some(job) = effects.defragment.take() {
             job().map_err(OpenError::Backend)?;
         }

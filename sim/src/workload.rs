@@ -27,6 +27,7 @@ pub mod members;
 pub mod observer;
 pub mod operator;
 pub mod watch_connection;
+mod watch_ids;
 pub mod watcher;
 
 /// The token of an auth session, which clients send with their requests.

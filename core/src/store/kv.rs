@@ -11,8 +11,8 @@ use crate::Blob;
 use crate::error::Error;
 use crate::mutant::{self, Mutant};
 use crate::request::{
-    DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RangeResult, RequestOp, ResponseOp, TxnRequest,
-    TxnResult,
+    DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RangeResult, RequestOp, ResponseOp,
+    TxnRequest, TxnResult,
 };
 
 impl Builder<'_> {

@@ -1,6 +1,8 @@
 //! Watch streams: turns clients' messages into inputs of the watch hub, and its responses into messages. (etcd: service
 //! Watch)
 
+mod stream;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use quorate_core::store::Event;
 use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
+pub use self::stream::{REPLIES_AHEAD, Stream};
 use crate::status::Status;
 use crate::wire::{Responder, response};
 
@@ -35,6 +38,9 @@ pub fn input(stream: StreamId, request: pb::WatchRequest) -> Option<Input> {
 pub fn keys(request: &pb::WatchRequest) -> Option<KeyRange> {
     use pb::watch_request::RequestUnion;
     let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
+    if create.start_revision < 0 {
+        return None; // The hub refuses this create for every caller.
+    }
     let (key, end) = (create.key.clone(), create.range_end.clone());
     let end = if mutant::is_on(Mutant::AuthorizeFirstWatchedKeyOnly) { Bytes::new() } else { end };
     // An empty range is refused later, and only to a client that may read its start.
@@ -42,7 +48,7 @@ pub fn keys(request: &pb::WatchRequest) -> Option<KeyRange> {
     Some(range(key, end).unwrap_or_else(empty))
 }
 
-/// The reply to a create that is refused. The stream goes on. (etcd)
+/// The reply to a create that is refused. The stream stays open. [`Stream`] sends such replies in the right order.
 #[must_use]
 pub fn refusal(header: pb::ResponseHeader, status: &Status) -> WatchReply {
     WatchReply {

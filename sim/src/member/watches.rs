@@ -1,5 +1,5 @@
-//! Watch streams, served as `quorate_node::server::grpc` does it: requests are authorized one after the other and handed
-//! to the hub, and its responses are joined while the client reads.
+//! Watch streams. Requests are authorized one after the other, and the server's own [`watch::Stream`] carries them to
+//! the hub and orders the replies.
 
 use std::collections::VecDeque;
 
@@ -37,18 +37,20 @@ impl WatchRequests {
     }
 }
 
-/// Replies that the connection takes at once.
-const REPLIES_AHEAD: usize = 16;
-
 /// The hub's responses to one stream. The next ones are sent once the client has read the last.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Outbox {
+    stream: watch::Stream,
     pub(super) waiting: VecDeque<Response>,
     /// Bytes of responses that were sent and not read yet.
     unread: u64,
 }
 
 impl Outbox {
+    pub(super) fn new(stream: StreamId) -> Self {
+        Self { stream: watch::Stream::new(stream), waiting: VecDeque::new(), unread: 0 }
+    }
+
     /// The client has read responses of so many bytes.
     pub(super) fn taken(&mut self, bytes: u64) {
         self.unread -= bytes;
@@ -114,7 +116,7 @@ impl Process {
             && let Some(request) = requests.queue.pop_front()
         {
             let Some(range) = watch::keys(&request) else {
-                self.send_to_hub(stream, request);
+                self.send_to_hub(stream, request, None);
                 continue;
             };
             let token = requests.token.clone();
@@ -154,36 +156,24 @@ impl Process {
             let range = wire::keys_of(create.key.clone(), create.range_end.clone());
             actions.watch_decisions.push(WatchDecision { token, range, refused: refused.clone(), applied });
         }
-        let Some(status) = refused else { return self.send_to_hub(stream, request) };
-        if let Some(&subscription) = self.streams.get(&stream) {
-            let reply = watch::refusal(self.server_state().header_now(), &status).encode_to_vec();
-            actions.watch.push((subscription, reply.into(), 0));
-        }
+        self.send_to_hub(stream, request, refused.as_ref());
     }
 
     /// Sends what waits to the clients that have read everything before.
     pub(super) fn send_watch_replies(&mut self, actions: &mut Actions) {
         let term = self.status.raft.term;
         for (stream, outbox) in self.outboxes.iter_mut().filter(|(_, it)| it.unread == 0 && !it.waiting.is_empty()) {
-            let mut replies = VecDeque::new();
-            while replies.len() < REPLIES_AHEAD
-                && let Some(response) = outbox.waiting.pop_front()
-            {
-                outbox.unread += response.bytes();
-                self.encoder.replies(term, response).into_iter().for_each(|reply| watch::queue(&mut replies, reply));
-            }
-            let (subscription, last) = (self.streams[stream], replies.len() - 1);
-            for (n, reply) in replies.iter().enumerate() {
-                let bytes = if n == last { outbox.unread } else { 0 };
-                actions.watch.push((subscription, reply.encode_to_vec().into(), bytes));
+            outbox.stream.fill(&mut self.encoder, term, std::iter::from_fn(|| outbox.waiting.pop_front()));
+            while let Some((reply, bytes)) = outbox.stream.next_reply() {
+                outbox.unread += bytes;
+                actions.watch.push((self.streams[stream], reply.encode_to_vec().into(), bytes));
             }
         }
         self.encoder.end_batch();
     }
 
-    fn send_to_hub(&mut self, stream: StreamId, request: pb::WatchRequest) {
-        if let Some(input) = watch::input(stream, request) {
-            self.applier_inputs.push_back(applier::Input::Watch(input));
-        }
+    fn send_to_hub(&mut self, stream: StreamId, request: pb::WatchRequest, refusal: Option<&Status>) {
+        let input = self.outboxes.get_mut(&stream).and_then(|outbox| outbox.stream.request(request, refusal));
+        self.applier_inputs.extend(input.map(applier::Input::Watch));
     }
 }

@@ -11,12 +11,10 @@ use quorate_core::request::KeyRange;
 use quorate_core::{Blob, Revision};
 
 use super::Generator;
+use super::watch_ids::{Outcome, WatchIds};
 use crate::check::watch::WatchChecker;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::wire;
-
-/// Why a watch from a negative revision is refused. (etcd)
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The options of a watcher, for all its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +102,8 @@ pub struct Watcher {
     pub(super) last_message_at: Nanos,
     /// It asks for large responses in fragments.
     takes_fragments: bool,
+    /// The watch ID that it asks for; 0 leaves the choice to the member.
+    wanted_id: i64,
     /// Events of an incomplete response.
     partial: Vec<mvccpb::Event>,
 }
@@ -127,10 +127,8 @@ pub struct WatchClient {
     pub connected: bool,
     /// All watchers, except those dropped by `drop_finished`.
     pub watchers: Vec<Watcher>,
-    /// The watchers of the present stream in the order of their creation, each with its watch ID.
-    on_stream: Vec<(i64, usize)>,
-    /// The ID that the member gives the next watcher that names none: it counts from 0, in the order of the requests.
-    next_id: i64,
+    /// The watch IDs of the present stream.
+    ids: WatchIds,
     /// The ID of a watcher that was just canceled. The next one asks for it.
     free_id: Option<i64>,
     unread: VecDeque<Unread>,
@@ -143,10 +141,10 @@ pub struct WatchClient {
     /// One of its watchers always watches all keys from the beginning. The events of that one show which operations of
     /// unknown outcome took effect.
     audits: bool,
-    /// The message read last refused a watcher.
+    /// A watcher of the present stream was not authorized, and all creates have been answered.
     pub refused: bool,
-    /// Watchers from a negative revision on the present stream that have not been refused yet.
-    invalid_creates: usize,
+    /// A watcher of the present stream was not authorized.
+    is_unauthorized: bool,
     /// Of dropped watchers: the number of notifications of changes, and the highest compacted revision.
     finished_totals: (usize, Option<Revision>),
 }
@@ -167,15 +165,14 @@ impl WatchClient {
             connection: 0,
             connected: false,
             watchers: Vec::new(),
-            on_stream: Vec::new(),
-            next_id: 0,
+            ids: WatchIds::default(),
             free_id: None,
             unread: VecDeque::new(),
             events: Vec::new(),
             reading: false,
             slow: !audits,
             refused: false,
-            invalid_creates: 0,
+            is_unauthorized: false,
             finished_totals: (0, None),
         }
     }
@@ -214,11 +211,10 @@ impl WatchClient {
         self.member = member;
         self.connection += 1;
         self.connected = true;
-        self.on_stream.clear();
-        (self.next_id, self.free_id) = (0, None);
+        (self.ids, self.free_id) = (WatchIds::default(), None);
         self.unread.clear();
         self.reading = false;
-        self.invalid_creates = 0;
+        self.is_unauthorized = false;
         self.watchers.iter_mut().for_each(|watcher| watcher.finished |= watcher.is_unwanted);
         self.drop_finished();
         self.watchers.extend(new);
@@ -238,16 +234,14 @@ impl WatchClient {
         let watchers = self.watchers.iter_mut().enumerate().skip(first);
         for (number, watcher) in watchers.filter(|(_, watcher)| !watcher.finished) {
             let mut create = watcher.reconnect();
-            if watcher.next.is_some_and(|next| next < Revision(0)) {
+            if create.start_revision < 0 {
                 watcher.finished = true;
-                self.invalid_creates += 1;
-            } else if let Some(id) = self.free_id.take() {
+            } else if !watcher.options.is_everything()
+                && let Some(id) = self.free_id.take()
+            {
                 create.watch_id = id;
-                self.on_stream.push((id, number));
-            } else {
-                self.on_stream.push((self.next_id, number));
-                self.next_id += 1;
             }
+            self.ids.request(number, &create);
             requests.push(request(RequestUnion::CreateRequest(create)));
         }
         requests
@@ -257,9 +251,13 @@ impl WatchClient {
     pub fn draw_unwanted(&mut self) -> Option<i64> {
         let may_go = |number: &usize| {
             let watcher = &self.watchers[*number];
-            watcher.is_live() && !watcher.is_unwanted && !(self.audits && watcher.options.is_everything())
+            // An unanswered create could be given the ID before the cancel arrives.
+            self.ids.is_settled()
+                && watcher.is_live()
+                && !watcher.is_unwanted
+                && !(self.audits && watcher.options.is_everything())
         };
-        let ids: Vec<i64> = self.on_stream.iter().filter(|(_, number)| may_go(number)).map(|(id, _)| *id).collect();
+        let ids: Vec<i64> = self.ids.in_use().filter(|(_, number)| may_go(number)).map(|(id, _)| id).collect();
         let choice = usize::try_from(self.generator.below(ids.len().max(1) as u64)).expect("few watchers");
         ids.get(choice).copied()
     }
@@ -267,8 +265,8 @@ impl WatchClient {
     /// Cancels the watcher with this ID on the open stream. Returns the request to send. What was sent before the member
     /// gets it still arrives.
     pub fn cancel(&mut self, watch_id: i64) -> pb::WatchRequest {
-        if let Some((_, number)) = self.on_stream.iter().rfind(|(id, _)| *id == watch_id) {
-            self.watchers[*number].is_unwanted = true;
+        for number in self.ids.possible_owners(watch_id) {
+            self.watchers[number].is_unwanted = true;
             // A request cannot name 0.
             self.free_id = (watch_id % 3 != 0).then_some(watch_id);
         }
@@ -317,7 +315,15 @@ impl WatchClient {
             prev_kv: generator.chance(1, 2),
             progress_notify: generator.chance(1, 3),
         };
-        Watcher { next, takes_fragments: generator.chance(2, 3), ..Watcher::of(options, Vec::new()) }
+        let takes_fragments = generator.chance(2, 3);
+        // Small IDs collide with each other and with those that the member assigns.
+        let mut ids = generator.rng().split(0x1D5);
+        let wanted_id = match ids.below(8) {
+            0..3 => 1 + ids.below(6).cast_signed(),
+            3 => [i64::MIN, -2, 1 << 40, i64::MAX][usize::try_from(ids.below(4)).expect("below 4")],
+            _ => 0,
+        };
+        Watcher { next, takes_fragments, wanted_id, ..Watcher::of(options, Vec::new()) }
     }
 
     /// The stream has ended.
@@ -390,18 +396,20 @@ impl WatchClient {
         let Unread { message, bytes } = self.unread.pop_front().expect("there is something to read");
         let response: pb::WatchResponse = wire::message(message);
         let header = Revision(response.header.as_ref().map_or(0, |header| header.revision));
-        if response.watch_id == -1 {
-            if response.created && response.canceled && response.events.is_empty() {
-                // The refusal of a client without permission comes first.
-                let is_invalid = self.invalid_creates > 0 && response.cancel_reason == COMPACTED;
-                self.invalid_creates -= usize::from(is_invalid);
-                self.refused = !is_invalid;
+        if response.created {
+            let (number, outcome) = self.ids.answer(&response)?;
+            self.is_unauthorized |= outcome == Outcome::Unauthorized;
+            self.refused = self.is_unauthorized && self.ids.is_settled();
+            self.watchers[number].finished |= outcome == Outcome::Invalid;
+            if outcome != Outcome::Created {
                 return Ok((header, bytes));
             }
+        }
+        if response.watch_id == -1 {
             if response.canceled || !response.events.is_empty() {
                 return Err(format!("a message to the whole stream: {response:?}"));
             }
-            for &(_, number) in &self.on_stream {
+            for (_, number) in self.ids.in_use() {
                 let watcher = &mut self.watchers[number];
                 if !watcher.live || watcher.finished {
                     continue;
@@ -410,11 +418,12 @@ impl WatchClient {
             }
             return Ok((header, bytes));
         }
-        // A watcher is told that it is canceled before the next one with its ID is created.
-        let is_meant = |(id, number): &&(i64, usize)| *id == response.watch_id && !self.watchers[*number].finished;
-        let Some(&(_, number)) = self.on_stream.iter().find(is_meant) else {
+        let Some(number) = self.ids.watcher(response.watch_id) else {
             return Err(format!("no such watcher: {response:?}"));
         };
+        if response.canceled {
+            self.ids.release(response.watch_id);
+        }
         self.events.clone_from(&response.events);
         self.watchers[number].last_message_at = now;
         self.watchers[number].receive(response, header)?;
@@ -436,7 +445,7 @@ impl Watcher {
             progress_notify: options.progress_notify,
             filters: filters.iter().filter(|(on, _)| *on).map(|(_, filter)| *filter).collect(),
             prev_kv: options.prev_kv,
-            watch_id: 0,
+            watch_id: self.wanted_id,
             fragment: self.takes_fragments,
         }
     }
@@ -462,7 +471,7 @@ impl Watcher {
             progress_notify: create.progress_notify,
         };
         let next = (create.start_revision != 0).then_some(Revision(create.start_revision));
-        Ok(Self { next, takes_fragments: create.fragment, ..Self::of(options, Vec::new()) })
+        Ok(Self { next, takes_fragments: create.fragment, wanted_id: create.watch_id, ..Self::of(options, Vec::new()) })
     }
 
     /// Whether it has been created on the present stream, and was not canceled.
@@ -495,6 +504,7 @@ impl Watcher {
             live: false,
             last_message_at: 0,
             takes_fragments: true,
+            wanted_id: 0,
             partial: Vec::new(),
         }
     }

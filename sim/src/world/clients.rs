@@ -584,7 +584,7 @@ impl World {
         client.reading = false;
         let (header, cost) = client.read(now).map_err(|text| Violation::new("watch", text))?;
         if std::mem::take(&mut client.refused) {
-            // The refusal does not say which watcher it is for. The client opens the stream again with all of them.
+            // The client opens the stream again with all of its watchers, possibly with a newer token.
             let (member, link) = (client.member, self.link_of_watcher(subscription.client));
             self.watch_clients[subscription.client].disconnected();
             let at = self.request_arrival(now, link);

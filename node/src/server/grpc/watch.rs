@@ -1,6 +1,5 @@
 //! Watch streams. Each has a loop between the client and the watch hub.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +12,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
-use quorate_core::watch::Input;
 use tonic::Streaming;
 use tonic::server::StreamingService;
 use tonic_prost::ProstCodec;
@@ -23,17 +21,10 @@ use super::stream::{Replies, Sender, StreamFuture};
 use super::{Caller, GaugeGuard, Server, messages, wants_leader};
 use crate::server::metrics::{MethodMetrics, Metrics, observe};
 use crate::service::Access;
-use crate::service::watch::{self, Encoder, WatchReply};
+use crate::service::watch::{self, Encoder, REPLIES_AHEAD, Stream, WatchReply};
 use crate::status::{Code, Status};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-
-/// Replies that may wait for the connection.
-const REPLIES_AHEAD: usize = 16;
-
-/// Responses that may wait before the client's next request is read. The hub never holds back the answers to requests,
-/// so a client that sends requests without reading would fill the memory.
-const BACKLOG_MAX: usize = 1024;
 
 pub(super) fn route<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let server = Arc::clone(server);
@@ -66,15 +57,13 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::WatchRequest> for Wat
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// The reply to a create that the caller is refused. A watcher is authorized once, when it is created. (etcd)
-    async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<WatchReply> {
+    /// The error for a create that the caller may not make. As in etcd, a watcher is authorized only when it is created.
+    async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<Status> {
         let keys = watch::keys(request)?;
-        let status = self.authorize(caller, Access::State(Need::Read(&keys))).await.err()?;
-        Some(watch::refusal(self.snapshot().state().header_now(), &status))
+        self.authorize(caller, Access::State(Need::Read(&keys))).await.err()
     }
 
-    /// Serves one stream until the client goes or the member stops. Requests are read even while the client is slow to
-    /// read replies, up to [`BACKLOG_MAX`].
+    /// Moves messages between the connection, a [`Stream`] and the hub, until the client leaves or the member stops.
     async fn watch(
         &self,
         caller: &Caller,
@@ -82,25 +71,20 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         replies: &Sender<WatchReply>,
         metrics: &MethodMetrics,
     ) -> Status {
-        let mut stream = self.member.watch();
+        let mut hub = self.member.watch();
+        let mut stream = Stream::new(hub.id);
         let mut encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
-        let mut outbox: VecDeque<WatchReply> = VecDeque::new();
-        let mut outbox_bytes = 0;
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };
         let mut has_more_requests = true;
-        // Creates that the hub has not answered yet.
-        let mut unanswered = 0_usize;
         loop {
-            let waiting = outbox.len() + stream.backlog().max(unanswered);
+            let reads_request = has_more_requests && stream.accepts_requests(hub.backlog());
             tokio::select! {
-                request = requests.message(), if has_more_requests && waiting < BACKLOG_MAX => match request {
+                request = requests.message(), if reads_request => match request {
                     Ok(Some(request)) => {
                         metrics.received(request.encoded_len());
-                        if let Some(refused) = self.refusal(caller, &request).await {
-                            outbox.push_back(refused);
-                        } else if let Some(input) = watch::input(stream.id, request) {
-                            unanswered += usize::from(matches!(input, Input::Create(..)));
-                            stream.send(input);
+                        let refusal = self.refusal(caller, &request).await;
+                        if let Some(input) = stream.request(request, refusal.as_ref()) {
+                            hub.send(input);
                         }
                     }
                     // The client sends no more requests, but still reads.
@@ -110,30 +94,22 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                         return transport_error(&end).unwrap_or_else(gone);
                     }
                 },
-                response = stream.next(), if outbox.is_empty() => {
+                response = hub.next(), if !stream.has_replies() => {
                     let Some(first) = response else { return Error::Stopped.into() };
-                    let term = self.member.status().raft.term;
-                    let mut next = Some(first);
-                    while let Some(response) = next {
-                        outbox_bytes += response.bytes();
-                        unanswered -= usize::from(response.created);
-                        delivery.add(response.events.len());
-                        for reply in encoder.replies(term, response) {
-                            watch::queue(&mut outbox, reply);
-                        }
-                        next = if outbox.len() < REPLIES_AHEAD { stream.try_next() } else { None };
-                    }
+                    let responses = std::iter::once(first).chain(std::iter::from_fn(|| hub.try_next()));
+                    let responses = responses.inspect(|response| delivery.add(response.events.len()));
+                    stream.fill(&mut encoder, self.member.status().raft.term, responses);
                     encoder.end_batch();
                 }
-                permit = replies.reserve(), if !outbox.is_empty() => {
+                permit = replies.reserve(), if stream.has_replies() => {
                     let Ok(permit) = permit else {
                         return Status::new(Code::Cancelled, "etcdserver: watch canceled");
                     };
-                    let reply = outbox.pop_front().expect("the outbox is not empty");
+                    let (reply, taken) = stream.next_reply().expect("a reply is waiting");
                     metrics.sent(reply.encoded_len());
                     permit.send(Ok(reply));
-                    if outbox.is_empty() {
-                        stream.taken(std::mem::take(&mut outbox_bytes));
+                    hub.taken(taken);
+                    if !stream.has_replies() {
                         delivery.finish();
                     }
                 }

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
 use super::{Observer, deadline, since, spawn};
-use crate::applier::{self, Applier, HistoryRead, OpenError, Published};
+use crate::applier::{self, Applier, HistoryRead, OpenError, Output, Published};
 use crate::backend::{Backend, BackendError, Backends};
 use crate::driver::Event;
 
@@ -102,25 +102,29 @@ where
             self.observer.applied(now.elapsed(), &std::mem::take(&mut effects.figures), &effects.driver);
         }
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
-        if let Some(published) = effects.published.take() {
-            *read_side.published.write().expect("no holder panics") = published;
-            read_side.disk_bytes.store(applier.backend().disk_bytes(), Ordering::Relaxed);
-        }
-        if !effects.watch.is_empty() {
-            let streams = read_side.streams.lock().expect("no holder panics");
-            for (stream, response) in effects.watch.drain(..) {
-                if let Some(sender) = streams.get(&stream) {
-                    let _ = sender.send(response); // The client may have gone.
+        let mut streams = None;
+        for applied in effects.outputs() {
+            match applied {
+                Output::Publish(published) => {
+                    *read_side.published.write().expect("no holder panics") = published;
+                    read_side.disk_bytes.store(applier.backend().disk_bytes(), Ordering::Relaxed);
+                }
+                Output::Respond(stream, response) => {
+                    let streams = streams.get_or_insert_with(|| read_side.streams.lock().expect("no holder panics"));
+                    if let Some(sender) = streams.get(&stream) {
+                        let _ = sender.send(response); // The client may have gone.
+                    }
+                }
+                Output::Report(input) => output.push(DriverItem::Event(Event::Input(input))),
+                Output::Compacted(floor) => {
+                    self.observer.compacted();
+                    read_side.compacted.send_replace(floor);
                 }
             }
         }
-        output.extend(effects.driver.drain(..).map(|input| DriverItem::Event(Event::Input(input))));
+        drop(streams);
         if !effects.history.is_empty() {
             self.history.send_all(effects.history.drain(..));
-        }
-        if let Some(floor) = effects.compacted.take() {
-            self.observer.compacted();
-            read_side.compacted.send_replace(floor);
         }
         if let Some(job) = effects.verify.take() {
             let waiting = std::mem::take(&mut *read_side.verifying.lock().expect("no holder panics"));

@@ -1,0 +1,44 @@
+//! Carries out the applier's outputs in the order that the server does, and checks that order.
+
+use quorate_core::replica;
+use quorate_node::applier::Output;
+use quorate_node::driver;
+
+use super::{Actions, Process};
+
+impl Process {
+    /// Carries out the outputs of the applier's last turn.
+    ///
+    /// # Panics
+    /// If a client could learn of a state before it can read that state, or if a reply was built that no client of this
+    /// process waits for.
+    pub(super) fn deliver_applier_outputs(&mut self, actions: &mut Actions) {
+        for output in self.applier_effects.outputs() {
+            match output {
+                Output::Publish(published) => {
+                    self.status.applied = published.applied;
+                    self.published = published;
+                }
+                Output::Respond(stream, response) => {
+                    let (shown, published) = (response.revision, self.published.view.revision());
+                    assert!(shown <= Some(published), "a watcher sees {shown:?} while readers see {published}");
+                    if let Some(outbox) = self.outboxes.get_mut(&stream) {
+                        outbox.waiting.push_back(response);
+                    }
+                }
+                Output::Report(input) => {
+                    if let replica::Input::Applied { applied, .. } = &input {
+                        let (index, published) = (applied.index, self.published.applied);
+                        assert!(index <= published, "entry {index} is answered while readers see entry {published}");
+                        for (origin, _) in &applied.results {
+                            assert_eq!(origin.incarnation, self.boot_id, "a reply was built for another process");
+                        }
+                    }
+                    actions.applied.push(input.clone());
+                    self.events.push(driver::Event::Input(input));
+                }
+                Output::Compacted(revision) => actions.resumed_calls.extend(self.compaction_waiters.release(revision)),
+            }
+        }
+    }
+}
