@@ -24,6 +24,14 @@ cargo clippy --workspace --all-targets --locked -- -D warnings
 cargo clippy -p quorate-sim --features mutants --all-targets --locked -- -D warnings
 cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
 
+step "scripts"
+if [ "${QUORATE_CI:-}" = 1 ] && ! command -v shellcheck >/dev/null; then
+  apt-get update -qq && apt-get install -y -qq shellcheck
+fi
+shellcheck ci/{etcd,etcd-flags,kubeadm,nss,sim-coverage,sim-coverage/rustc,takeover}.sh
+[ -z "$(gofmt -l tls/testdata/reference)" ] || { echo "tls/testdata/reference is not formatted: run gofmt"; exit 1; }
+CGO_ENABLED=0 go vet -C tls/testdata/reference .
+
 step "files of tests"
 # Each is a module of its package's test program, or a program itself: one that is neither would never run.
 for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do

@@ -25,6 +25,8 @@ day=$(($(date +%s) / 86400))
 part ci/sim.sh 0..1000
 # Seeds that nobody has seen yet, other ones every night: every day has ten thousand of its own. They reach every rare branch.
 part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
+# Simulated code that a campaign does not run must be listed with the reason.
+part ci/sim-coverage.sh 0..1000
 # Failures still come down to stories, and the matrix counts right.
 part cargo test --release --locked -p quorate-sim --features mutants
 # Every planted mistake is still noticed, on the rest of the day's seeds: one try each. The slowest need about 200 CPU
@@ -37,6 +39,23 @@ part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh pairs
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh power-cuts
 part env QUORATE_CI=1 ci/differential.sh "$((day * 1000))..$((day * 1000 + 100))" 5000
+part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh routes
+part ci/takeover.sh "$((day * 1000))..$((day * 1000 + 120))"
+# The long forms of the generated tests. `cargo test --workspace` runs a short slice of each.
+part env QUORATE_PROXY_FROM="$((day * 10000))" QUORATE_PROXY_SEEDS=2000 cargo test --release --locked -p quorate-sim --test all proxy::
+part env QUORATE_DATADIR_ROWS=all cargo test --locked -p quorate-node --test all datadir::table
+part env QUORATE_ROLLING_ROUNDS=50 cargo test --locked -p quorate-node --test all rolling_restart::
+part env QUORATE_HEADER_SEEDS=2000 cargo test --locked -p quorate-node --test all honest::any_authority
+part env QUORATE_CI=1 QUORATE_SEEDS="$((day * 10000))..$((day * 10000 + 3000))" \
+  cargo test --locked -p quorate-cli --test all script_differential::
+part env QUORATE_CI=1 QUORATE_SEEDS="$((day * 1000000))..$((day * 1000000 + 200000))" \
+  cargo test --locked -p quorate-tls --lib differential::
+for version in 3.4 3.5 3.6 3.7; do
+  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version" etcd)" cargo test --locked -p quorate-node --test all etcd_flags::
+done
+part env QUORATE_CI=1 ci/kubeadm.sh --full
+# This version of kubeadm writes --experimental-* flags.
+part env QUORATE_CI=1 KUBERNETES_VERSION=1.32.3 ci/kubeadm.sh --full
 part cargo test --locked -p quorate-jepsen --features mutants --test mutants
 part env QUORATE_CI=1 ci/monitoring.sh
 part ci/deploy.sh --release
