@@ -175,7 +175,7 @@ impl Raft {
         if !self.follow_leader(from, out) {
             return;
         }
-        self.check_own_rollback(commit, out);
+        self.check_own_rollback(commit);
         let shared = if mutant::is_on(Mutant::CommitUnmatchedEntries) { self.log.last() } else { self.received };
         self.commit = self.commit.max(commit.min(shared));
         let received = self.received;

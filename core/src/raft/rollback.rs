@@ -17,17 +17,13 @@
 //! voter is part of every quorum and has forgotten nothing.
 //!
 //! **The follower** notices a heartbeat whose commit index is beyond its log, because the leader limits that index to the
-//! match index. From then on it helps to elect only candidates that have that entry. If the leader does not react, as
-//! leaders of earlier releases do not, the follower starts over by itself.
+//! match index. From then on it helps to elect only candidates that have that entry. It does not discard its log by
+//! itself, because it cannot tell whether the others still form a quorum. Under a leader of an earlier release, it is
+//! therefore stuck until the next election, and the server logs that.
 
-use alloc::vec::Vec;
-
-use super::{Output, Raft};
+use super::Raft;
 use crate::entry::RecoveryState;
-use crate::{Instant, LogIndex, NodeId};
-
-/// A follower starts over if its leader still expects the lost entries after this many election timeouts.
-const LEADER_TIMEOUTS: u32 = 2;
+use crate::{LogIndex, NodeId};
 
 /// A member has lost entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,14 +41,14 @@ pub struct Rollback {
 pub(super) struct Rollbacks {
     /// The latest one, of this member or of a follower.
     last: Option<Rollback>,
-    /// A committed index that this member has acknowledged and lost, and when it found out.
-    own: Option<(LogIndex, Instant)>,
+    /// A committed index that this member has acknowledged and lost.
+    own: Option<LogIndex>,
 }
 
 impl Rollbacks {
     /// Whether this member may help to elect a candidate whose log ends at `last`.
     pub(super) fn allows_leader(&self, last: LogIndex) -> bool {
-        self.own.is_none_or(|(lost, _)| last >= lost)
+        self.own.is_none_or(|lost| last >= lost)
     }
 }
 
@@ -84,21 +80,15 @@ impl Raft {
     }
 
     /// Checks the commit index of a heartbeat, which this member has acknowledged.
-    pub(super) fn check_own_rollback(&mut self, acknowledged: LogIndex, out: &mut Vec<Output>) {
+    pub(super) fn check_own_rollback(&mut self, acknowledged: LogIndex) {
         let (member, found) = (self.id(), self.log.last());
         // A recovering member gets heartbeats that were meant for its previous incarnation.
         if acknowledged <= found || self.recovery_state() != RecoveryState::Normal {
             return;
         }
-        let Some((lost, since)) = &mut self.rollbacks.own else {
-            self.rollbacks.own = Some((acknowledged, self.now));
+        if self.rollbacks.own.is_none() {
             self.rollbacks.last = Some(Rollback { member, acknowledged, found });
-            return;
-        };
-        *lost = acknowledged.max(*lost);
-        let has_waited = self.now >= *since + self.config.election_timeout * LEADER_TIMEOUTS;
-        if has_waited && self.is_quorum_possible_without(member) {
-            out.push(Output::StartOver);
         }
+        self.rollbacks.own = self.rollbacks.own.max(Some(acknowledged));
     }
 }

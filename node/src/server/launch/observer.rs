@@ -134,7 +134,7 @@ impl Observer for Reporter {
             acknowledged_index = acknowledged.0,
             found_index = found.0,
             "{who} has lost log entries that it had acknowledged, probably because its disk was restored from an old \
-             image; it is rebuilt from the other members"
+             image; it is rebuilt from the other members. If it stays behind, restart the leader"
         );
     }
 
