@@ -144,7 +144,8 @@ async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
     let stopping = std::thread::spawn(move || (node.terminate().0, node));
     while next_frame(&mut grpc_client).expect("GOAWAY comes before the end of the connection") != GOAWAY {}
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
-    assert_eq!(waiter.await.unwrap().unwrap_err().message(), "etcdserver: server stopped");
+    let stopped = waiter.await.unwrap().unwrap_err();
+    assert_eq!((stopped.code(), stopped.message()), (Code::Unavailable, "etcdserver: server stopped"));
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "new clients are refused");
     slow_put.write_all(body.as_bytes()).unwrap();
     assert!(response(slow_put).starts_with("HTTP/1.1 200"));

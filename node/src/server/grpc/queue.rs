@@ -132,9 +132,12 @@ fn hex(lease: i64) -> String {
 }
 
 /// The status of a call that this server made for its client. etcd makes these calls through its own client library,
-/// whose errors lose the code: only the text is left.
+/// whose errors lose the code: only the text is left. A stop keeps its code, because clients try another member only
+/// after `Unavailable`.
 pub(super) fn without_code(status: Status) -> Status {
-    let known = status.message.starts_with("etcdserver: ") && status.message != Error::TimeoutWaitApplied.to_string();
+    let keeps_code =
+        [Error::TimeoutWaitApplied, Error::Stopped].iter().any(|error| status.message == error.to_string());
+    let known = status.message.starts_with("etcdserver: ") && !keeps_code;
     if known { Status::new(Code::Unknown, status.message) } else { status }
 }
 
