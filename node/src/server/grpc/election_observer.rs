@@ -7,10 +7,12 @@ use quorate_core::Blob;
 use quorate_core::error::Error;
 use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
+use quorate_core::store::Need;
 
 use super::queue::{oldest, prefix_end, watch_from};
 use super::stream::Sender;
 use super::{Caller, Server};
+use crate::service::Access;
 use crate::status::{Code, Status};
 use crate::wire::response::key_value;
 
@@ -47,11 +49,12 @@ impl<'a, S: Rows + Send + Sync + 'static> ElectionObserver<'a, S> {
     /// Sends the changes of the leader after `revision`. Returns `Ok` if the history that it needs is compacted.
     async fn follow(&mut self, mut revision: i64) -> Result<(), Status> {
         let range = KeyRange::Bounded { start: Blob::copy(self.prefix), end: prefix_end(self.prefix).into() };
-        let mut watch = watch_from(self.server, range, revision + 1, false);
+        let mut watch = watch_from(self.server, range.clone(), revision + 1, false);
         while let Some(response) = watch.next().await {
             if response.canceled {
                 return Ok(());
             }
+            self.server.authorize(self.caller, Access::State(Need::Read(&range))).await?;
             for event in response.events.iter().map(|delivered| &delivered.event) {
                 let changed = event.kv.mod_revision.0;
                 let is_of_leader = self.leader.as_ref().map(|leader| leader.key == event.kv.key.0);
