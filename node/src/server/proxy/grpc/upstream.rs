@@ -13,8 +13,9 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_core::error::Error;
 use quorate_tls::Connector;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
+use tokio_util::io::InspectReader;
 use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service;
@@ -141,7 +142,14 @@ impl Upstream {
         const STREAM_WINDOW_BYTES: u32 = 4 << 20;
         const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
         let dial = &self.0.dial;
-        let stream = dial.connector.clone().call(url.clone()).await?;
+        let stream = dial.connector.clone().call(url.clone()).await?.into_inner();
+        let (greeted, greeting) = oneshot::channel();
+        let mut greeted = Some(greeted);
+        let stream = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
+            if let Some(greeted) = greeted.take_if(|_| !bytes.is_empty()) {
+                let _ = greeted.send(()); // The attempt may have timed out.
+            }
+        }));
         let (connection, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -152,6 +160,8 @@ impl Upstream {
             .handshake(stream)
             .await
             .map_err(io::Error::other)?;
+        // A member that is still starting accepts the connection but sends nothing. It must not be given calls.
+        greeting.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
         // Calls tell why it ended.
         Ok((connection, async move { drop(driver.await) }))
     }
