@@ -98,7 +98,8 @@ impl Watches {
         if !answer.canceled && creation.request.start_revision == 0 && header.revision < creation.newest {
             creation.stale_answers += 1;
             if creation.stale_answers < STALE_ANSWERS_MAX {
-                return self.probe(id);
+                // The first probes try the other members. Later ones pause, because all of them may lag during an election.
+                return if creation.stale_answers < 3 { self.probe(id) } else { self.probe_later(id) };
             }
             self.newest = header;
         }

@@ -279,7 +279,12 @@ fn a_watcher_from_now_on_starts_at_the_newest_revision_unless_the_cluster_was_re
     it.send(it.last().0, created(100));
     it.expect(&["2/0 created 100"]);
     it.ask_to_create(2, "k", 0);
+    for _ in 0..3 {
+        it.send(it.last().0, created(5));
+    }
+    it.expect(&[]);
     while it.received.is_empty() {
+        it.wait(700);
         it.send(it.last().0, created(5));
     }
     it.send(it.last().0, events(&[6]));
