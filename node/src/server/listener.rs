@@ -287,7 +287,7 @@ impl Connections {
 
     /// Serves one connection until it ends. An error is from the TLS handshake, or there was no request.
     async fn serve(&self, stream: Accepted, address: RemoteAddress) -> Result<(), Box<Rejected>> {
-        let Some(acceptor) = self.gate.handshake(self.security.acceptor(&stream)).await else { return Ok(()) };
+        let Some(acceptor) = self.gate.unless_late(self.security.acceptor(&stream)).await else { return Ok(()) };
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
             return self.answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None).await;
         };
@@ -295,7 +295,7 @@ impl Connections {
             RemoteAddress::Tcp(address) => Some(address.ip()),
             RemoteAddress::Unix => None,
         };
-        let accepted = self.gate.handshake(acceptor.accept(stream.into_stream(), ip)).await;
+        let accepted = self.gate.unless_late(acceptor.accept(stream.into_stream(), ip)).await;
         let Some(accepted) = accepted.transpose()? else { return Ok(()) };
         let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
         self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name).await
@@ -321,7 +321,11 @@ impl Connections {
         let stream = Corked::new(Normalized::new(stream));
         let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
         let http = drain.run(http, |http| http.graceful_shutdown(), stream.clone());
-        let connection = stream.run(successor.after(http));
+        let connection = stream.run(async {
+            http.await;
+            // A WebSocket without a call would otherwise delay the member's stop.
+            self.gate.unless_late(successor.run()).await;
+        });
         tokio::select! {
             biased;
             // If the connection breaks, the client notices.

@@ -41,10 +41,10 @@ impl ConnectionGate {
         }
     }
 
-    /// Runs a handshake. Returns `None` if the client is so slow that it would delay the member's stop.
-    pub(super) async fn handshake<T>(&self, handshake: impl Future<Output = T>) -> Option<T> {
+    /// Runs a handshake or a WebSocket session. Returns `None` if it takes so long that it would delay the member's stop.
+    pub(super) async fn unless_late<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
-            result = handshake => Some(result),
+            result = work => Some(result),
             () = async { self.closed().await; sleep(SILENCE_MAX).await } => None,
         }
     }

@@ -18,9 +18,8 @@ impl Successor {
         *self.0.lock().expect("no holder panics") = Some(session);
     }
 
-    /// Runs `http`, and then the session if a request has set one.
-    pub(super) async fn after(self, http: impl Future) {
-        http.await;
+    /// Runs the session, if a request has set one. Call this after hyper has finished with the connection.
+    pub(super) async fn run(self) {
         let session = self.0.lock().expect("no holder panics").take();
         if let Some(session) = session {
             session.await;
