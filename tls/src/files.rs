@@ -202,10 +202,9 @@ fn system_certificates() -> Result<CertificateResult, TlsError> {
         return Ok(load_native_certs());
     };
     let mut found = CertificateResult::default();
-    match certificates(&file, &read(&file)?) {
-        Err(TlsError::Empty { .. }) => {}
-        certificates => found.certs = certificates?,
-    }
+    // System bundles may contain other kinds of blocks, such as OpenSSL's trusted certificates. Go skips those too.
+    let plain = blocks(&file, &read(&file)?)?.into_iter().filter(|block| block.label == "CERTIFICATE");
+    found.certs = plain.map(|block| CertificateDer::from(block.der)).collect();
     for directory in std::env::split_paths(&std::env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
         found.certs.extend(load_certs_from_paths(None, Some(&directory)).certs);
     }
