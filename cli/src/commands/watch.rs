@@ -110,6 +110,9 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
         Some(b"watch") => {
             let args = Args::parse(FLAGS, &words[1..]).map_err(Failure::bad_args)?;
             let (keys, exec) = args.split_at_dash();
+            if keys.len() > 2 {
+                return Err(Failure::bad_args("bad number of arguments (found more than a key and a range end)"));
+            }
             let lacks_only_the_key = keys.is_empty() && !has_key_variable && exec.is_some_and(|exec| !exec.is_empty());
             match wanted(&args, &context.vars) {
                 Ok(wanted) => {
@@ -146,8 +149,7 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
             return Err(Failure::bad_args("bad number of arguments (found conflicting environment key)"));
         }
         [key] => (key.as_slice(), &b""[..]),
-        [key, end] => (key.as_slice(), end.as_slice()),
-        _ => return Err(Failure::bad_args("bad number of arguments (found more than a key and a range end)")),
+        [key, end, ..] => (key.as_slice(), end.as_slice()),
     };
     let (key, range_end) = match args.bool("prefix") {
         true if words.len() == 2 || !end.is_empty() => return Err(Failure::bad_args(PREFIX_WITH_END)),
