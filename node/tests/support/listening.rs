@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
@@ -22,12 +23,27 @@ pub(crate) fn quorate() -> PathBuf {
     env!("CARGO_BIN_EXE_quorate").into()
 }
 
-/// Returns Quorate's server and, if `QUORATE_ETCD` names one, etcd's.
+/// Returns Quorate's server and, if there is one, etcd 3.7. Older versions of etcd have other HTTP servers.
 pub(crate) fn programs() -> Vec<PathBuf> {
-    let etcd = real_etcd("etcd");
-    assert!(etcd.is_some() || std::env::var_os("QUORATE_CI").is_none(), "no etcd in QUORATE_ETCD");
-    [quorate()].into_iter().chain(etcd).collect()
+    [quorate()].into_iter().chain(ETCD.clone()).collect()
 }
+
+/// The etcd in `QUORATE_ETCD` if it is version 3.7. Otherwise `ci/etcd.sh` builds that version, if `QUORATE_CI` is set.
+static ETCD: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+    let is_current = |etcd: &PathBuf| {
+        Command::new(etcd)
+            .arg("--version")
+            .output()
+            .is_ok_and(|output| output.stdout.starts_with(b"etcd Version: 3.7."))
+    };
+    let build = |_| {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/etcd.sh");
+        let built = Command::new(script).args(["3.7", "etcd"]).output().unwrap();
+        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+        Path::new(String::from_utf8(built.stdout).unwrap().trim()).join("etcd")
+    };
+    real_etcd("etcd").filter(is_current).or_else(|| std::env::var_os("QUORATE_CI").map(build))
+});
 
 /// A process that serves clients. Dropping it kills it.
 pub(crate) struct Listening {
