@@ -36,9 +36,9 @@
 //! | `progress` | watchers that request it get progress notifications while nothing changes | `world/controllers.rs`, `world/final_phase.rs`, `world/external_clients.rs` |
 //! | `lock` | a lock has one holder, and an election one leader; all waiters get their turn | `check/lock.rs`, `world/contenders.rs` |
 //! | `cache` | the cache of a controller equals the store, and keeps up with it | `check/cache.rs`, `world/controllers.rs` |
-//! | `proxy` | a gRPC proxy answers its clients' watch requests in order, keeps their streams open, and caches only what it may | `check/proxy.rs`, `check/proxy/cache.rs` |
+//! | `proxy` | a gRPC proxy answers its clients' watch requests in order, keeps their streams open, and caches only what it may | `check/proxy.rs` |
 //! | `exclusion` | a diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that lost its state does not serve, and leads only if no other can | `world/lost_state.rs`, `world/divergence.rs` |
-//! | `recovery` | a member restarts, tells a damaged log from an intact one, keeps its log as long as its votes count, and stays out if that is of a former cluster | `world/actions.rs`, `world/former_member.rs`, `world/lost_state.rs`, `world/machine.rs` |
+//! | `recovery` | a member restarts, tells a damaged log from an intact one, keeps its log as long as its votes count, and stays out if that is of a former cluster | `world/actions.rs`, `world/former_member.rs`, `world/lost_state.rs`, `world/machine.rs`, `world/old_images.rs` |
 //! | `served` | a member never serves an older state than it has served before, across restarts and lost disks | `check/restart.rs` |
 //! | `published` | a member reports ready only once its name and client URLs are published | `check/restart.rs` |
 //! | `session` | a member accepts the token of every login that was sent after its start | `check/restart.rs` |

@@ -28,6 +28,9 @@ use crate::time::{MILLI, Nanos};
 use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
+/// The start that only the member's name and peer URLs show to be wrong.
+const ON_OTHER_DISKS: &str = "on another member's disks";
+
 /// A copy of a machine's disks.
 pub(super) struct Image {
     log: SimDisk,
@@ -174,8 +177,8 @@ impl World {
             starts.push(("on another member's log", other.disk.copy(), own.backends.copy()));
             starts.push(("on another member's state", own.disk.copy(), other.backends.copy()));
             // Under churn, the recorded peer URLs may differ from those that a machine is started with.
-            if self.setup.churn.is_none() {
-                starts.push(("on another member's disks", other.disk.copy(), other.backends.copy()));
+            if self.setup.churn.is_none() && self.have_same_log() {
+                starts.push((ON_OTHER_DISKS, other.disk.copy(), other.backends.copy()));
             }
         }
         if own.disk.durable_log().start() > LogIndex(0) && members.len() == 1 {
@@ -209,9 +212,12 @@ impl World {
             policies: &self.setup.policies,
             now: Instant(0),
         };
+        let name = &machine.process.as_ref().expect("it runs").own_record().name;
         let before = image.state.inventory();
         for _ in 0..2 {
             let problem = match Process::start(&start, &image.log, &image.state, rng) {
+                // Under a new name, this start looks like the owner of the disks after a move.
+                Ok(started) if how == ON_OTHER_DISKS && started.own_record().name != *name => return Ok(()),
                 Ok(_) => "starts".to_owned(),
                 Err(error) if error.conflict().is_none() => format!("fails with {error:?}"),
                 Err(_) if image.state.inventory() != before => "changes its state and refuses to start".to_owned(),
