@@ -22,7 +22,7 @@ use crate::lifecycle::{Gate, Lifecycle, START_READ};
 pub enum Event {
     /// A peer's frame arrived, late, twice or out of order.
     Frame(NodeId, Bytes),
-    /// A client's request. Its answer comes in [`Effects::responses`]. The ID `u64::MAX` is reserved for the driver.
+    /// A client's request. Its answer comes in [`Effects::responses`]. IDs from 2^63 on are reserved for the driver.
     Request(RequestId, Request),
     /// Anything else, such as what the log writer and the applier report.
     Input(replica::Input),
@@ -81,13 +81,15 @@ pub struct Driver {
     lifecycle: Lifecycle,
     outputs: Vec<replica::Output>,
     requests: Vec<(RequestId, Request)>,
+    /// The number of read index requests that the start has made.
+    start_reads: u64,
 }
 
 impl Driver {
     /// Drives `replica`.
     #[must_use]
     pub fn new(replica: Replica) -> Self {
-        Self { lifecycle: Lifecycle::new(&replica), replica, outputs: Vec::new(), requests: Vec::new() }
+        Self { lifecycle: Lifecycle::new(&replica), replica, outputs: Vec::new(), requests: Vec::new(), start_reads: 0 }
     }
 
     /// [`quorate_core::raft::Raft::reseed`]
@@ -146,7 +148,8 @@ impl Driver {
             }
         }
         if self.lifecycle.begin_read(now) {
-            self.requests.push((START_READ, Request::ReadIndex));
+            self.requests.push((RequestId(START_READ.0 + self.start_reads), Request::ReadIndex));
+            self.start_reads += 1;
         }
         if !self.requests.is_empty() {
             let requests = std::mem::take(&mut self.requests);
@@ -165,7 +168,7 @@ impl Driver {
     fn collect_outputs(&mut self, now: Instant, effects: &mut Effects) {
         for output in self.outputs.drain(..) {
             match output {
-                replica::Output::Respond { id: START_READ, result } => {
+                replica::Output::Respond { id, result } if id >= START_READ => {
                     self.lifecycle.read_answered(now, result.map(drop), &self.replica);
                 }
                 replica::Output::Excluded => {

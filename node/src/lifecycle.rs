@@ -29,8 +29,9 @@ mod tests;
 use gate::Leadership;
 pub use gate::{Admission, Gate, Phase, StreamKind};
 
-/// The ID of the read index request of a starting member. Requests of clients count up from 1.
-pub(crate) const START_READ: RequestId = RequestId(u64::MAX);
+/// The read index requests of a starting member count up from this ID, and those of clients from 1. Each attempt needs a
+/// new ID, because the replica would otherwise keep the attempts that timed out.
+pub(crate) const START_READ: RequestId = RequestId(1 << 63);
 
 /// The time between GOAWAY and the end of the streams. A client must see GOAWAY first, or it would open its streams
 /// again on the same connection, with a token that this process is about to forget.
@@ -139,18 +140,18 @@ impl Lifecycle {
         step.min(self.leadership_due)
     }
 
-    /// Whether the read index request [`START_READ`] is outstanding.
+    /// Whether a read index request of the start is outstanding.
     pub(crate) fn is_reading(&self) -> bool {
         self.step == Step::CatchingUp { ask_at: None }
     }
 
-    /// Returns whether the driver has to request a read index now, under the ID [`START_READ`].
+    /// Returns whether the driver has to request a read index now, under a new ID from [`START_READ`] on.
     pub(crate) fn begin_read(&mut self, now: Instant) -> bool {
         let Step::CatchingUp { ask_at } = &mut self.step else { return false };
         ask_at.take_if(|at| now >= *at).is_some()
     }
 
-    /// Takes the answer to [`START_READ`].
+    /// Takes the answer to the read index request of the start.
     pub(crate) fn read_answered(&mut self, now: Instant, answer: Result<(), Error>, replica: &Replica) {
         if !self.is_reading() {
             return;
