@@ -138,14 +138,17 @@ async fn requests_may_arrive_in_small_and_empty_frames() {
             prost::encoding::encode_varint(KEY_BYTES as u64, &mut range);
             range.extend([b'l'; KEY_BYTES]);
             let mut burst = [open(1, RANGE), open(3, RANGE), frame(DATA, 0, 1, &[]).repeat(500)].concat();
-            for byte in &message(1, 0, &range)[9..] {
+            // The last byte is withheld, because etcd would answer both requests at once and in any order.
+            let request = message(1, 0, &range);
+            let (last, bytes) = request[9..].split_last().unwrap();
+            for byte in bytes {
                 burst.extend([1, 3].into_iter().flat_map(|stream| frame(DATA, 0, stream, &[*byte])));
             }
             server.signal(Signal::STOP);
             client.send(burst);
             server.signal(Signal::CONT);
             for stream in [1, 3] {
-                client.send(frame(DATA, END_STREAM, stream, &[]));
+                client.send(frame(DATA, END_STREAM, stream, &[*last]));
                 assert_eq!(client.response(stream).await.map(|data| has_value(&data)), Ok(true), "{}", server.name);
             }
         }
