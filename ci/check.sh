@@ -29,8 +29,8 @@ if [ "${QUORATE_CI:-}" = 1 ] && ! command -v shellcheck >/dev/null; then
   apt-get update -qq && apt-get install -y -qq shellcheck
 fi
 shellcheck ci/{etcd,etcd-flags,kubeadm,nss,sim-coverage,sim-coverage/rustc,takeover}.sh
-[ -z "$(gofmt -l tls/testdata/reference)" ] || { echo "tls/testdata/reference is not formatted: run gofmt"; exit 1; }
-CGO_ENABLED=0 go vet -C tls/testdata/reference .
+[ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
+CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
 
 step "files of tests"
 # Each is a module of its package's test program, or a program itself: one that is neither would never run.
@@ -48,7 +48,7 @@ RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --no-deps --locked
 
 step "paths in the manual"
 # Each must exist: paths from the top of the repository, wherever they stand, and links, which begin at their page.
-folders='core|node|tls|cli|jepsen|sim|fuzz|ci|docs|\.ci|\.cargo|\.github'
+folders='core|node|cli|jepsen|sim|fuzz|ci|docs|\.ci|\.cargo|\.github'
 missing=$(for page in README.md ARCHITECTURE.md SECURITY.md docs/*.md; do
   {
     grep -oE "(^|[^[:alnum:]_./-])($folders)/[[:alnum:]_./*-]*[[:alnum:]_*/]" "$page" | sed 's/^[^[:alnum:].]//' || true

@@ -1,4 +1,4 @@
-//! The body of target `certificate`. `tls/tests/fuzz_corpus.rs` includes this file, as core's test does with `lib.rs`.
+//! The body of target `certificate`. `node/tls/tests/fuzz_corpus.rs` includes this file, as core's test does with `lib.rs`.
 
 /// `bytes` are certificates, one behind the other: a client shows all but the last, which is trusted. Whatever they are,
 /// the client is accepted or refused; and never if nothing is trusted.

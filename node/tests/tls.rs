@@ -281,7 +281,7 @@ async fn a_member_joins_by_mutual_tls() {
 async fn a_certificate_of_version_1_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tls/testdata");
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tls/testdata");
     let server = Files { trusted_ca: Some(data.join("version1-ca.pem")), ..ours.sign("server", |_| {}) };
     let mut node = cluster_of(folder.path(), 1, "http", &flags("", &server, true)).remove(0);
     node.flag("--listen-client-urls", &format!("https://127.0.0.1:{}", node.client_port));

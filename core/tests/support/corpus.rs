@@ -1,11 +1,13 @@
 //! The committed inputs of the fuzz targets.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Every input of `target`; `made` are those that its test makes itself, and writes with `UPDATE=1`.
 pub(crate) fn corpus(target: &str, made: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
+    // Packages at different depths include this file.
+    let mut candidates = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|parent| parent.join("fuzz/corpus"));
+    let folder = candidates.find(|path| path.is_dir()).expect("the repository has fuzz/corpus").join(target);
     if std::env::var_os("UPDATE").is_some() {
         fs::create_dir_all(&folder).unwrap();
         for (number, bytes) in made.iter().enumerate() {

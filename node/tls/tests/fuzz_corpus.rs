@@ -3,9 +3,9 @@
 //! `UPDATE=1 cargo test` writes the inputs that are made here (`made-*`); those that fuzzing found stay.
 
 #[allow(unreachable_pub)] // a program's module over there
-#[path = "../../fuzz/src/certificate.rs"]
+#[path = "../../../fuzz/src/certificate.rs"]
 mod fuzz;
-#[path = "../../core/tests/support/corpus.rs"]
+#[path = "../../../core/tests/support/corpus.rs"]
 mod support;
 
 use quorate_core::rng::Rng;
