@@ -49,7 +49,7 @@ RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --no-deps --locked
 step "paths in the manual"
 # Each must exist: paths from the top of the repository, wherever they stand, and links, which begin at their page.
 folders='core|node|cli|jepsen|sim|fuzz|ci|docs|\.ci|\.cargo|\.github'
-missing=$(for page in README.md ARCHITECTURE.md SECURITY.md docs/*.md; do
+missing=$(for page in README.md ARCHITECTURE.md SECURITY.md docs/*/*.md; do
   {
     grep -oE "(^|[^[:alnum:]_./-])($folders)/[[:alnum:]_./*-]*[[:alnum:]_*/]" "$page" | sed 's/^[^[:alnum:].]//' || true
     grep -oE '\]\([^):#]+[)#]' "$page" | sed "s|^..|$(dirname "$page")/|; s/.\$//" || true

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows the kubeadm recipe of docs/kubernetes.md with the real kubeadm.
+# Follows the kubeadm recipe of docs/guides/kubernetes.md with the real kubeadm.
 #   ci/kubeadm.sh          a new member, and a member that takes over from etcd
 #   ci/kubeadm.sh --full   also runs kube-apiserver, joins a second control-plane node and removes it again
 # Variables:
@@ -150,7 +150,7 @@ ctl() {
 }
 
 # The configuration is the one in the manual.
-cluster="$(sed -n '/^apiVersion: kubeadm/,/^```/p' docs/kubernetes.md | sed '$d')
+cluster="$(sed -n '/^apiVersion: kubeadm/,/^```/p' docs/guides/kubernetes.md | sed '$d')
 kubernetesVersion: $(kubeadm version --output short | grep -oE '^v[0-9.]+')
 controlPlaneEndpoint: 10.0.0.1:6443"
 user=$(sed -n 's/^USER //p' node/deploy/Dockerfile)
@@ -165,7 +165,7 @@ start 1 etcd quorate
 probes 1 etcd
 ctl 1 put greeting quorate >/dev/null || fail "the API server's certificate cannot write"
 name=$(query 1 etcd '{.spec.containers[0].image}')
-grep -qF "docker push $name" docs/kubernetes.md || fail "kubeadm pulls $name, which the manual does not push"
+grep -qF "docker push $name" docs/guides/kubernetes.md || fail "kubeadm pulls $name, which the manual does not push"
 minor=$("$server" --version | sed -n 's/^etcd Version: \([0-9]*\.[0-9]*\)\..*/\1/p')
 [[ ${name##*:} =~ ^$minor\.[0-9]+-quorate$ ]] || fail "the tag of $name is not a version of etcd $minor"
 echo "ok: a new member from kubeadm $(kubeadm version --output short) passes its probes and serves"

@@ -15,7 +15,7 @@ part() {
 # Runs the manual's example of a planted mistake: its seed must still fail, and the story and the page must be written.
 documented_example() {
   local command status=0 out=${CARGO_TARGET_DIR:-target}
-  command=$(sed -n 's/^\(cargo run .* --mutant .*\) --shrink story \(.*\) --report run.html$/\1 \2/p' docs/simulator.md)
+  command=$(sed -n 's/^\(cargo run .* --mutant .*\) --shrink story \(.*\) --report run.html$/\1 \2/p' docs/guides/simulator.md)
   # shellcheck disable=SC2086
   $command --shrink "$out/story" --report "$out/run.html" || status=$?
   [ "$status" -eq 1 ] && [ -s "$out/story" ] && [ -s "$out/run.html" ]

@@ -1,5 +1,5 @@
 # What kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Quorate's image: the same flags, paths and probes. Replace
-# the name and the address by the machine's. How to change a cluster: docs/kubernetes.md.
+# the name and the address by the machine's. How to change a cluster: docs/guides/kubernetes.md.
 apiVersion: v1
 kind: Pod
 metadata:

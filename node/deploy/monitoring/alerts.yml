@@ -1,5 +1,5 @@
 # Alerts for a Quorate or etcd cluster that is scraped as one job whose name contains quorate or etcd.
-# docs/monitoring.md says what to do about each. alerts_test.yml tests them: promtool test rules alerts_test.yml
+# docs/operations/monitoring.md says what to do about each. alerts_test.yml tests them: promtool test rules alerts_test.yml
 groups:
   - name: quorate
     rules:

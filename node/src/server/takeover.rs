@@ -118,7 +118,8 @@ const LOG_FILE_BYTES_MAX: u64 = 2 << 30;
 /// The longest snapshot file (`*.snap`). Without keys of API version 2 it holds only the members, in a few kB.
 const SNAPSHOT_FILE_BYTES_MAX: u64 = 256 << 20;
 
-const MARK_TEXT: &str = "Quorate has taken over this data directory of etcd. docs/migration.md says how to go back.\n";
+const MARK_TEXT: &str =
+    "Quorate has taken over this data directory of etcd. docs/guides/migration.md says how to go back.\n";
 
 /// Whether the data directory at `path` is etcd's.
 #[must_use]

@@ -278,7 +278,7 @@ Clustering:
   --initial-cluster-state 'new'
     'new' to found the cluster, 'existing' to join it.
   --initial-cluster-majority 'false'
-    Begin a new cluster as soon as a majority of its members has started. Read about the risk in docs/operations.md.
+    Begin a new cluster as soon as a majority of its members has started. Read about the risk in docs/operations/cluster.md.
   --force-new-cluster 'false'
     Go on alone with the data of this member, as a cluster of one. Unsafe while other members run.
   --initial-cluster-token 'etcd-cluster'
