@@ -18,25 +18,35 @@ extern crate std;
 #[macro_use]
 mod macros;
 
+#[cfg(not(feature = "mutants"))]
 pub mod auth;
 pub mod blob;
 pub mod command;
 pub mod entry;
 pub mod error;
+#[cfg(not(feature = "mutants"))]
 pub mod format;
 pub mod mutant;
 pub mod parallel;
+#[cfg(not(feature = "mutants"))]
 pub mod raft;
 pub mod reach;
+#[cfg(not(feature = "mutants"))]
 pub mod replica;
 pub mod request;
 pub mod rng;
 pub mod rows;
+#[cfg(not(feature = "mutants"))]
 pub mod store;
 pub mod time;
 mod tree;
 pub mod types;
+#[cfg(not(feature = "mutants"))]
 pub mod watch;
+
+// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
 pub use blob::Blob;
 pub use time::Instant;
