@@ -12,7 +12,6 @@ use crate::auth::Author;
 use crate::command::{Command, Outcome};
 use crate::entry::{Entry, Record, Recovered};
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
 use crate::store::{Applied, LeaseRecord, Members};
@@ -629,7 +628,6 @@ impl Replica {
                 raft::Output::Persist { write, records } => out.push(Output::Persist { write, records }),
                 raft::Output::Commit { entries } => out.push(Output::Apply { entries }),
                 raft::Output::Restore { index, generation } => out.push(Output::Restore { index, generation }),
-                raft::Output::DiscardSnapshot { .. } if mutant::is_on(Mutant::KeepDiscardedSnapshot) => {}
                 raft::Output::DiscardSnapshot { .. } => self.abandon_snapshot(out),
                 raft::Output::ReadReady { read, index } => self.read_ready(read, index, out),
                 raft::Output::ReadLost { read } => self.read_lost(read, out),
@@ -651,9 +649,6 @@ impl Replica {
         if before.leader != status.leader || before.term != status.term {
             if before.leader.is_some() && status.leader != before.leader {
                 self.waiting.leader_lost(self.now);
-                if mutant::is_on(Mutant::RefusePendingProposals) {
-                    out.extend(self.waiting.remove_all().into_iter().map(|id| refusal(id, Error::TooManyRequests)));
-                }
             }
             self.resubmit_requests();
             if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
@@ -685,7 +680,7 @@ impl Replica {
         for change in &applied.leases {
             self.lease_changed(change, out);
         }
-        if self.leads() && (applied.term == self.status.term || mutant::is_on(Mutant::StartLeaseTimersEarly)) {
+        if self.leads() && applied.term == self.status.term {
             self.leases.promote(self.now);
         }
         self.membership.entry_applied(applied.term);
@@ -704,16 +699,10 @@ impl Replica {
     fn restored(&mut self, index: LogIndex, leases: &[LeaseRecord], members: Arc<Members>, out: &mut Vec<Output>) {
         assert!(index >= self.applied, "restored {index} after {}", self.applied);
         self.applied = index;
-        if !mutant::is_on(Mutant::KeepLeaseTimersOnRestore) {
-            self.leases.restore(leases);
-        }
-        let members =
-            if mutant::is_on(Mutant::IgnoreRestoredMembers) { self.membership.records.clone() } else { members };
+        self.leases.restore(leases);
         self.members_changed(members, out);
         self.snapshot_installed(index, out);
-        if !mutant::is_on(Mutant::StrandReadsOnRestore) {
-            self.serve_reads(out);
-        }
+        self.serve_reads(out);
         self.consensus(raft::Input::Applied { index, durable: index }, out);
     }
 

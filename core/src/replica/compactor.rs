@@ -8,7 +8,6 @@ use core::time::Duration;
 
 use super::{Output, Replica};
 use crate::command::Command;
-use crate::mutant::{self, Mutant};
 use crate::{Instant, Revision};
 
 /// How much history is kept.
@@ -80,15 +79,11 @@ impl Compactor {
                 let interval = (at_most / SAMPLES).max(SAMPLE_INTERVAL_MIN);
                 self.tick = Some(now + interval);
                 let kept = 1 + usize::try_from(period.as_nanos() / interval.as_nanos()).unwrap_or(usize::MAX - 1);
-                if leads || !mutant::is_on(Mutant::SampleRevisionsAsLeaderOnly) {
-                    self.samples.push_back(revision);
-                }
+                self.samples.push_back(revision);
                 if self.samples.len() > kept {
                     self.samples.pop_front();
                 }
                 let wait = if self.is_running { at_most } else { period };
-                let wait =
-                    if !self.is_running && mutant::is_on(Mutant::CompactBeforeFirstPeriod) { interval } else { wait };
                 oldest.filter(|oldest| now.since(self.since) >= wait && *oldest != self.last)
             }
             AutoCompaction::Revisions { keep, interval } => {
@@ -96,7 +91,6 @@ impl Compactor {
                 Some(Revision(revision.0.saturating_sub(keep))).filter(|at| at.0 > 0 && *at != self.last)
             }
         };
-        let due = if mutant::is_on(Mutant::AutoCompactEverything) { due.and(Some(revision)) } else { due };
         due.filter(|_| leads && !is_first)
     }
 

@@ -41,7 +41,6 @@ use super::{Output, PeerMessage, Replica, raft, refusal};
 use crate::command::Command;
 use crate::entry::RecoveryState;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{Alarm, AlarmKind};
 use crate::{Incarnation, Instant, LogIndex, NodeId};
 
@@ -113,7 +112,6 @@ impl Exclusion {
     /// This member has its log, and not its state.
     pub(super) fn state_lost(&mut self) {
         (self.is_diverged, self.is_damaged) = (true, true);
-        self.is_diverged &= !mutant::is_on(Mutant::ServeWithoutState);
     }
 }
 
@@ -179,7 +177,7 @@ impl Replica {
         self.exclusion.is_damaged = false;
         self.raft.set_state_damaged(false);
         self.alarms_changed(alarms);
-        if !mutant::is_on(Mutant::StayDivergedAfterRestore) && core::mem::take(&mut self.exclusion.is_diverged) {
+        if core::mem::take(&mut self.exclusion.is_diverged) {
             out.push(Output::Repaired);
         }
     }
@@ -321,20 +319,16 @@ impl Replica {
     fn next_action(&self) -> Option<Action> {
         let incarnation = self.raft.identity().incarnation;
         let exclusions = self.exclusion.alarms.iter().filter(|alarm| alarm.excluded().is_some());
-        let own = exclusions.clone().filter(|alarm| alarm.member == self.member);
+        let mut own = exclusions.clone().filter(|alarm| alarm.member == self.member);
         if own.clone().any(|alarm| *alarm == Alarm::excluding(self.member, incarnation)) {
             return Some(Action::Stop);
         }
         if self.status.recovery_state != RecoveryState::Normal || self.status.leader.is_none() {
             return None;
         }
-        if mutant::is_on(Mutant::LeadWithoutState) && self.exclusion.is_state_lost() {
-            return None;
-        }
         if self.exclusion.is_diverged {
             return self.leads().then_some(Action::StepDown);
         }
-        let mut own = own.filter(|_| !mutant::is_on(Mutant::KeepExclusionAlarm));
         if let Some(&former) = own.next() {
             return Some(Action::Propose(Command::ClearAlarm(former)));
         }
@@ -396,10 +390,6 @@ impl Replica {
     /// Whether the incarnation that `alarm` names may be excluded: no other one is, and the others are a quorum, as
     /// answers to heartbeat round `since` and later ones show.
     fn may_exclude(&self, alarm: Alarm, since: u64) -> bool {
-        if mutant::is_on(Mutant::ExcludeWithoutQuorum) {
-            return self.leads() && !self.exclusion.alarms.contains(&alarm);
-        }
-        let since = if mutant::is_on(Mutant::ExcludeOnStaleContact) { 0 } else { since };
         let is_in_the_way = |on: &Alarm| on.excluded().is_some() && (on.member != alarm.member || *on == alarm);
         let is_only_one = self.exclusion.proposed.is_none() && !self.exclusion.alarms.iter().any(is_in_the_way);
         is_only_one && self.has_applied_own_term() && self.raft.has_quorum_without(alarm.member, since)

@@ -11,7 +11,6 @@ use super::{Output, Replica};
 use crate::command::{Command, Envelope};
 use crate::error::Error;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::{Blob, FeatureLevel, Term};
 
 /// The level from which on members know [`super::PeerMessage::FollowersReadIndex`].
@@ -67,7 +66,6 @@ impl Replica {
             return;
         }
         let supported = self.raft.feature_level_supported_by_all();
-        let supported = if mutant::is_on(Mutant::RaiseUnsupportedLevel) { Some(own) } else { supported };
         let Some(level) = supported.filter(|level| *level > self.level.active) else { return };
         let is_proposed = self.level.proposed.is_some_and(|(at, proposed)| at == term && proposed >= level);
         if !is_proposed && self.propose_here(Command::RaiseFeatureLevel(level), out) {

@@ -9,7 +9,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{LeaderReply, LeaderRequest, Output, PeerMessage, Replica, Response};
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
 
 /// Who waits for the reply to a [`LeaderRequest`].
@@ -64,9 +63,6 @@ impl LeaderRequests {
 impl Replica {
     /// A client or another member asks what only the leader can answer.
     pub(super) fn on_leader_request(&mut self, requester: Requester, request: LeaderRequest, out: &mut Vec<Output>) {
-        if self.leads() && mutant::is_on(Mutant::RenewWithoutQuorum) {
-            return self.answer_leader_request(requester, request, out);
-        }
         match requester {
             _ if self.leads() => self.reads.queue_leader_request(requester, request),
             Requester::Client(id) => {
@@ -152,9 +148,6 @@ impl Replica {
             return;
         }
         let id = RequestId(request_id);
-        if mutant::is_on(Mutant::DropDeclinedRequest) && reply.is_none() {
-            self.leader_requests.forget(id);
-        }
         // If that member does not lead, the request stays and is sent again when its time comes.
         let Some(reply) = reply else { return };
         if self.leader_requests.forwarded.remove(&id).is_none() {
@@ -162,7 +155,6 @@ impl Replica {
         }
         match reply {
             LeaderReply::TimeToLive { left, index } => {
-                let index = if mutant::is_on(Mutant::TellLeaseBeforeApplied) { LogIndex(0) } else { index };
                 self.leader_requests.unapplied.entry(index).or_default().push((id, Response::TimeToLive(left)));
                 self.respond_applied(out);
             }
@@ -191,7 +183,7 @@ impl Replica {
         if self.leader_requests.forwarded.is_empty() || self.now < self.leader_requests.retry {
             return;
         }
-        if self.leads() && !mutant::is_on(Mutant::StrandForwardedRequests) {
+        if self.leads() {
             for (id, forwarded) in core::mem::take(&mut self.leader_requests.forwarded) {
                 self.reads.queue_leader_request(Requester::Client(id), forwarded.request);
             }

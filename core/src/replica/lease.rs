@@ -9,9 +9,8 @@ use super::{Config, LeaderReply, LeaderRequest, Output, Replica};
 use crate::command::{Command, Envelope};
 use crate::entry::Payload;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::store::{LeaseChange, LeaseRecord};
-use crate::{Blob, Instant, LeaseId, LogIndex, Ttl};
+use crate::{Blob, Instant, LeaseId, LogIndex};
 
 /// Leases in one proposal of expiry or checkpoints.
 const LEASES_PER_PROPOSAL: usize = 1000;
@@ -83,7 +82,6 @@ impl Replica {
             Renewal::Renewed { clear_checkpoint: true, .. } => return add(&mut self.leases.to_clear, id, requester),
             Renewal::Expired => return add(&mut self.leases.revoking, id, requester),
             Renewal::NotLeading => return self.decline(requester, LeaderRequest::KeepAlive(id), out),
-            Renewal::Unknown if mutant::is_on(Mutant::RenewMissingLease) => Some(Ttl(10)),
             Renewal::Unknown => None,
         };
         self.reply(requester, LeaderReply::KeptAlive(ttl), out);
@@ -106,10 +104,6 @@ impl Replica {
             let clear = renewed.keys().map(|&id| (id, None)).collect();
             let is_proposed = self.leads() && self.propose_here(Command::LeaseCheckpoint(clear), out);
             for (id, requester) in each(renewed) {
-                if is_proposed && mutant::is_on(Mutant::RenewBeforeCheckpointClears) {
-                    self.reply(requester, LeaderReply::KeptAlive(self.leases.expiry.granted_ttl(id)), out);
-                    continue;
-                }
                 if is_proposed {
                     add(&mut self.leases.clearing, id, requester);
                 } else {
@@ -155,8 +149,7 @@ impl Replica {
             let (postponed, expired): (Vec<_>, Vec<_>) = expired.into_iter().partition(|id| revoked.contains(id));
             reach!(ExpiryBehindRevocation if !postponed.is_empty());
             self.leases.expiry.retry_expired(&postponed, retry);
-            let is_refused = !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out);
-            if is_refused && !mutant::is_on(Mutant::DropRefusedExpiry) {
+            if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
                 self.leases.expiry.retry_expired(&expired, retry);
             }
             let checkpoints = self.leases.expiry.take_checkpoints(self.now, LEASES_PER_PROPOSAL);
@@ -171,10 +164,6 @@ impl Replica {
             let revoking = core::mem::take(&mut self.leases.revoking);
             let clearing = core::mem::take(&mut self.leases.clearing);
             for (id, requester) in each(revoking).chain(each(clearing)) {
-                if mutant::is_on(Mutant::DenyUnfinishedRenewals) {
-                    self.reply(requester, LeaderReply::KeptAlive(None), out);
-                    continue;
-                }
                 self.decline(requester, LeaderRequest::KeepAlive(id), out);
             }
         }
@@ -183,9 +172,6 @@ impl Replica {
     /// The leases that clients revoke by commands which are not applied yet, and come before whatever this leader proposes
     /// now. Their IDs may be granted again in between, and the timers of the old lease must not end the new one.
     fn pending_revocations(&mut self) -> BTreeSet<LeaseId> {
-        if mutant::is_on(Mutant::ExpireRevokedLease) {
-            return BTreeSet::new();
-        }
         let Leases { revocations, searched, .. } = &mut self.leases;
         revocations.retain(|_, index| *index > self.applied);
         *searched = self.applied.max(*searched);

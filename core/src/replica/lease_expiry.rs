@@ -14,7 +14,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::mutant::{self, Mutant};
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId, Ttl};
 
@@ -139,10 +138,9 @@ impl LeaseExpiry {
         for (&id, timer) in &mut self.leases {
             reach!(LeaseResumed if timer.checkpointed.is_some());
             let remaining = timer.checkpointed.unwrap_or(timer.ttl);
-            let remaining = if mutant::is_on(Mutant::IgnoreLeaseCheckpoints) { timer.ttl } else { remaining };
-            let expiry = now + self.config.grace + span(remaining);
-            let expiry = if mutant::is_on(Mutant::KeepOldLeaseExpiry) { expiry.min(timer.expiry) } else { expiry };
-            (timer.expiry, timer.is_revoking, timer.checkpoints_pending) = (expiry, false, 0);
+            timer.expiry = now + self.config.grace + span(remaining);
+            timer.is_revoking = false;
+            timer.checkpoints_pending = 0;
             timer.checkpoint = now + self.config.checkpoint_interval;
             expiries.push((timer.expiry, id));
             if span(timer.ttl) > self.config.checkpoint_interval {
@@ -181,12 +179,9 @@ impl LeaseExpiry {
             return Renewal::Expired;
         }
         let clear_checkpoint = timer.checkpointed.is_some() || timer.checkpoints_pending > 0;
-        let clear_checkpoint = clear_checkpoint && !mutant::is_on(Mutant::KeepCheckpointOnRenewal);
         let renewed = Renewal::Renewed { ttl: timer.ttl, clear_checkpoint };
         self.stop(id);
-        if !(clear_checkpoint && mutant::is_on(Mutant::StopClockOnRenewal)) {
-            self.start(now, id);
-        }
+        self.start(now, id);
         self.check();
         renewed
     }
@@ -194,20 +189,13 @@ impl LeaseExpiry {
     /// The TTL as granted; `None` if there is no such lease.
     #[must_use]
     pub fn granted_ttl(&self, id: LeaseId) -> Option<Ttl> {
-        let timer = self.leases.get(&id)?;
-        if mutant::is_on(Mutant::GrantCheckpointedTtl) {
-            return timer.checkpointed.or(Some(timer.ttl));
-        }
-        Some(timer.ttl)
+        self.leases.get(&id).map(|timer| timer.ttl)
     }
 
     /// Whole seconds left, rounded down; 0 once expired. `None` if there is no such lease or this member does not lead.
     #[must_use]
     pub fn remaining_ttl(&self, now: Instant, id: LeaseId) -> Option<Ttl> {
         let timer = self.leases.get(&id).filter(|_| self.is_leading)?;
-        if mutant::is_on(Mutant::FreezeRemainingTtl) && timer.expiry > now {
-            return timer.checkpointed.or(Some(timer.ttl));
-        }
         Some(Ttl(i64::try_from(timer.expiry.since(now).as_secs()).unwrap_or(i64::MAX)))
     }
 

@@ -15,7 +15,6 @@ use super::{LeaderRequest, MembersReport, Output, PeerMessage, Replica, Response
 use crate::auth::Author;
 use crate::command::{Command, Outcome};
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{Member, MemberChange};
 use crate::store::Members;
 use crate::{Instant, NodeId, RequestId, Term};
@@ -167,9 +166,8 @@ impl Replica {
         if records.removed().len() == removed.len() {
             return;
         }
-        let gone = records.removed().filter(|id| !removed.contains(id) && self.is_gone(*id));
-        let gone = gone.filter(|id| *id == self.member || !mutant::is_on(Mutant::AcceptRemovedMember));
-        for id in gone.collect::<Vec<_>>() {
+        let gone: Vec<NodeId> = records.removed().filter(|id| !removed.contains(id) && self.is_gone(*id)).collect();
+        for id in gone {
             self.membership.removed.insert(id);
             out.push(Output::MemberRemoved(id));
             if id == self.member {

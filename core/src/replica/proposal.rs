@@ -12,7 +12,6 @@ use crate::auth::Author;
 use crate::command::{Command, Envelope, Origin};
 use crate::error::Error;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::request::Lease;
 use crate::rng::Rng;
 use crate::{Blob, Incarnation, Instant, LeaseId, NodeId, RequestId, Ttl};
@@ -121,11 +120,7 @@ impl Proposals {
     fn encode(&mut self, author: Author, command: Command) -> (u64, Blob) {
         self.sequence += 1;
         let origin = Origin { member: self.member, incarnation: self.boot_id, sequence: self.sequence };
-        let mut envelope = Envelope { origin, command, author };
-        if mutant::is_on(Mutant::ExpireAsNobody) && matches!(envelope.command, Command::LeaseExpire(_)) {
-            envelope.author = Author::Nobody;
-        }
-        (self.sequence, codec::encode(&envelope))
+        (self.sequence, codec::encode(&Envelope { origin, command, author }))
     }
 
     /// Proposes something that this member itself wants, through whichever member leads. Nobody waits for the result.
@@ -151,9 +146,7 @@ impl Proposals {
 
     /// The request that `origin` answers, if it is one of this process's and still waited for.
     pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
-        let is_of_other_boot =
-            origin.incarnation != self.boot_id && !mutant::is_on(Mutant::AnswerWithResultOfFormerBoot);
-        if origin.member != self.member || is_of_other_boot {
+        if origin.member != self.member || origin.incarnation != self.boot_id {
             return None;
         }
         let (id, command) = self.waiting.remove(&origin.sequence)?;
@@ -165,9 +158,7 @@ impl Proposals {
     /// A client's request timed out: it is not proposed any more.
     pub(super) fn forget(&mut self, id: RequestId) {
         let Some(sequence) = self.sequences.remove(&id) else { return };
-        if !mutant::is_on(Mutant::RetryTimedOutProposals)
-            && let Some((_, command)) = self.waiting.remove(&sequence)
-        {
+        if let Some((_, command)) = self.waiting.remove(&sequence) {
             self.waiting_bytes -= command.len() as u64;
         }
         if !self.held.is_empty() {

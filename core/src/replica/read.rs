@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use super::leader_request::Requester;
 use super::{Config, LeaderRequest, Output, PeerMessage, Replica, Response, raft};
 use crate::entry::RecoveryState;
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
 
 /// Who waits until a read is linearizable here.
@@ -49,11 +48,6 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn queue(&mut self, id: RequestId) {
-        if mutant::is_on(Mutant::JoinOutstandingRead)
-            && let Some((_, _, waiters)) = &mut self.outstanding
-        {
-            return waiters.push(Waiter::Client(id));
-        }
         self.queued.push(Waiter::Client(id));
     }
 
@@ -74,7 +68,7 @@ impl Reads {
     /// one leads.
     pub(super) fn forget_one(&mut self, is_leading: bool, is_waiting: impl Fn(RequestId) -> bool) {
         self.timed_out += 1;
-        if self.timed_out * 2 < self.len() || mutant::is_on(Mutant::KeepTimedOutReads) {
+        if self.timed_out * 2 < self.len() {
             return;
         }
         self.timed_out = 0;
@@ -158,9 +152,6 @@ impl Replica {
         if self.now >= self.reads.deadline(&self.config) {
             reach!(ReadIndexResent);
             self.reads.requeue_outstanding();
-            if mutant::is_on(Mutant::ReuseReadRequestId) {
-                self.reads.last_id -= 1;
-            }
         }
     }
 
@@ -194,7 +185,7 @@ impl Replica {
         index: Option<LogIndex>,
         out: &mut Vec<Output>,
     ) {
-        if boot_id != self.config.boot_id && !mutant::is_on(Mutant::AcceptReadOfFormerBoot) {
+        if boot_id != self.config.boot_id {
             reach!(ReadIndexOfFormerBoot);
             return;
         }
@@ -247,9 +238,7 @@ impl Replica {
     /// Serves every confirmed read whose index is applied.
     pub(super) fn serve_reads(&mut self, out: &mut Vec<Output>) {
         while let Some(first) = self.reads.confirmed.first_entry() {
-            let is_applied = *first.key() <= self.applied;
-            let is_applied = is_applied || mutant::is_on(Mutant::ReadBeforeApplied);
-            if !is_applied {
+            if *first.key() > self.applied {
                 reach!(ReadWaitsForApply);
                 return;
             }

@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use super::{Output, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
 use crate::entry::{Configuration, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{Blob, Generation, Instant, LogIndex, NodeId, Term};
 
 /// A chunk that is not acknowledged is sent again after this.
@@ -66,8 +65,12 @@ pub(super) struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     pub(super) fn deadline(&self) -> Instant {
-        let is_waiting = self.storing.is_none() && !self.is_complete;
-        if is_waiting { self.heard + RECEIVE_TIMEOUT } else { Instant::FAR }
+        if self.is_busy() { Instant::FAR } else { self.heard + RECEIVE_TIMEOUT }
+    }
+
+    /// Returns whether a chunk is being stored or the snapshot is being installed. A busy receiver accepts no chunks.
+    fn is_busy(&self) -> bool {
+        self.storing.is_some() || self.is_complete
     }
 }
 
@@ -142,7 +145,7 @@ impl Replica {
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
         }
-        if sequence == START_OVER && !mutant::is_on(Mutant::IgnoreSnapshotStartOver) {
+        if sequence == START_OVER {
             return self.give_up_snapshot(from, out);
         }
         let is_acknowledged = sender.chunk.as_ref().is_some_and(|chunk| chunk.sequence == sequence);
@@ -216,10 +219,7 @@ impl Replica {
             return out.push(Output::Send { to: from, message });
         }
         if !is_known {
-            let is_storing = self.receiver.as_ref().is_some_and(|receiver| receiver.storing.is_some());
-            let is_installing = self.receiver.as_ref().is_some_and(|receiver| receiver.is_complete);
-            let is_installing = is_installing && !mutant::is_on(Mutant::OverlapSnapshots);
-            if is_storing || is_installing {
+            if self.receiver.as_ref().is_some_and(SnapshotReceiver::is_busy) {
                 return;
             }
             if chunk.sequence != 0 {
@@ -242,7 +242,7 @@ impl Replica {
         }
         let Some(receiver) = &mut self.receiver else { return };
         receiver.heard = self.now;
-        if receiver.storing.is_some() || receiver.is_complete {
+        if receiver.is_busy() {
             return;
         }
         if chunk.sequence < receiver.stored {

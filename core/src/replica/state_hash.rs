@@ -8,7 +8,6 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::entry::Configuration;
-use crate::mutant::{self, Mutant};
 use crate::store::HASH_INTERVAL;
 use crate::{Incarnation, LogIndex, NodeId};
 
@@ -137,9 +136,6 @@ impl StateHashes {
     ///
     /// Once all voters agree at an index, the hashes at earlier indexes are dropped.
     pub(super) fn divergence(&mut self, member: NodeId, config: &Configuration) -> Option<Divergence> {
-        if mutant::is_on(Mutant::SkipHashComparison) {
-            return None;
-        }
         if !config.outgoing.is_empty() {
             return None;
         }
