@@ -1,7 +1,13 @@
-//! One member around consensus: clients' requests, linearizable reads, lease expiry, snapshots, comparing states.
+//! The member logic on top of Raft: client requests, linearizable reads, lease expiry, snapshot transfer and state hash
+//! comparison.
 //!
-//! [`Replica::step`] never touches stored values and does no long work; what takes long or needs the state goes to the
-//! applier as an [`Output`] and comes back as an [`Input`].
+//! A [`Replica`] is a state machine without I/O. Its caller, the *driver*, passes [`Input`]s to [`Replica::step`] and
+//! executes the resulting [`Output`]s. A step never accesses stored values and never runs for long. Work that is slow
+//! or needs the store is delegated to the *applier*, which owns the store: the replica emits an output, and the result
+//! returns as an input.
+//!
+//! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
+//! data. A *boot ID* identifies one run of the member's process.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -53,79 +59,93 @@ use snapshot::{SnapshotReceiver, SnapshotSender};
 use state_hash::StateHashes;
 use waiting::WaitingRequests;
 
-/// Clients' requests that may wait for their answers; more are refused.
+/// The maximum number of client requests that can wait for a response. Further requests fail with
+/// [`Error::TooManyRequests`].
 const WAITING_MAX: usize = 100_000;
 
-/// What does not change while a member runs.
+/// The settings of a [`Replica`]. They are fixed while the member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Consensus.
+    /// The Raft settings.
     pub raft: raft::Config,
-    /// The boot ID: drawn at random at each start. It distinguishes proposals and requests of this process from those
-    /// of earlier ones.
+    /// The boot ID, which must be chosen at random each time the process starts. It distinguishes this process's
+    /// proposals and requests from those of the member's earlier processes.
     pub boot_id: Incarnation,
-    /// A request times out after this; its outcome is unknown then. (etcd: 5 s + 2 election timeouts)
+    /// The timeout for client requests. The outcome of a request that times out is unknown. (etcd: 5 s + 2 election
+    /// timeouts)
     pub request_timeout: Duration,
-    /// A read index request is sent again if it is not answered for so long, and within half an election timeout:
-    /// later reads wait behind it. (etcd: 500 ms)
+    /// The time after which an unanswered read index request is retried. It is capped at half the election timeout,
+    /// because later reads queue behind the request. (etcd: 500 ms)
+    ///
+    /// Requests forwarded to the leader, rejected proposals and [`Config::publish`] use the same retry interval.
     pub read_retry: Duration,
-    /// Committed entries that may wait to be applied before new proposals are refused. (etcd: 5000)
+    /// The maximum number of entries that can be committed but not yet applied. Beyond this limit, client proposals
+    /// fail with [`Error::TooManyRequests`]. (etcd: 5000)
     pub apply_lag_max: u64,
-    /// Proposals that wait here for a leader that takes them; more are refused.
+    /// The maximum number of proposals that this member queues until a leader accepts them. Further client proposals
+    /// fail with [`Error::TooManyRequests`].
     pub held_max: usize,
-    /// Leases longer than this have their remaining TTL recorded this often. (etcd: 5 min)
+    /// The interval at which the leader records each lease's remaining TTL in the log. Only leases with a TTL longer
+    /// than this interval are checkpointed. (etcd: 5 min)
     pub lease_checkpoint: Duration,
-    /// How much history the leader keeps, if it compacts by itself.
+    /// The automatic compaction policy that this member uses while it is the leader. `None` disables automatic
+    /// compaction.
     pub auto_compaction: Option<AutoCompaction>,
-    /// What this member tells the cluster about itself once it has started; nothing if `None`. (etcd: publish)
+    /// The name and client URLs that this member publishes to the cluster after it starts. If `None`, it publishes
+    /// nothing. (etcd: publish)
     pub publish: Option<Member>,
-    /// The initial members, as far as this one was told (etcd: initial-cluster). The first leader proposes their
-    /// records.
+    /// The initial members according to this member's configuration (etcd: initial-cluster). The first leader proposes
+    /// their member records.
     pub initial_members: Vec<Member>,
 }
 
-/// What a client's request asks of consensus.
+/// A client request that involves consensus.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Replicate and apply; answered by [`Response::Outcome`].
+    /// Replicates and applies a command. The response is [`Response::Outcome`].
     Command(Command),
-    /// The same on a user's behalf. While authentication is on, most commands without a user are refused.
+    /// Replicates and applies a command on behalf of a user. The response is [`Response::Outcome`]. While
+    /// authentication is enabled, most commands fail without a user.
     CommandBy(Author, Command),
-    /// Wait until everything that any member has acknowledged before now is applied here; answered by
-    /// [`Response::Readable`].
+    /// Waits until this member has applied every write that any member acknowledged before this request. The response
+    /// is [`Response::Readable`].
     ReadIndex,
-    /// Renew a lease. The leader does that, once a quorum has confirmed that it leads.
+    /// Renews a lease. The leader performs the renewal after a quorum has confirmed its leadership. The response is
+    /// [`Response::KeptAlive`].
     KeepAlive(LeaseId),
-    /// How much of a lease is left, by the leader's clock. What the leader had applied then is applied here before the
-    /// answer.
+    /// Queries the remaining TTL of a lease, as measured by the leader's clock. This member responds with
+    /// [`Response::TimeToLive`] once it has reached the applied index that the leader had when it answered.
     TimeToLive(LeaseId),
-    /// Transfer leadership; answered once the new leader is known. Refused unless this member leads.
+    /// Transfers leadership to the given member. The response is [`Response::Transferred`], sent once the new leader is
+    /// known. The request fails if this member is not the leader.
     Transfer(NodeId),
 }
 
-/// The answer to a request that is not refused.
+/// The response to a successful [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To a command.
+    /// The result of a [`Request::Command`] or [`Request::CommandBy`].
     Outcome(Outcome),
-    /// To a read index: the published view is recent enough for a linearizable read.
+    /// The response to [`Request::ReadIndex`]. The published view of the store is now recent enough for a linearizable
+    /// read.
     Readable,
-    /// To a keep-alive: the granted TTL, or `None` if the lease does not exist (any more).
+    /// The response to [`Request::KeepAlive`]. It contains the granted TTL, or `None` if the lease does not exist.
     KeptAlive(Option<Ttl>),
-    /// To a time-to-live: granted and remaining TTL, or `None` if there is no such lease.
+    /// The response to [`Request::TimeToLive`]. It contains the granted and the remaining TTL, or `None` if the lease
+    /// does not exist.
     TimeToLive(Option<(Ttl, Ttl)>),
-    /// To a transfer.
+    /// The response to [`Request::Transfer`]. The requested member is now the leader.
     Transferred,
 }
 
-/// Everything that can happen to a member.
+/// An event that the driver passes to [`Replica::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// `message` arrived from a peer: late, twice or out of order, but never altered.
+    /// A message arrived from a peer. Messages can be delayed, duplicated or reordered, but never altered.
     Receive {
         /// The sender.
         from: NodeId,
-        /// What it sent.
+        /// The message.
         message: PeerMessage,
     },
     /// A peer opened a stream to this member.
@@ -133,180 +153,186 @@ pub enum Input {
         /// The peer.
         from: NodeId,
     },
-    /// Requests of clients; each is answered by one [`Output::Respond`].
+    /// Client requests arrived. The replica answers each with exactly one [`Output::Respond`].
     Requests(Vec<(RequestId, Request)>),
     /// All writes up to and including `write` are on stable storage.
     Persisted {
-        /// The latest of them.
+        /// The latest durable write.
         write: WriteId,
     },
-    /// Entries were applied and published.
+    /// The applier has applied entries and published the resulting state to readers.
     Applied {
-        /// What they did.
+        /// The effects of the entries.
         applied: Applied,
-        /// The applied index that a crash now would leave on disk.
+        /// The applied index that would survive a crash at this moment.
         durable: LogIndex,
     },
-    /// Answer to [`Output::Restore`]: the state of the snapshot is published.
+    /// The applier has published the snapshot's state, as requested by [`Output::Restore`].
     Restored {
-        /// Its applied index.
+        /// The snapshot's applied index.
         index: LogIndex,
-        /// Its leases.
+        /// The leases in the snapshot.
         leases: Vec<LeaseRecord>,
-        /// Its state hash, for checkers.
+        /// The snapshot's state hash. It is meant for test checkers, and the replica ignores it.
         hash: u64,
-        /// Its revision.
+        /// The snapshot's store revision.
         revision: Revision,
-        /// Its alarms.
+        /// The alarms that are active in the snapshot.
         alarms: Vec<Alarm>,
-        /// Its members.
+        /// The member records in the snapshot.
         members: Arc<Members>,
-        /// Its feature level.
+        /// The cluster's feature level in the snapshot.
         level: FeatureLevel,
     },
-    /// Answer to [`Output::ReadSnapshot`].
+    /// The applier has read the next chunk of a snapshot, as requested by [`Output::ReadSnapshot`].
     SnapshotRead {
-        /// As asked.
+        /// The snapshot that was read.
         snapshot: SnapshotId,
-        /// As asked.
+        /// The follower that will receive the chunk.
         to: NodeId,
-        /// The last index that the snapshot contains.
+        /// The last log index that the snapshot includes.
         index: LogIndex,
-        /// The term of the entry there.
+        /// The term of the entry at `index`.
         term: Term,
-        /// Its next rows, in key order.
+        /// The snapshot's next rows, in key order.
         rows: Vec<(Blob, Blob)>,
-        /// Nothing follows.
+        /// Whether this is the final chunk.
         last: bool,
     },
-    /// Answer to [`Output::WriteSnapshot`]: the rows are stored. If they were the last, all of them are durable.
+    /// A chunk has been stored, as requested by [`Output::WriteSnapshot`]. If it was the final chunk, the whole
+    /// snapshot is durable.
     SnapshotWritten {
-        /// The snapshot.
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
-        /// The chunk.
+        /// The chunk's sequence number.
         sequence: u64,
-        /// The folder they are in.
+        /// The directory that holds the snapshot's rows.
         generation: Generation,
     },
-    /// This member is about to stop: if it leads, it transfers leadership to the voter with the most up-to-date log.
+    /// This member is about to stop. If it is the leader, it transfers leadership to the voter with the most up-to-date
+    /// log.
     StepDown,
-    /// The applied state is damaged on disk. This incarnation is to be excluded once the others are a quorum without
-    /// it.
+    /// The applied state is damaged on disk. The member reports the damage to the leader, which excludes this
+    /// incarnation once the other voters form a quorum without it.
     Damaged,
-    /// Nothing but time: `now` has reached [`Replica::deadline`].
+    /// A timer is due, because `now` has reached [`Replica::deadline`].
     Wake,
 }
 
-/// Everything a member can ask of the world.
+/// An action that the driver must perform, or an event that it must know about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send, at most once, whenever convenient.
+    /// Send a message to a peer, at most once. The driver may delay or drop it.
     Send {
         /// The receiver.
         to: NodeId,
-        /// What to send; see [`PeerMessage::is_bulk`].
+        /// The message. See [`PeerMessage::is_bulk`] for how to send large messages.
         message: PeerMessage,
     },
-    /// Store durably, in the order of `write`; then answer with [`Input::Persisted`].
+    /// Write records durably, in the order of `write`, and then report [`Input::Persisted`].
     Persist {
-        /// Its number, ascending.
+        /// The ID of this write. IDs are ascending.
         write: WriteId,
-        /// What to append to the log file.
+        /// The records to append to the write-ahead log.
         records: Vec<Record>,
     },
-    /// Apply in order; answered by [`Input::Applied`].
+    /// Apply entries in order, and then report [`Input::Applied`].
     Apply {
-        /// Committed and durable here, without gaps.
+        /// Consecutive entries that are committed, and durable on this member.
         entries: Vec<Entry>,
     },
-    /// Replace the applied state by the one in `generation`; answered by [`Input::Restored`].
+    /// Replace the applied state with the snapshot in `generation`, and then report [`Input::Restored`].
     Restore {
-        /// The snapshot's last index.
+        /// The last log index that the snapshot includes.
         index: LogIndex,
-        /// The folder its rows are in.
+        /// The directory that holds the snapshot's rows.
         generation: Generation,
     },
-    /// Read the next rows of a snapshot of the applied state; answered by [`Input::SnapshotRead`]. The snapshot is
-    /// taken when its ID first comes here. It is released after its last rows, or after [`Output::DropSnapshot`].
+    /// Read the next rows of a snapshot of the applied state, and then report [`Input::SnapshotRead`].
+    ///
+    /// The first request with a new ID takes the snapshot. Release the snapshot after its final rows, or on
+    /// [`Output::DropSnapshot`].
     ReadSnapshot {
-        /// Which snapshot.
+        /// The snapshot to read.
         snapshot: SnapshotId,
-        /// The follower it is for.
+        /// The follower that will receive the rows.
         to: NodeId,
     },
-    /// Release the snapshot.
+    /// Release a snapshot that [`Output::ReadSnapshot`] took.
     DropSnapshot {
-        /// Which snapshot.
+        /// The snapshot to release.
         snapshot: SnapshotId,
     },
-    /// Store rows of a snapshot that is being received, in a folder of its own; with chunk 0 that starts empty.
-    /// Answered by [`Input::SnapshotWritten`].
+    /// Store a chunk of an incoming snapshot, and then report [`Input::SnapshotWritten`]. Each snapshot is stored in
+    /// its own directory, which starts empty at chunk 0.
     WriteSnapshot {
-        /// Which snapshot.
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
-        /// The chunk's number, from 0 without gaps.
+        /// The chunk's sequence number. Numbers start at 0 and have no gaps.
         sequence: u64,
-        /// Rows in key order.
+        /// The chunk's rows, in key order.
         rows: Vec<(Blob, Blob)>,
-        /// These are the last rows: make all of them durable before answering.
+        /// Whether this is the final chunk. If so, make the whole snapshot durable before reporting.
         last: bool,
     },
-    /// A snapshot that was being received is incomplete, or not needed: delete what is stored of it.
+    /// Delete the stored chunks of an incoming snapshot, because it is incomplete or no longer needed.
     AbandonSnapshot {
-        /// Which snapshot.
+        /// The snapshot to delete.
         snapshot: SnapshotId,
     },
-    /// Answer a client.
+    /// Respond to a client request.
     Respond {
-        /// The request.
+        /// The request's ID, as given in [`Input::Requests`].
         id: RequestId,
-        /// Its answer.
+        /// The response or error.
         result: Result<Response, Error>,
     },
-    /// Role, term, leader or recovery state changed.
+    /// The role, term, leader, recovery state or Raft configuration changed.
     Changed(raft::Status),
-    /// The members changed: messages go to these from now on, too.
+    /// The member records changed. From now on, the driver must also be able to send messages to these members.
     Members(Arc<Members>),
-    /// This member was removed, and is in no configuration any more: soon, no messages are sent there or accepted from
-    /// there.
+    /// The given member was removed and is no longer in any Raft configuration. The driver should soon stop sending
+    /// messages to it and accepting messages from it.
     MemberRemoved(NodeId),
-    /// This member itself was removed from the cluster, and that is committed.
+    /// This member's own removal from the cluster has been committed.
     Removed,
-    /// This member's applied state differs from the majority's. It serves no client any more; the driver has to refuse
-    /// reads of the published state, which do not come here.
+    /// This member's applied state differs from the majority's, so the replica now rejects all client requests. The
+    /// driver must also reject reads of the published state, because those do not pass through the replica.
     Diverged {
-        /// The index at which the hashes were compared.
+        /// The log index at which the state hashes were compared.
         index: LogIndex,
-        /// This member's hash.
+        /// This member's state hash.
         ours: u64,
-        /// The majority's.
+        /// The majority's state hash.
         theirs: u64,
     },
-    /// The state that had diverged is replaced: this member serves again.
+    /// A snapshot has replaced the diverged or lost state, so this member serves clients again.
     Repaired,
-    /// The cluster has excluded this incarnation, or has begun without it after it was restored: it does nothing any more.
-    /// Restart the member as if its disk had been lost.
+    /// The cluster has excluded this incarnation, or Raft requires it to start over ([`raft::Output::StartOver`]), for
+    /// example because a restored cluster started without it. The replica is now inactive. Restart the member as if it
+    /// had lost its disk.
     Excluded,
-    /// The others belong to another cluster than this member's data: see [`raft::Output::OtherCluster`]. It does nothing
-    /// any more, and its data stays as it is: an administrator has to decide which of the two is wanted.
+    /// The other members belong to a different cluster than this member's data (see [`raft::Output::OtherCluster`]).
+    /// The replica is now inactive. Leave its data untouched, because an administrator must decide which of the two
+    /// clusters to keep.
     OtherCluster {
-        /// Who leads them.
+        /// The leader of the other cluster.
         leader: NodeId,
     },
 }
 
-/// One member.
+/// The state machine of one cluster member. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Replica {
     config: Config,
     member: NodeId,
     now: Instant,
     raft: Raft,
-    /// A buffer for the outputs of `raft`; empty between steps.
+    /// A reusable buffer for the outputs of `raft`. It is empty between steps.
     raft_outputs: Vec<raft::Output>,
-    /// As last announced by consensus.
+    /// The status from the most recent [`raft::Output::Changed`], or the initial status.
     status: raft::Status,
-    /// Everything up to here is applied and published.
+    /// The index of the last entry that is applied and published.
     applied: LogIndex,
     waiting: WaitingRequests,
     proposals: Proposals,
@@ -315,24 +341,25 @@ pub struct Replica {
     leader_requests: LeaderRequests,
     leases: Leases,
     membership: Membership,
-    /// The client that waits for a transfer of leadership, and the next leader.
+    /// The client request for a leadership transfer in progress, and the transfer's target.
     transfer: Option<(RequestId, NodeId)>,
-    /// By the follower that gets the snapshot.
+    /// The outgoing snapshot transfers, keyed by the receiving follower.
     senders: BTreeMap<NodeId, SnapshotSender>,
     snapshots_sent: u64,
     receiver: Option<SnapshotReceiver>,
     hashes: StateHashes,
     exclusion: Exclusion,
-    /// The cluster has excluded this incarnation, or is another one.
+    /// Whether the replica is inactive, after [`Output::Excluded`] or [`Output::OtherCluster`].
     is_excluded: bool,
-    /// The store's revision.
+    /// The store's revision at the applied index.
     revision: Revision,
     compactor: Compactor,
     level: ClusterLevel,
 }
 
 impl Replica {
-    /// A member as it starts: from its log, and the last applied index, leases and members of its applied state.
+    /// Creates the replica of a starting member. `recovered` is the content of its write-ahead log. `applied`, `leases`
+    /// and `members` come from its applied state.
     #[must_use]
     pub fn new(
         mut config: Config,
@@ -374,7 +401,8 @@ impl Replica {
         }
     }
 
-    /// Adds the rest of its applied state: the revision, the alarms that are on, and the feature level.
+    /// Sets the parts of the applied state that [`Replica::new`] does not take: the revision, the active alarms and the
+    /// feature level.
     #[must_use]
     pub fn with_state(mut self, revision: Revision, alarms: Vec<Alarm>, level: FeatureLevel) -> Self {
         self.revision = revision;
@@ -383,10 +411,12 @@ impl Replica {
         self
     }
 
-    /// Its applied state is lost, or does not reach the log: `applied` is where the log starts. It votes, acknowledges
-    /// entries and, if it is elected, gives leadership away. It serves no client, and reports that it should be
-    /// excluded. Until an [`Output::Restore`] its driver must not answer an [`Output::Apply`] or
-    /// [`Output::ReadSnapshot`].
+    /// Starts the replica without an applied state, because the state is lost or is older than the start of the log.
+    /// The `applied` argument of [`Replica::new`] must be the index at which the log starts.
+    ///
+    /// Such a member still votes and acknowledges entries, but transfers leadership away if it is elected. It rejects
+    /// client requests and reports to the leader that it should be excluded. The driver must not answer
+    /// [`Output::Apply`] or [`Output::ReadSnapshot`] until it has received an [`Output::Restore`].
     #[must_use]
     pub fn without_state(mut self) -> Self {
         self.exclusion.state_lost();
@@ -394,25 +424,28 @@ impl Replica {
         self
     }
 
-    /// A majority of the initial members is enough to begin a new cluster: see [`Raft::begin_with_majority`].
+    /// Allows a majority of the initial members to bootstrap a new cluster. See [`Raft::begin_with_majority`] for the
+    /// risk.
     #[must_use]
     pub fn beginning_with_majority(mut self) -> Self {
         self.raft.begin_with_majority();
         self
     }
 
-    /// Whether its applied state differs from the majority's, or is lost: it serves no client.
+    /// Returns whether the applied state differs from the majority's or is lost. In either case, the replica rejects
+    /// client requests.
     #[must_use]
     pub fn is_diverged(&self) -> bool {
         self.exclusion.is_diverged()
     }
 
-    /// Takes one input at time `now` and appends what must be done about it to `out`.
+    /// Processes one input at time `now`, and appends the resulting outputs to `out`.
     ///
-    /// Every output may be carried out at once; one that depends on a write comes only after it is persisted.
+    /// The driver may execute every output immediately. An output that depends on a write is withheld until that write
+    /// is persisted.
     ///
     /// # Panics
-    /// If `now` runs backwards, or an invariant is broken.
+    /// If `now` is earlier than in the previous step, or if an invariant is violated.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
@@ -455,15 +488,17 @@ impl Replica {
         self.check();
     }
 
-    /// This member's stream to `to` has been opened, so messages sent there before may be lost. If `to` leads, the next step
-    /// sends it all unanswered requests again. Otherwise forwarded proposals would wait until they time out.
+    /// Notifies the replica that its stream to `to` has just opened, which means that earlier messages to `to` may have
+    /// been lost. If `to` is the leader, the next step resends all unanswered requests, so that lost proposals do not
+    /// have to wait for their timeout.
     pub fn stream_opened(&mut self, to: NodeId) {
         if self.remote_leader() == Some(to) {
             self.resubmit_requests();
         }
     }
 
-    /// Makes all unanswered requests wait to be sent to the present leader. The store applies each proposal at most once.
+    /// Queues all unanswered requests to be sent to the current leader. Resubmitting a proposal is safe because the
+    /// store deduplicates it.
     fn resubmit_requests(&mut self) {
         self.proposals.leader_changed(self.status.leader);
         self.publication.leader_changed();
@@ -471,7 +506,7 @@ impl Replica {
         self.leader_requests.leader_changed();
     }
 
-    /// When [`Input::Wake`] is due at the latest.
+    /// Returns the time at which the driver must send [`Input::Wake`], unless another input arrives first.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.is_excluded {
@@ -495,46 +530,48 @@ impl Replica {
         .expect("the list is not empty")
     }
 
-    /// The settings that the member runs with.
+    /// Returns the settings that the replica runs with.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Role, term, leader, recovery state and indexes of consensus.
+    /// Returns Raft's status as of the last [`Output::Changed`]. Its log indexes can be out of date. Use
+    /// [`Replica::raft`] for the current indexes.
     #[must_use]
     pub fn status(&self) -> &raft::Status {
         &self.status
     }
 
-    /// Everything up to here is applied and published.
+    /// Returns the index of the last entry that is applied and published.
     #[must_use]
     pub fn applied_index(&self) -> LogIndex {
         self.applied
     }
 
-    /// [`Raft::reseed`]
+    /// Makes later random choices, such as election timeouts, also depend on `number`. It is meant for simulations. See
+    /// [`Raft::reseed`].
     pub fn reseed(&mut self, number: u64) {
         self.raft.reseed(number);
     }
 
-    /// Consensus itself, for checkers.
+    /// Returns the underlying Raft state machine for inspection.
     #[must_use]
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// What is in memory for clients, whether they still wait or not: about so many bytes of commands, and so many
-    /// reads. For checkers.
+    /// Returns the approximate bytes of commands and the number of reads that are held in memory for clients, including
+    /// clients that have stopped waiting. It is meant for test checkers.
     #[must_use]
     pub fn memory_for_clients(&self) -> (u64, usize) {
         (self.proposals.bytes(), self.reads.len())
     }
 
-    /// Asserts every invariant of the state, in O(n).
+    /// Checks the invariants that are too expensive to check on every step. It takes O(n) time.
     ///
     /// # Panics
-    /// If one of them is broken.
+    /// If an invariant is violated.
     pub fn check_deep(&self) {
         self.raft.check_deep();
         self.leases.check_deep();
@@ -546,14 +583,14 @@ impl Replica {
         self.status.role == Role::Leader
     }
 
-    /// The leader, if it is another member.
+    /// Returns the leader's ID, or `None` if the leader is unknown or is this member.
     fn remote_leader(&self) -> Option<NodeId> {
         self.status.leader.filter(|&leader| leader != self.member)
     }
 
     fn receive(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
-        // The answer to a message of a removed member is `Removed`. If that was answered, too, two removed members
-        // would go on for ever.
+        // Messages from a removed member are answered with `Removed`. That message itself gets no answer. Otherwise two
+        // removed members would reply to each other forever.
         if message != PeerMessage::Removed && self.reject_removed(from, out) {
             return;
         }
@@ -608,7 +645,7 @@ impl Replica {
         }
     }
 
-    /// Answers a client, unless it waits no more.
+    /// Responds to a client request, unless it has already been answered or has timed out.
     fn respond(&mut self, id: RequestId, result: Result<Response, Error>, out: &mut Vec<Output>) {
         self.membership.forget(id);
         if self.waiting.remove(id) {
@@ -616,7 +653,7 @@ impl Replica {
         }
     }
 
-    /// Gives consensus one input and carries out what it asks for.
+    /// Steps Raft with one input and handles its outputs.
     fn consensus(&mut self, input: raft::Input, out: &mut Vec<Output>) {
         let mut outputs = core::mem::take(&mut self.raft_outputs);
         self.raft.step(self.now, input, &mut outputs);
@@ -643,7 +680,8 @@ impl Replica {
         self.raft_outputs = outputs;
     }
 
-    /// [`raft::Output::Changed`]
+    /// Handles [`raft::Output::Changed`]. Resubmits requests if the leader or term changed, and stops leader-only work
+    /// if this member stepped down.
     fn changed(&mut self, status: raft::Status, out: &mut Vec<Output>) {
         let before = core::mem::replace(&mut self.status, status.clone());
         if before.leader != status.leader || before.term != status.term {
@@ -665,7 +703,8 @@ impl Replica {
         out.push(Output::Changed(status));
     }
 
-    /// [`Input::Applied`]
+    /// Handles [`Input::Applied`]. Responds to the requests that waited for the applied entries, and passes their
+    /// effects to the replica's components.
     fn applied(&mut self, applied: Applied, durable: LogIndex, out: &mut Vec<Output>) {
         assert!(applied.index >= self.applied, "applied {} after {}", applied.index, self.applied);
         self.applied = applied.index;
@@ -695,7 +734,7 @@ impl Replica {
         self.send_hashes(hashes, false, out);
     }
 
-    /// [`Input::Restored`]
+    /// Handles the part of [`Input::Restored`] that adopts the snapshot's index, leases and member records.
     fn restored(&mut self, index: LogIndex, leases: &[LeaseRecord], members: Arc<Members>, out: &mut Vec<Output>) {
         assert!(index >= self.applied, "restored {index} after {}", self.applied);
         self.applied = index;
@@ -706,7 +745,7 @@ impl Replica {
         self.consensus(raft::Input::Applied { index, durable: index }, out);
     }
 
-    /// All other members of the configuration.
+    /// Returns the IDs of all other members in the Raft configuration, in ascending order.
     fn peers(&self) -> Vec<NodeId> {
         let config = &self.status.config;
         let mut peers: Vec<NodeId> = config.members().map(|(id, _)| id).collect();
@@ -716,13 +755,15 @@ impl Replica {
         peers
     }
 
-    /// An excluded member refuses requests, and ignores everything else.
+    /// Handles an input while the replica is inactive. Client requests fail with [`Error::Stopped`], and all other
+    /// inputs are ignored.
     fn refuse(&mut self, input: Input, out: &mut Vec<Output>) {
         if let Input::Requests(requests) = input {
             out.extend(requests.into_iter().map(|(id, _)| refusal(id, Error::Stopped)));
         }
     }
 
+    /// Handles [`Request::Transfer`]. Only one client's transfer can be in progress at a time.
     fn start_transfer(&mut self, id: RequestId, to: NodeId, out: &mut Vec<Output>) {
         let refused = if !self.leads() {
             Some(Err(Error::NotLeader))
@@ -744,7 +785,7 @@ impl Replica {
         }
     }
 
-    /// Does what is due by now.
+    /// Runs the timeouts, retries and periodic work that are due.
     fn tick(&mut self, out: &mut Vec<Output>) {
         if self.now >= self.raft.deadline() {
             self.consensus(raft::Input::Wake, out);
@@ -765,7 +806,7 @@ impl Replica {
         self.retry_snapshots(out);
     }
 
-    /// Nobody waits for the answer to `id` any more.
+    /// Drops the state kept for request `id`, because its client has stopped waiting.
     fn forget(&mut self, id: RequestId) {
         self.proposals.forget(id);
         self.leader_requests.forget(id);
@@ -774,6 +815,7 @@ impl Replica {
         self.reads.forget_one(is_leading, |id| self.waiting.contains(id));
     }
 
+    /// Checks the invariants that are cheap enough to check after every step.
     fn check(&self) {
         let commit = self.raft.status().commit;
         assert!(self.applied <= commit, "applied {} > commit {commit}", self.applied);

@@ -1,6 +1,7 @@
 //! Automatic compaction. (etcd: v3compactor)
 //!
-//! Every member records revisions as time passes, so that a new leader knows the past; only the leader compacts.
+//! Only the leader proposes compactions. In periodic mode, every member samples the revision at regular intervals, so
+//! that a new leader knows which revision was current one period ago.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,49 +11,52 @@ use super::{Output, Replica};
 use crate::command::Command;
 use crate::{Instant, Revision};
 
-/// How much history is kept.
+/// The amount of history that automatic compaction retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// The revisions of this time; never 0.
+    /// Retains the revisions written within this period. The period must not be zero.
     Periodic(Duration),
-    /// A number of revisions.
+    /// Retains a fixed number of revisions.
     Revisions {
-        /// How many; never 0.
+        /// The number of revisions to retain. It must not be zero.
         keep: i64,
-        /// How often the leader checks whether there are more; never 0.
+        /// The interval at which the leader checks for revisions to compact. It must not be zero.
         interval: Duration,
     },
 }
 
 impl AutoCompaction {
-    /// Keeps so many revisions (never 0), and checks as often as etcd does.
+    /// Returns a policy that retains `keep` revisions and checks every five minutes, as etcd does. `keep` must not be
+    /// zero.
     #[must_use]
     pub fn revisions(keep: i64) -> Self {
         Self::Revisions { keep, interval: REVISIONS_INTERVAL }
     }
 }
 
-/// Periodic compactions follow each other after this time at the latest, however long the period is. (etcd)
+/// The maximum interval between two periodic compactions, even if the retention period is longer. (etcd)
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How often the number of revisions is checked. (etcd)
+/// The default interval between checks in revision mode. (etcd)
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
-/// The revision is recorded so many times between two periodic compactions...
+/// The number of times that the revision is sampled between two periodic compactions.
 const SAMPLES: u32 = 10;
-/// ...but not more often than this.
+/// The minimum interval between two samples of the revision.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
+/// Decides when to compact, and at which revision.
 #[derive(Debug)]
 pub(super) struct Compactor {
     mode: Option<AutoCompaction>,
-    /// The revision at each tick; once there are enough, the first is that of one period ago.
+    /// The revision at each tick, oldest first. Once the queue is full, the first sample is one period old.
     samples: VecDeque<Revision>,
-    /// When the next tick is due; `None` before the first.
+    /// The time of the next tick, or `None` before the first tick.
     tick: Option<Instant>,
-    /// The last compacted revision.
+    /// The revision of the last compaction that this member proposed.
     last: Revision,
-    /// When it was compacted; at first, when this member started.
+    /// The time of the last compaction that this member proposed. Until then, the time at which the member started.
     since: Instant,
-    /// The first compaction was made. That takes a whole period, the next ones at most [`INTERVAL_MAX`].
+    /// Whether this member has proposed a compaction. The first periodic compaction waits for a full period, and later
+    /// ones wait for at most [`INTERVAL_MAX`].
     is_running: bool,
 }
 
@@ -69,7 +73,8 @@ impl Compactor {
         }
     }
 
-    /// The revision to compact at, if it is time and this member `leads`; it is at `revision` now.
+    /// Runs a tick if one is due, and returns the revision to compact at, if any. `revision` is the current revision.
+    /// Always returns `None` unless this member `leads`.
     fn due(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
         let mode = self.mode.filter(|_| now >= self.deadline())?;
         let is_first = self.tick.is_none();
@@ -94,6 +99,7 @@ impl Compactor {
         due.filter(|_| leads && !is_first)
     }
 
+    /// Records that a compaction at revision `at` was proposed.
     fn done(&mut self, now: Instant, at: Revision) {
         (self.last, self.since, self.is_running) = (at, now, true);
     }
@@ -104,7 +110,7 @@ impl Replica {
     pub(super) fn run_compactor(&mut self, out: &mut Vec<Output>) {
         let leads = self.leads();
         let Some(revision) = self.compactor.due(self.now, self.revision, leads) else { return };
-        // It need not succeed: if it fails, somebody has compacted further already.
+        // The result is ignored. If the compaction fails, the store has already been compacted further.
         if self.propose_here(Command::Compact { revision }, out) {
             self.compactor.done(self.now, revision);
         }
@@ -119,7 +125,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Runs for so many minutes, one revision a minute from 100 on; when what was compacted.
+    /// Simulates `minutes` minutes with one revision per minute, starting at revision 100. Returns the minute and the
+    /// revision of each compaction.
     fn run(mode: AutoCompaction, minutes: u64, leads: impl Fn(u64) -> bool) -> Vec<(u64, i64)> {
         let mut compactor = Compactor::new(Some(mode), Instant(0));
         let mut compactions = vec![];
@@ -138,10 +145,10 @@ mod tests {
 
     #[test]
     fn a_period_of_history_is_kept() {
-        // Ticks each minute; the first compaction after one period, then one a period.
+        // The compactor ticks every minute. It compacts after the first period, and then once per period.
         let ten = AutoCompaction::Periodic(10 * MINUTE);
         assert_eq!(run(ten, 35, |_| true), [(10, 100), (20, 109), (30, 119)]);
-        // Long periods: ticks each 6 minutes, then one compaction an hour.
+        // With a long period, it ticks every 6 minutes and compacts once per hour after the first period.
         let day = AutoCompaction::Periodic(24 * 60 * MINUTE);
         let found = run(day, 24 * 60 + 130, |_| true);
         assert_eq!(found, [(1440, 100), (1500, 154), (1560, 214)]);

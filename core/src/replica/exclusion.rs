@@ -1,36 +1,52 @@
-//! Excluding a member whose applied state is wrong, damaged or lost, so that it is rebuilt from the others.
+//! Exclusion of a member whose applied state is diverged, damaged or lost, so that it can be rebuilt from the other
+//! members.
 //!
-//! 1. Members compare their state hashes (see `state_hash.rs`). One whose state is not the majority's has *diverged*:
-//!    it serves no client and gives leadership away. It goes on acknowledging entries, since nothing says that its log
-//!    is wrong.
-//! 2. The leader, if its own state is the majority's, raises [`AlarmKind::Excluded`], which names the incarnation of
-//!    the diverged member. Only one such alarm may be on at a time, and only while the others are a quorum. That they
-//!    were heard a moment ago is not enough: one of them may have lost its disk just before the divergence was found.
-//!    So they have to answer a heartbeat that was sent after that.
-//! 3. A member that applies the alarm which names it is *excluded*: it does nothing any more. Whoever runs it restarts
-//!    it with a new incarnation and without data, as a recovering member. It gets a snapshot from the leader and is
-//!    readmitted; see `raft::recovery`.
-//! 4. When its recovery state is Normal again, it clears the alarm that names its former incarnation. If it was removed
-//!    meanwhile, the leader does. If its state diverges again before it has cleared the alarm, the next one may be
-//!    raised all the same: both are about the same member.
+//! An exclusion applies to one *incarnation* of a member, that is, to one lifetime of its disk.
 //!
-//! From before the alarm is in the log until it is cleared, no configuration is entered that needs the incarnation it
-//! names ([`raft::TargetMembership::excluded`]). A leader knows all such alarms: it sets a target membership, and
-//! raises an alarm, only once it has applied what was in its log when it was elected.
+//! # Diverged state
 //!
-//! A member whose state is *damaged* on disk has not diverged: it can still read, and serves what it has in memory. It
-//! reports the damage with every answer to a heartbeat ([`raft::Body::Damaged`]). For as long as it does, the leader
-//! may exclude it, in the same way and under the same conditions. A leader that is damaged itself excludes the others
-//! first, then gives leadership away. If the others are too few for a quorum even when all of them are reachable, the
-//! damaged member raises CORRUPT in its own name.
+//! 1. Members compare their state hashes (see `state_hash.rs`). A member whose state differs from the majority's has
+//!    *diverged*. It rejects client requests and transfers leadership away. It continues to acknowledge entries,
+//!    because there is no evidence that its log is wrong.
+//! 2. If the leader's own state matches the majority's, the leader raises an [`AlarmKind::Excluded`] alarm that names
+//!    the diverged member's incarnation. It excludes one member at a time, and only if the other voters form a quorum.
+//!    Recent contact with those voters is not sufficient, because one of them may have lost its disk just before the
+//!    divergence was detected. They must therefore reply to a heartbeat that was sent after the detection.
+//! 3. A member is *excluded* when it applies the alarm that names its incarnation. Its replica becomes inactive, and
+//!    the driver restarts it as a recovering member with a new incarnation and no data. The member then receives a
+//!    snapshot from the leader and is readmitted (see `raft::recovery`).
+//! 4. When the member's recovery state is `Normal` again, it clears the alarm that names its former incarnation. If the
+//!    member was removed in the meantime, the leader clears the alarm. If the member diverges again before it has
+//!    cleared the alarm, the leader may raise a second alarm, because both alarms concern the same member.
 //!
-//! A diverged member whose hash never reached the leader may fall behind the log and get a snapshot: that repairs it.
+//! The cluster never enters a configuration whose quorum needs an excluded incarnation
+//! ([`raft::TargetMembership::excluded`]). This restriction starts before the alarm is appended to the log and lasts
+//! until the alarm is cleared. A leader knows about all such alarms, because it sets a target membership or raises an
+//! exclusion alarm only after it has applied every entry that was in its log when it was elected.
 //!
-//! A member that starts with its log and without its applied state ([`Replica::without_state`]) counts as both diverged
-//! and damaged. It applies nothing, so it never sees the alarm itself: whoever runs it has to ask the others.
+//! If a diverged member's hash never reaches the leader, the member is not excluded. It may still fall behind the
+//! leader's log and receive a snapshot, which also repairs its state.
 //!
-//! Without a majority nobody knows whose state is right: the leader raises CORRUPT for no member in particular, and no
-//! write is accepted any more.
+//! # Damaged state
+//!
+//! A member whose state is *damaged* on disk has not diverged. It can still read, and it continues to serve the data
+//! that it has in memory. It reports the damage in every heartbeat reply ([`raft::Body::Damaged`]). While these reports
+//! continue, the leader may exclude the member with the same procedure and under the same conditions as a diverged
+//! member.
+//!
+//! A damaged leader first excludes the other members that need it, and then transfers leadership. If the other voters
+//! cannot form a quorum even when all of them are reachable, the damaged member raises a CORRUPT alarm with its own ID.
+//!
+//! # Lost state
+//!
+//! A member that starts with its log but without its applied state ([`Replica::without_state`]) counts as both diverged
+//! and damaged. It cannot apply entries, so it never sees the alarm that excludes it. Its driver must ask the other
+//! members whether it has been excluded.
+//!
+//! # No majority
+//!
+//! If no majority of voters agrees on a hash, the correct state is unknown. The leader raises a CORRUPT alarm with
+//! member ID 0, and the cluster rejects all changes to keys and leases.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -44,39 +60,43 @@ use crate::error::Error;
 use crate::request::{Alarm, AlarmKind};
 use crate::{Incarnation, Instant, LogIndex, NodeId};
 
-/// A leader that has applied something new has the hashes compared this often.
+/// The minimum interval between two state hash comparisons. The leader starts a comparison only if it has applied new
+/// entries.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
-/// It asks for them at the same index again this often, until all voters have sent theirs.
+/// The interval at which the leader repeats its request for the hashes at one index, until all voters have replied.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The active alarms, the health of this member's state, and the leader's progress in excluding other members.
 #[derive(Debug)]
 pub(super) struct Exclusion {
-    /// The alarms that are on, as applied here.
+    /// The active alarms in this member's applied state.
     alarms: Vec<Alarm>,
-    /// The exclusion that this leader has proposed, until its log is applied up to here.
+    /// The exclusion alarm that this leader has proposed, with its log index. It is cleared once that index is applied.
     proposed: Option<(LogIndex, Alarm)>,
-    /// What the state hashes show.
+    /// The result of the latest state hash comparison.
     divergence: Option<Divergence>,
-    /// This member's state differs from the majority's, or is lost.
+    /// Whether this member's state differs from the majority's or is lost.
     is_diverged: bool,
-    /// This member's state is damaged on disk, or lost.
+    /// Whether this member's state is damaged on disk or is lost.
     is_damaged: bool,
-    /// CORRUPT was raised for the damage. If an administrator clears it, it is not raised again.
+    /// Whether a CORRUPT alarm has been raised for this member's damage. If an administrator clears the alarm, the
+    /// member does not raise it again.
     is_corrupt_raised: bool,
-    /// How often this member gave leadership away.
+    /// The number of leadership transfers that this member has started because of its state. It selects the next
+    /// target.
     transfers: usize,
-    /// Incarnations that should be excluded. For each the first heartbeat round that began after the reason was known:
-    /// only answers to that and later ones show which other members are still there.
+    /// The incarnations that should be excluded, each with the first heartbeat round that began after the problem was
+    /// detected. Only replies to that round or a later one prove that the other voters are still available.
     pending: BTreeMap<(NodeId, Incarnation), u64>,
-    /// The index at which this leader last had the hashes compared.
+    /// The index at which this leader last started a hash comparison.
     compared: LogIndex,
-    /// All voters have sent their hash there.
+    /// Whether all other voters have sent their hash at `compared`.
     is_complete: bool,
-    /// When the hashes at a newer index may be compared.
+    /// The earliest time at which the leader may compare hashes at a newer index.
     next_comparison: Instant,
-    /// When this leader may ask for the missing hashes at `compared`.
+    /// The earliest time at which the leader may ask again for the missing hashes at `compared`.
     next_ask: Instant,
-    /// Nothing is proposed, and leadership is not given away, before this.
+    /// The earliest time for the next alarm proposal or leadership transfer.
     next_action: Instant,
 }
 
@@ -99,36 +119,37 @@ impl Exclusion {
         }
     }
 
-    /// Whether this member's state differs from the majority's, or is lost.
+    /// Returns whether this member's state differs from the majority's or is lost.
     pub(super) fn is_diverged(&self) -> bool {
         self.is_diverged
     }
 
-    /// Whether this member has its log, and not its state.
+    /// Returns whether this member has lost its applied state, which is recorded as being both diverged and damaged.
     fn is_state_lost(&self) -> bool {
         self.is_diverged && self.is_damaged
     }
 
-    /// This member has its log, and not its state.
+    /// Records that this member has its log but has lost its applied state.
     pub(super) fn state_lost(&mut self) {
         (self.is_diverged, self.is_damaged) = (true, true);
     }
 }
 
-/// What a member has to do about alarms and diverged or damaged members.
+/// The next action that a member must take because of an alarm, or because of a diverged or damaged state.
 enum Action {
-    /// This incarnation is excluded: do nothing any more.
+    /// Make the replica inactive, because this incarnation is excluded.
     Stop,
-    /// Give leadership away.
+    /// Transfer leadership to another member.
     StepDown,
     /// Raise the alarm that excludes an incarnation.
     Exclude(Alarm),
-    /// Raise or clear another alarm.
+    /// Raise a CORRUPT alarm, or clear an exclusion alarm.
     Propose(Command),
 }
 
 impl Replica {
-    /// The alarms that are on from now on.
+    /// Replaces the set of active alarms. Discards the hashes of members that are or were excluded, because their state
+    /// is being replaced.
     pub(super) fn alarms_changed(&mut self, alarms: Vec<Alarm>) {
         for (member, _) in self.exclusion.alarms.iter().chain(&alarms).filter_map(|alarm| alarm.excluded()) {
             self.hashes.discard(member);
@@ -138,7 +159,8 @@ impl Replica {
         self.exclusion.divergence = self.hashes.divergence(self.member, &self.status.config);
     }
 
-    /// Everything up to `index` is applied. If that changed the alarms, these are on now.
+    /// Records that all entries up to `index` are applied. `alarms` is the new set of active alarms if the entries
+    /// changed it.
     pub(super) fn alarms_applied(&mut self, index: LogIndex, alarms: Option<Vec<Alarm>>, out: &mut Vec<Output>) {
         let is_decided = self.exclusion.proposed.take_if(|(last, _)| *last <= index).is_some();
         if is_decided || alarms.is_some() {
@@ -147,20 +169,20 @@ impl Replica {
         }
     }
 
-    /// This member leads no more.
+    /// Drops the pending and proposed exclusions, because this member is no longer the leader.
     pub(super) fn stop_excluding(&mut self) {
         self.exclusion.proposed = None;
         self.exclusion.pending.clear();
     }
 
-    /// Incarnations that are excluded, or will be once what this leader has in its log is applied.
+    /// Returns the incarnations that are excluded, or that will be excluded once this leader's log is applied.
     pub(super) fn excluded_incarnations(&self) -> BTreeSet<(NodeId, Incarnation)> {
         let proposed = self.exclusion.proposed.map(|(_, alarm)| alarm);
         self.exclusion.alarms.iter().copied().chain(proposed).filter_map(Alarm::excluded).collect()
     }
 
-    /// Raises the alarm that excludes an incarnation. Consensus is told before, since the step that appends the alarm
-    /// may append a configuration, too.
+    /// Proposes the alarm that excludes an incarnation. Raft learns of the exclusion first, because the step that
+    /// appends the alarm can also append a configuration.
     fn exclude(&mut self, alarm: Alarm, out: &mut Vec<Output>) {
         self.exclusion.proposed = Some((LogIndex(u64::MAX), alarm));
         self.update_target(out);
@@ -169,8 +191,8 @@ impl Replica {
         self.update_target(out);
     }
 
-    /// A snapshot has replaced the applied state, and these alarms are on in it. The new state is neither diverged nor
-    /// damaged.
+    /// Records that a snapshot has replaced the applied state, which is therefore no longer diverged or damaged.
+    /// `alarms` are the snapshot's active alarms.
     pub(super) fn state_replaced(&mut self, alarms: Vec<Alarm>, out: &mut Vec<Output>) {
         self.hashes.discard_own();
         reach!(StateRebuilt if self.exclusion.is_state_lost());
@@ -182,7 +204,7 @@ impl Replica {
         }
     }
 
-    /// Sends this member's hashes to all others.
+    /// Sends `hashes` to all other members, and then compares the known hashes. Does nothing if `hashes` is empty.
     pub(super) fn send_hashes(&mut self, hashes: Hashes, wants_reply: bool, out: &mut Vec<Output>) {
         if hashes.is_empty() {
             return;
@@ -195,7 +217,8 @@ impl Replica {
         self.compare_hashes(out);
     }
 
-    /// Looks at what the hashes show now.
+    /// Compares the known state hashes. If this member has diverged, fails all waiting requests and emits
+    /// [`Output::Diverged`].
     pub(super) fn compare_hashes(&mut self, out: &mut Vec<Output>) {
         let config = &self.status.config;
         self.exclusion.is_complete = self.hashes.is_complete(self.member, config, self.exclusion.compared);
@@ -212,19 +235,21 @@ impl Replica {
         }
     }
 
-    /// [`super::Input::Damaged`]
+    /// Handles [`super::Input::Damaged`]. From now on, Raft reports the damage in its heartbeat replies.
     pub(super) fn damage_found(&mut self) {
         self.exclusion.is_damaged = true;
         self.raft.set_state_damaged(true);
         self.note_corrupt();
     }
 
+    /// Records whether a CORRUPT alarm is active for this member's damage, so that it is raised only once.
     fn note_corrupt(&mut self) {
         let own = Alarm { kind: AlarmKind::Corrupt, member: self.member };
         self.exclusion.is_corrupt_raised |= self.exclusion.is_damaged && self.exclusion.alarms.contains(&own);
     }
 
-    /// Notes which incarnations should be excluded now, and since when that is known.
+    /// Updates the incarnations that this leader should exclude. A newly found incarnation is recorded with the next
+    /// heartbeat round.
     fn note_pending(&mut self) {
         if !self.leads() {
             return;
@@ -235,7 +260,7 @@ impl Replica {
         self.exclusion.pending = self.diverged_member().into_iter().chain(damaged).map(since).collect();
     }
 
-    /// The other member that has diverged, if this one has the majority's state.
+    /// Returns another member that has diverged, provided that this member's state matches the majority's.
     fn diverged_member(&self) -> Option<(NodeId, Incarnation)> {
         match self.exclusion.divergence {
             Some(Divergence::Other { member, incarnation }) => Some((member, incarnation)),
@@ -243,21 +268,22 @@ impl Replica {
         }
     }
 
-    /// The cluster goes on without this incarnation.
+    /// Makes the replica inactive and emits [`Output::Excluded`], because the cluster continues without this
+    /// incarnation.
     pub(super) fn end_incarnation(&mut self, out: &mut Vec<Output>) {
         self.is_excluded = true;
         self.refuse_waiting(out);
         out.push(Output::Excluded);
     }
 
-    /// [`raft::Output::OtherCluster`]
+    /// Handles [`raft::Output::OtherCluster`] by making the replica inactive.
     pub(super) fn leave_other_cluster(&mut self, leader: NodeId, out: &mut Vec<Output>) {
         self.is_excluded = true;
         self.refuse_waiting(out);
         out.push(Output::OtherCluster { leader });
     }
 
-    /// This member stops serving.
+    /// Fails all waiting client requests with [`Error::Stopped`].
     fn refuse_waiting(&mut self, out: &mut Vec<Output>) {
         for id in self.waiting.remove_all() {
             self.forget(id);
@@ -265,7 +291,7 @@ impl Replica {
         }
     }
 
-    /// When this leader should have the hashes compared.
+    /// Returns the time at which this leader should next request state hashes from the other members.
     fn comparison_deadline(&self) -> Instant {
         if self.leads() && self.applied > self.exclusion.compared {
             self.exclusion.next_comparison
@@ -276,7 +302,7 @@ impl Replica {
         }
     }
 
-    /// When [`Replica::run_exclusion`] has something to do.
+    /// Returns the time at which [`Replica::run_exclusion`] next has work to do.
     pub(super) fn exclusion_deadline(&self) -> Instant {
         match self.next_action() {
             Some(Action::Stop) => self.now,
@@ -285,14 +311,16 @@ impl Replica {
         }
     }
 
+    /// Starts a hash comparison if one is due, and takes the next [`Action`]. Alarm proposals and leadership transfers
+    /// are limited to one per election timeout.
     pub(super) fn run_exclusion(&mut self, out: &mut Vec<Output>) {
         if self.now >= self.comparison_deadline() {
             self.exclusion.next_comparison = self.now + COMPARE_INTERVAL;
             self.exclusion.next_ask = self.now + ASK_INTERVAL;
             self.exclusion.compared = self.applied;
             self.exclusion.is_complete = false;
-            // Everyone is asked to reply: what was sent before may be lost, and a member that has just joined never got
-            // it.
+            // Ask every member to reply, even if it has already sent this hash. The earlier message may have been lost,
+            // and a member that has just joined never received it.
             let hash = self.hashes.pick_last();
             self.send_hashes(hash.into_iter().collect(), true, out);
         }
@@ -315,7 +343,7 @@ impl Replica {
         self.exclusion.next_action = self.now + self.config.raft.election_timeout;
     }
 
-    /// What is to be done, as soon as it may.
+    /// Returns the action to take next, ignoring the rate limit in [`Exclusion::next_action`].
     fn next_action(&self) -> Option<Action> {
         let incarnation = self.raft.identity().incarnation;
         let exclusions = self.exclusion.alarms.iter().filter(|alarm| alarm.excluded().is_some());
@@ -332,8 +360,8 @@ impl Replica {
         if let Some(&former) = own.next() {
             return Some(Action::Propose(Command::ClearAlarm(former)));
         }
-        // The leader clears the alarm of a member that was removed: nobody else would, and no other exclusion could
-        // follow. As long as the member is in a configuration the alarm must be on.
+        // The leader clears the alarm of a removed member, because no other member would, and the alarm would block all
+        // further exclusions. The alarm must stay active while the member is still in a configuration.
         let is_gone = |member| self.membership.records.is_removed(member) && self.is_gone(member);
         if let Some(&orphan) = exclusions.clone().find(|alarm| is_gone(alarm.member)).filter(|_| self.leads()) {
             return Some(Action::Propose(Command::ClearAlarm(orphan)));
@@ -364,8 +392,8 @@ impl Replica {
         (self.exclusion.is_damaged && self.may_exclude(own, 0)).then_some(Action::StepDown)
     }
 
-    /// Whether answers to heartbeat round `since` and later ones show that the incarnation `alarm` names still has to
-    /// be excluded, and may be.
+    /// Returns whether the incarnation in `alarm` still needs to be excluded and can be excluded safely. Only replies
+    /// to heartbeat round `since` or later count as evidence.
     fn is_exclusion_confirmed(&self, alarm: Alarm, since: u64) -> bool {
         let is_diverged = self.diverged_member() == alarm.excluded();
         let mut damaged = self.raft.members_with_damaged_state().filter(|(.., round)| *round >= since);
@@ -373,11 +401,12 @@ impl Replica {
         (is_diverged || is_damaged) && self.may_exclude(alarm, since)
     }
 
-    /// Who is to lead instead of this member. `None`, the voter with the most up-to-date log, has the first turn if no
-    /// voter is known to be damaged.
+    /// Returns the target for the next leadership transfer. `None` lets Raft choose the voter with the most up-to-date
+    /// log, and is tried first if no other member is known to be damaged.
     ///
-    /// After that all others have their turn, one after the other: some may not be able to lead, and two members whose
-    /// states are wrong or damaged would transfer leadership to each other for ever.
+    /// Later attempts rotate through the other voters that are not known to be damaged. Rotation is necessary because
+    /// some voters may be unable to lead, and because two diverged or damaged members could otherwise transfer
+    /// leadership to each other forever.
     fn transfer_target(&self) -> Option<NodeId> {
         let damaged: BTreeSet<NodeId> = self.raft.members_with_damaged_state().map(|(id, ..)| id).collect();
         let voters = self.status.config.voters.keys().copied().filter(|id| *id != self.member);
@@ -387,8 +416,11 @@ impl Replica {
         targets.get(self.exclusion.transfers % targets.len().max(1)).copied().flatten()
     }
 
-    /// Whether the incarnation that `alarm` names may be excluded: no other one is, and the others are a quorum, as
-    /// answers to heartbeat round `since` and later ones show.
+    /// Returns whether the incarnation in `alarm` can be excluded safely. All of these conditions must hold:
+    ///
+    /// - No other member is excluded, no exclusion is proposed, and `alarm` is not already active.
+    /// - This member is the leader and has applied an entry of its own term.
+    /// - The other voters form a quorum, counting only those that replied to heartbeat round `since` or later.
     fn may_exclude(&self, alarm: Alarm, since: u64) -> bool {
         let is_in_the_way = |on: &Alarm| on.excluded().is_some() && (on.member != alarm.member || *on == alarm);
         let is_only_one = self.exclusion.proposed.is_none() && !self.exclusion.alarms.iter().any(is_in_the_way);

@@ -1,9 +1,12 @@
-//! Raising the cluster's feature level, so that commands of a newer build may be proposed.
+//! Raising the cluster's feature level, which enables the commands of newer builds.
 //!
-//! Members of different builds work together while a cluster is upgraded. They do what the oldest of them supports: no
-//! command is proposed above the active level ([`Command::level`]). Once every member supports a higher one, by what
-//! they answer to heartbeats, the leader raises the level by an entry. A member that does not support that entry (an
-//! older build that was added or put back since) stops when it is about to apply it: see [`crate::store::TooNew`].
+//! During a rolling upgrade, members run different builds. They use only the features of the oldest build, because no
+//! member proposes a command above the active level ([`Command::level`]). Members report their highest supported level
+//! in heartbeat replies. Once all of them support a higher level, the leader proposes an entry that raises the active
+//! level.
+//!
+//! A member that does not support the new level stops before it applies that entry (see [`crate::store::TooNew`]). This
+//! happens if an older build is added or reinstalled after the leader's check.
 
 use alloc::vec::Vec;
 
@@ -13,53 +16,61 @@ use crate::error::Error;
 use crate::format::codec;
 use crate::{Blob, FeatureLevel, Term};
 
-/// The level from which on members know [`super::PeerMessage::FollowersReadIndex`].
+/// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
 const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
-/// The level from which on commands may be longer than [`SHORT_BYTES_MAX`].
+/// The lowest feature level at which an encoded command may be larger than [`SHORT_BYTES_MAX`].
 const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
-/// What members that do not support [`LONG_COMMANDS`] can pass on: a request of 24 MiB takes no more.
+/// The largest encoded command that members without [`LONG_COMMANDS`] support can send to each other. A client request
+/// of 24 MiB never exceeds this size when encoded.
 const SHORT_BYTES_MAX: usize = 60 << 20;
 
-/// The cluster's feature level, as far as this member knows it.
+/// This member's view of the cluster's feature level.
 #[derive(Debug, Default)]
 pub(super) struct ClusterLevel {
-    /// As applied here.
+    /// The level in this member's applied state.
     active: FeatureLevel,
-    /// What this member has proposed as the leader of that term. It is in the log, so either it is committed or the
-    /// term ends.
+    /// The level that this member last proposed as leader, and the term in which it did so. The proposal needs no retry
+    /// within that term, because it is in the log and will commit unless the term ends.
     proposed: Option<(Term, FeatureLevel)>,
 }
 
 impl ClusterLevel {
-    /// The applied state has this level.
+    /// Records the feature level of the applied state.
     pub(super) fn applied(&mut self, level: FeatureLevel) {
         self.active = level;
     }
 
-    /// Whether every member knows [`super::PeerMessage::FollowersReadIndex`].
+    /// Returns whether every member understands [`super::PeerMessage::FollowersReadIndex`].
     pub(super) fn has_followers_read_index(&self) -> bool {
         self.active >= FOLLOWERS_READ_INDEX
     }
 
+    /// Checks that the active feature level allows `command`.
+    ///
     /// # Errors
-    /// A member of the cluster may not support `command`.
+    /// [`Error::FeatureLevelTooLow`] if some member might not support the command.
     pub(super) fn check(&self, command: &Command) -> Result<(), Error> {
         if command.level() > self.active { Err(Error::FeatureLevelTooLow) } else { Ok(()) }
     }
 
+    /// Checks that every member can handle the size of the encoded `command`.
+    ///
     /// # Errors
-    /// A member of the cluster may not take a command of so many bytes, or may not have the memory to decode it.
+    /// [`Error::RequestTooLarge`] if some member might not accept a command of this size, or might not have the memory
+    /// to decode it.
     pub(super) fn check_encoded(&self, command: &Blob) -> Result<(), Error> {
         let is_short = command.len() <= SHORT_BYTES_MAX;
-        // Values are not copied, so this takes long only for a txn of a great many operations.
+        // Decoding does not copy values, so it is slow only for a txn with very many operations.
         let is_decoded = || codec::decode::<Envelope>(command.0.clone()).is_ok();
         if is_short || self.active >= LONG_COMMANDS && is_decoded() { Ok(()) } else { Err(Error::RequestTooLarge) }
     }
 }
 
 impl Replica {
-    /// Raises the level to what all members support, if this member leads and knows the active level: once it has
-    /// applied an entry of its own term, it has applied everything that former leaders have raised.
+    /// Proposes to raise the feature level to the highest level that all members support.
+    ///
+    /// Does nothing unless this member is the leader and has applied an entry of its own term. Only then does it know
+    /// the active level, because it has applied every raise by earlier leaders.
     pub(super) fn raise_level(&mut self, out: &mut Vec<Output>) {
         let (term, own) = (self.status.term, self.config.raft.feature_level_max);
         if own <= self.level.active || !self.has_applied_own_term() {

@@ -1,9 +1,11 @@
-//! Requests that only the leader can answer: keep-alives and remaining TTLs, since only its lease timers run, and which
+//! Requests that only the leader can answer.
+//!
+//! These are lease keep-alives and TTL queries, because only the leader runs lease timers, and queries for which
 //! members are reachable and in sync.
 //!
-//! Clients may ask any member. A follower passes the request on to the leader, and repeats it until a reply comes. The
-//! leader answers only after a quorum has confirmed that it still leads (see `read.rs`): the timers of a former leader
-//! decide nothing.
+//! A client can send such a request to any member. A follower forwards it to the leader and retries until it gets a
+//! reply. The leader answers only after a quorum has confirmed its leadership (see `read.rs`), because the lease timers
+//! of a deposed leader are no longer authoritative.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,29 +13,30 @@ use alloc::vec::Vec;
 use super::{LeaderReply, LeaderRequest, Output, PeerMessage, Replica, Response};
 use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
 
-/// Who waits for the reply to a [`LeaderRequest`].
+/// The client or member that waits for the reply to a [`LeaderRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Requester {
     /// A client of this member.
     Client(RequestId),
-    /// Another member, for a client of its own.
+    /// Another member that forwarded the request for one of its clients.
     Member { id: NodeId, request_id: u64, boot_id: Incarnation },
 }
 
-/// A client's request that another member has to answer.
+/// A client request that this member forwards to the leader.
 #[derive(Clone, Copy, Debug)]
 struct Forwarded {
     request: LeaderRequest,
-    /// When to send it again; now or earlier if it was not sent yet.
+    /// The time of the next attempt. A time that is not in the future means that the request is due now.
     retry: Instant,
 }
 
+/// The client requests that this member has forwarded to the leader and not yet answered.
 #[derive(Debug)]
 pub(super) struct LeaderRequests {
     forwarded: BTreeMap<RequestId, Forwarded>,
-    /// The earliest of their retries, or earlier.
+    /// A lower bound for the earliest retry time in `forwarded`.
     retry: Instant,
-    /// Replies that wait until this member has applied as much as the leader had.
+    /// Responses that are held until this member reaches the leader's applied index, keyed by that index.
     unapplied: BTreeMap<LogIndex, Vec<(RequestId, Response)>>,
 }
 
@@ -42,7 +45,7 @@ impl LeaderRequests {
         Self { forwarded: BTreeMap::new(), retry: Instant::FAR, unapplied: BTreeMap::new() }
     }
 
-    /// The next leader is asked at once.
+    /// Makes all forwarded requests due immediately, so that the new leader receives them without delay.
     pub(super) fn leader_changed(&mut self) {
         for forwarded in self.forwarded.values_mut() {
             forwarded.retry = Instant(0);
@@ -50,7 +53,7 @@ impl LeaderRequests {
         self.retry = if self.forwarded.is_empty() { Instant::FAR } else { Instant(0) };
     }
 
-    /// The client waits no more.
+    /// Stops forwarding request `id`, because its client has stopped waiting.
     pub(super) fn forget(&mut self, id: RequestId) {
         self.forwarded.remove(&id);
     }
@@ -61,7 +64,8 @@ impl LeaderRequests {
 }
 
 impl Replica {
-    /// A client or another member asks what only the leader can answer.
+    /// Handles a [`LeaderRequest`] from a client or another member. The leader queues it for confirmation by a quorum.
+    /// Any other member forwards its own clients' requests and declines those of other members.
     pub(super) fn on_leader_request(&mut self, requester: Requester, request: LeaderRequest, out: &mut Vec<Output>) {
         match requester {
             _ if self.leads() => self.reads.queue_leader_request(requester, request),
@@ -82,7 +86,8 @@ impl Replica {
         }
     }
 
-    /// Answers `request`, if this member leads. A quorum has confirmed that since the request came.
+    /// Answers `request`, or declines it if this member is no longer the leader. Call this only after a quorum has
+    /// confirmed this member's leadership since the request arrived.
     pub(super) fn answer_leader_request(
         &mut self,
         requester: Requester,
@@ -105,6 +110,7 @@ impl Replica {
         }
     }
 
+    /// Delivers `reply` to a local client, or sends it to the member that forwarded the request.
     pub(super) fn reply(&mut self, requester: Requester, reply: LeaderReply, out: &mut Vec<Output>) {
         match (requester, reply) {
             (Requester::Member { id, request_id, boot_id }, reply) => {
@@ -121,8 +127,8 @@ impl Replica {
         }
     }
 
-    /// This member does not lead, or no more: it asks the leader for its own client, and another member has to ask
-    /// again.
+    /// Declines a request because this member is not the leader. A local client's request is queued for forwarding to
+    /// the leader. Another member receives an empty reply and must retry.
     pub(super) fn decline(&mut self, requester: Requester, request: LeaderRequest, out: &mut Vec<Output>) {
         match requester {
             Requester::Client(id) => {
@@ -136,7 +142,7 @@ impl Replica {
         }
     }
 
-    /// The member that was asked replies.
+    /// Handles [`PeerMessage::LeaderReply`]. Ignores replies that are addressed to an earlier process of this member.
     pub(super) fn on_leader_reply(
         &mut self,
         request_id: u64,
@@ -148,7 +154,7 @@ impl Replica {
             return;
         }
         let id = RequestId(request_id);
-        // If that member does not lead, the request stays and is sent again when its time comes.
+        // An empty reply means that the sender is not the leader. Keep the request, so that it is retried later.
         let Some(reply) = reply else { return };
         if self.leader_requests.forwarded.remove(&id).is_none() {
             return;
@@ -162,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// Answers clients whose reply waited for an index that is applied by now.
+    /// Sends the held responses whose index this member has now applied.
     fn respond_applied(&mut self, out: &mut Vec<Output>) {
         while let Some(first) = self.leader_requests.unapplied.first_entry() {
             if *first.key() > self.applied {
@@ -179,6 +185,7 @@ impl Replica {
         self.retry_leader_requests(out);
     }
 
+    /// Resends the forwarded requests that are due. If this member has become the leader, it handles them itself.
     fn retry_leader_requests(&mut self, out: &mut Vec<Output>) {
         if self.leader_requests.forwarded.is_empty() || self.now < self.leader_requests.retry {
             return;

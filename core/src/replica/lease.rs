@@ -1,4 +1,5 @@
-//! Leases around their timers: what the leader proposes when they expire, and when it answers keep-alives.
+//! The leader's lease handling: it proposes expiries and checkpoints, and answers keep-alives. The timers themselves
+//! are in [`lease_expiry`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -12,25 +13,29 @@ use crate::format::codec;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Blob, Instant, LeaseId, LogIndex};
 
-/// Leases in one proposal of expiry or checkpoints.
+/// The maximum number of leases in one expiry or checkpoint proposal.
 const LEASES_PER_PROPOSAL: usize = 1000;
 
-/// Who waits for the answer to a keep-alive, by lease.
+/// The requesters that wait for a keep-alive response, keyed by lease.
 type KeepAlives = BTreeMap<LeaseId, BTreeSet<Requester>>;
 
+/// The lease timers, and the keep-alives that wait for an entry to be applied.
 #[derive(Debug)]
 pub(super) struct Leases {
     expiry: LeaseExpiry,
-    /// Keep-alives of leases that have expired and are not revoked yet: answered once they are. (etcd)
+    /// Keep-alives for leases that have expired but are not yet revoked. They are answered once the revocation is
+    /// applied. (etcd)
     revoking: KeepAlives,
-    /// Keep-alives of leases whose checkpoint is being cleared: answered once it is. If they were answered before, the
-    /// next leader might start from the checkpoint and expire the lease early.
+    /// Keep-alives for leases whose checkpoint is being cleared. They are answered only once the clearing is applied.
+    /// Otherwise the next leader could resume from the old checkpoint and expire the lease early.
     clearing: KeepAlives,
-    /// The same of this step, for which the clearing is not proposed yet; empty between steps.
+    /// Keep-alives from the current step whose checkpoint clearing has not been proposed yet. It is empty between
+    /// steps.
     to_clear: KeepAlives,
-    /// Leases that a client revokes by an entry of this leader's log, each with the last such entry.
+    /// The leases that a client revokes in an unapplied entry of this leader's log, each with the index of the last
+    /// such entry.
     revocations: BTreeMap<LeaseId, LogIndex>,
-    /// The log has been searched for them up to here.
+    /// The index up to which the log has been searched for `revocations`.
     searched: LogIndex,
 }
 
@@ -75,7 +80,7 @@ impl Leases {
 }
 
 impl Replica {
-    /// Renews a lease, and answers once the renewal outlives this leader. (etcd: LeaseKeepAlive)
+    /// Renews a lease. The reply is sent only once the renewal would survive a leader change. (etcd: LeaseKeepAlive)
     pub(super) fn keep_alive(&mut self, requester: Requester, id: LeaseId, out: &mut Vec<Output>) {
         let ttl = match self.leases.expiry.renew(self.now, id) {
             Renewal::Renewed { ttl, clear_checkpoint: false } => Some(ttl),
@@ -87,14 +92,15 @@ impl Replica {
         self.reply(requester, LeaderReply::KeptAlive(ttl), out);
     }
 
-    /// `None` unless this member leads. (etcd: LeaseTimeToLive)
+    /// Returns the lease's granted and remaining TTL, or `None` if this member is not running the lease timers. (etcd:
+    /// LeaseTimeToLive)
     pub(super) fn time_to_live(&self, id: LeaseId) -> Option<LeaderReply> {
         let expiry = &self.leases.expiry;
         let left = expiry.granted_ttl(id).zip(expiry.remaining_ttl(self.now, id));
         expiry.is_leading().then_some(LeaderReply::TimeToLive { left, index: self.applied })
     }
 
-    /// Proposes to clear the checkpoints of all leases that were renewed in this step.
+    /// Proposes to clear the checkpoints of the leases that were renewed in this step.
     pub(super) fn clear_checkpoints(&mut self, out: &mut Vec<Output>) {
         while !self.leases.to_clear.is_empty() {
             let next = self.leases.to_clear.keys().nth(LEASES_PER_PROPOSAL).copied();
@@ -113,13 +119,14 @@ impl Replica {
         }
     }
 
-    /// An applied entry changed a lease: answers the keep-alives that waited for that.
+    /// Updates the timers after an applied entry changed a lease, and answers the keep-alives that waited for the
+    /// change.
     pub(super) fn lease_changed(&mut self, change: &LeaseChange, out: &mut Vec<Output>) {
         self.leases.expiry.apply(self.now, change);
         let (requesters, ttl) = match change {
             LeaseChange::Granted(_) | LeaseChange::Checkpointed(_, Some(_)) => return,
             LeaseChange::ExpiryRefused(id) => {
-                // The lease still exists, and can be renewed as before.
+                // The lease still exists, so process its keep-alives again.
                 for requester in self.leases.revoking.remove(id).unwrap_or_default() {
                     self.reads.queue_leader_request(requester, LeaderRequest::KeepAlive(*id));
                 }
@@ -139,11 +146,12 @@ impl Replica {
         }
     }
 
-    /// Proposes what the timers say is due. If this member leads no more, it declines the keep-alives that wait.
+    /// Proposes the lease expiries and checkpoints that are due. If this member is no longer the leader, declines the
+    /// waiting keep-alives instead.
     pub(super) fn run_leases(&mut self, out: &mut Vec<Output>) {
         if self.leads() && self.leases.expiry.deadline() <= self.now {
             let revoked = self.pending_revocations();
-            // Not at once: whatever is in the way stays there for a while.
+            // Delay retries by one heartbeat interval, because an immediate retry would be blocked for the same reason.
             let retry = self.now + self.config.raft.heartbeat;
             let expired = self.leases.expiry.take_expired(self.now, LEASES_PER_PROPOSAL);
             let (postponed, expired): (Vec<_>, Vec<_>) = expired.into_iter().partition(|id| revoked.contains(id));
@@ -169,8 +177,10 @@ impl Replica {
         }
     }
 
-    /// The leases that clients revoke by commands which are not applied yet, and come before whatever this leader proposes
-    /// now. Their IDs may be granted again in between, and the timers of the old lease must not end the new one.
+    /// Returns the leases that clients revoke in commands that are appended or queued, but not yet applied.
+    ///
+    /// These commands precede anything that the leader proposes now. A client could grant the same lease ID again in
+    /// between, so an expiry or checkpoint for the old lease could hit the new lease.
     fn pending_revocations(&mut self) -> BTreeSet<LeaseId> {
         let Leases { revocations, searched, .. } = &mut self.leases;
         revocations.retain(|_, index| *index > self.applied);
@@ -185,7 +195,7 @@ impl Replica {
     }
 }
 
-/// The lease that an encoded command revokes.
+/// Returns the lease that an encoded command revokes, or `None` for any other command.
 fn revoked_by(command: &Blob) -> Option<LeaseId> {
     match codec::decode(command.0.clone()) {
         Ok(Envelope { command: Command::LeaseRevoke(id), .. }) => Some(id),

@@ -1,14 +1,16 @@
-//! When leases expire. The leader alone decides that, by its own monotonic clock. (etcd: lessor)
+//! Lease timers. Only the leader decides when a lease expires, using its own monotonic clock. (etcd: lessor)
 //!
-//! Every member keeps the table of leases, up to date with what its store has applied; only the leader runs the timers.
-//! The store alone decides which leases exist. [`LeaseExpiry::take_expired`] and [`LeaseExpiry::take_checkpoints`]
-//! merely give the leader what it should propose: a `LeaseExpire` revokes expired leases everywhere, a
-//! `LeaseCheckpoint` records how much is left of long ones.
+//! Every member keeps a table of leases that mirrors its applied state, but only the leader runs the timers. The store
+//! alone determines which leases exist. [`LeaseExpiry::take_expired`] and [`LeaseExpiry::take_checkpoints`] only return
+//! the leases for which the leader should propose a command. A `LeaseExpire` command revokes expired leases on all
+//! members. A `LeaseCheckpoint` command records the remaining TTL of long leases.
 //!
-//! **Invariant:** a lease never expires before its TTL has passed on this clock since it was last granted or renewed
-//! here, or since this member became the leader. A new leader starts from the checkpointed remaining TTL or the full
-//! TTL, plus one election timeout: for as long as that, its predecessor may go on answering keep-alives without knowing
-//! that it was replaced. (`replica::lease_expiry::tests::agrees_with_the_model`)
+//! **Invariant:** a lease never expires before its TTL has elapsed on this member's clock, counted from its last grant
+//! or renewal on this member, or from the time at which this member became the leader.
+//!
+//! A new leader starts each timer from the checkpointed remaining TTL, or from the full TTL if there is no checkpoint.
+//! It adds one election timeout, because the previous leader may continue to answer keep-alives for that long before it
+//! learns that it was replaced. The test `replica::lease_expiry::tests::agrees_with_the_model` checks these rules.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,69 +19,72 @@ use core::time::Duration;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId, Ttl};
 
-/// An expiry that was refused when it was applied is proposed again after this. (etcd: 5 s + 2 election timeouts)
+/// The delay before an expiry is proposed again after the store refused to apply it. (etcd: 5 s + 2 election timeouts)
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
 
-/// What does not change while a member runs.
+/// The settings of a [`LeaseExpiry`]. They are fixed while the member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Added to every lease when this member becomes the leader: one election timeout.
+    /// The extra time that every lease gets when this member becomes the leader. Set it to one election timeout.
     pub grace: Duration,
-    /// Leases longer than this have their remaining TTL recorded this often. (etcd: 5 min)
+    /// The interval at which each lease's remaining TTL is checkpointed. Only leases with a TTL longer than this
+    /// interval are checkpointed. (etcd: 5 min)
     pub checkpoint_interval: Duration,
 }
 
-/// The answer to a keep-alive. (etcd: LeaseKeepAlive)
+/// The result of a keep-alive. (etcd: LeaseKeepAlive)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// Renewed.
+    /// The lease was renewed.
     Renewed {
-        /// The granted TTL, which counts from now again.
+        /// The granted TTL, which now counts down from the start again.
         ttl: Ttl,
-        /// The lease has a checkpoint, or one was proposed. Propose `LeaseCheckpoint([(id, None)])` and answer the
-        /// client only once that is applied. Otherwise the next leader would start from the checkpoint and expire the
-        /// lease too early.
+        /// Whether the lease has an applied or proposed checkpoint. If so, propose `LeaseCheckpoint([(id, None)])` and
+        /// respond to the client only once it is applied. Otherwise the next leader would resume from the checkpoint
+        /// and expire the lease too early.
         clear_checkpoint: bool,
     },
-    /// It has expired and waits for its revocation: answer TTL 0 once that is applied.
+    /// The lease has expired but is not yet revoked. Respond with TTL 0 once the revocation is applied.
     Expired,
-    /// There is no such lease: answer TTL 0.
+    /// The lease does not exist. Respond with TTL 0.
     Unknown,
-    /// This member does not lead: ask the leader.
+    /// This member is not running the lease timers. Forward the request to the leader.
     NotLeading,
 }
 
-/// All leases of one member and, while it leads, when they expire.
+/// A member's table of leases. While the member is the leader, the table also tracks when each lease expires.
 #[derive(Clone, Debug)]
 pub struct LeaseExpiry {
     config: Config,
     leases: BTreeMap<LeaseId, Timer>,
     is_leading: bool,
-    /// Leases not yet returned by [`LeaseExpiry::take_expired`]. Empty unless leading.
+    /// The expiry time of each lease that [`LeaseExpiry::take_expired`] has not yet returned. It is empty unless this
+    /// member is the leader.
     expiries: BTreeSet<(Instant, LeaseId)>,
-    /// Those of them that are longer than the checkpoint interval. Empty unless leading.
+    /// The next checkpoint time of each unexpired lease whose TTL is longer than the checkpoint interval. It is empty
+    /// unless this member is the leader.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
 }
 
-/// The timers of one lease. The instants mean something only while leading.
+/// The timer state of one lease. The instants are valid only while this member is the leader.
 #[derive(Clone, Debug)]
 struct Timer {
-    /// As granted.
+    /// The granted TTL.
     ttl: Ttl,
-    /// The remaining TTL in the applied checkpoint.
+    /// The remaining TTL according to the applied checkpoint, if there is one.
     checkpointed: Option<Ttl>,
-    /// Checkpoints that were returned for proposing and are not applied yet.
+    /// The number of checkpoints that [`LeaseExpiry::take_checkpoints`] has returned and that are not yet applied.
     checkpoints_pending: u32,
-    /// When it expires.
+    /// The time at which the lease expires.
     expiry: Instant,
-    /// When the next checkpoint is due.
+    /// The time at which the next checkpoint is due.
     checkpoint: Instant,
-    /// Returned by [`LeaseExpiry::take_expired`]: its revocation is proposed.
+    /// Whether [`LeaseExpiry::take_expired`] has returned the lease, which means that its revocation is proposed.
     is_revoking: bool,
 }
 
 impl LeaseExpiry {
-    /// For a member that does not lead, with the leases that its store holds.
+    /// Creates the table from the leases in the store. No timers run until [`LeaseExpiry::promote`] is called.
     #[must_use]
     pub fn new(config: Config, leases: impl IntoIterator<Item = LeaseRecord>) -> Self {
         let mut expiry = Self {
@@ -93,17 +98,17 @@ impl LeaseExpiry {
         expiry
     }
 
-    /// Replaces all leases: a snapshot was installed.
+    /// Replaces all leases after a snapshot was installed.
     ///
     /// # Panics
-    /// If this member leads: a leader never installs a snapshot.
+    /// If this member is the leader, because a leader never installs a snapshot.
     pub fn restore(&mut self, leases: impl IntoIterator<Item = LeaseRecord>) {
         assert!(!self.is_leading, "a leader's state is never replaced");
         let timer = |record: LeaseRecord| (record.lease.id, Timer::new(record.lease.ttl, record.remaining));
         self.leases = leases.into_iter().map(timer).collect();
     }
 
-    /// Takes note of what an applied entry did to a lease.
+    /// Updates the table after an applied entry changed a lease.
     pub fn apply(&mut self, now: Instant, change: &LeaseChange) {
         match change {
             LeaseChange::Granted(lease) => {
@@ -127,8 +132,10 @@ impl LeaseExpiry {
         self.check();
     }
 
-    /// This member leads *and has applied the first entry of its own term*, so it knows every lease that an earlier
-    /// leader granted. All timers start. Nothing happens if it leads already. (etcd: lessor.Promote)
+    /// Starts all timers. Does nothing if they are already running. (etcd: lessor.Promote)
+    ///
+    /// Call this only when the member is the leader *and has applied the first entry of its own term*. Only then does
+    /// it know every lease that earlier leaders granted.
     pub fn promote(&mut self, now: Instant) {
         if self.is_leading {
             return;
@@ -152,20 +159,20 @@ impl LeaseExpiry {
         self.check();
     }
 
-    /// This member no longer leads: its timers stop. (etcd: lessor.Demote)
+    /// Stops all timers, because this member is no longer the leader. (etcd: lessor.Demote)
     pub fn demote(&mut self) {
         self.is_leading = false;
         self.expiries.clear();
         self.checkpoints.clear();
     }
 
-    /// Whether the timers run.
+    /// Returns whether the timers are running.
     #[must_use]
     pub fn is_leading(&self) -> bool {
         self.is_leading
     }
 
-    /// A client keeps the lease alive. O(log n).
+    /// Renews a lease for a client's keep-alive. It takes O(log n) time.
     pub fn renew(&mut self, now: Instant, id: LeaseId) -> Renewal {
         if !self.is_leading {
             return Renewal::NotLeading;
@@ -173,7 +180,7 @@ impl LeaseExpiry {
         let Some(timer) = self.leases.get(&id) else {
             return Renewal::Unknown;
         };
-        // Its revocation may have been proposed already, and that cannot be undone.
+        // An expired lease cannot be renewed, because its revocation may already be proposed and cannot be withdrawn.
         if timer.is_revoking || timer.expiry <= now {
             reach!(RenewalTooLate);
             return Renewal::Expired;
@@ -186,24 +193,26 @@ impl LeaseExpiry {
         renewed
     }
 
-    /// The TTL as granted; `None` if there is no such lease.
+    /// Returns the lease's granted TTL, or `None` if the lease does not exist.
     #[must_use]
     pub fn granted_ttl(&self, id: LeaseId) -> Option<Ttl> {
         self.leases.get(&id).map(|timer| timer.ttl)
     }
 
-    /// Whole seconds left, rounded down; 0 once expired. `None` if there is no such lease or this member does not lead.
+    /// Returns the lease's remaining TTL, rounded down to whole seconds, or 0 if the lease has expired. Returns `None`
+    /// if the lease does not exist or the timers are not running.
     #[must_use]
     pub fn remaining_ttl(&self, now: Instant, id: LeaseId) -> Option<Ttl> {
         let timer = self.leases.get(&id).filter(|_| self.is_leading)?;
         Some(Ttl(i64::try_from(timer.expiry.since(now).as_secs()).unwrap_or(i64::MAX)))
     }
 
-    /// At most `max` leases that have expired, earliest first: to be proposed as one `LeaseExpire`.
+    /// Returns up to `max` expired leases, earliest first. The caller should propose them as one `LeaseExpire` command.
     ///
-    /// Each is returned once for as long as this member leads, since its own log keeps the proposal that long. A second
-    /// proposal could revoke a lease that a client has granted anew under the same ID between the two. Leases whose
-    /// proposal was *not* appended are given back with [`LeaseExpiry::retry_expired`].
+    /// Each lease is returned only once while this member remains the leader, because the proposal stays in its log for
+    /// at least that long. A second proposal would be unsafe: if a client granted the same ID again between the two,
+    /// the second would revoke the new lease. If the proposal was *not* appended to the log, pass the leases to
+    /// [`LeaseExpiry::retry_expired`].
     #[must_use]
     pub fn take_expired(&mut self, now: Instant, max: usize) -> Vec<LeaseId> {
         let mut expired = Vec::new();
@@ -219,8 +228,8 @@ impl LeaseExpiry {
         expired
     }
 
-    /// The revocation of these leases was refused and will never take effect: [`LeaseExpiry::take_expired`] returns
-    /// them again from `retry` on.
+    /// Reschedules expired leases whose revocation was rejected and will never take effect.
+    /// [`LeaseExpiry::take_expired`] returns them again from time `retry`.
     pub fn retry_expired(&mut self, ids: &[LeaseId], retry: Instant) {
         for &id in ids {
             if let Some(timer) = self.leases.get_mut(&id).filter(|timer| self.is_leading && timer.is_revoking) {
@@ -233,8 +242,11 @@ impl LeaseExpiry {
         self.check();
     }
 
-    /// At most `max` checkpoints to propose as one `LeaseCheckpoint`: whole seconds left, rounded up. If they cannot be
-    /// proposed, call [`LeaseExpiry::checkpoints_refused`]; the next ones follow an interval later.
+    /// Returns up to `max` checkpoints that are due, each with the remaining TTL rounded up to whole seconds. The
+    /// caller should propose them as one `LeaseCheckpoint` command.
+    ///
+    /// If they cannot be proposed, call [`LeaseExpiry::checkpoints_refused`]. In either case, the next checkpoint of
+    /// each lease is due one interval later.
     #[must_use]
     pub fn take_checkpoints(&mut self, now: Instant, max: usize) -> Vec<(LeaseId, Option<Ttl>)> {
         let mut taken = Vec::new();
@@ -246,21 +258,21 @@ impl LeaseExpiry {
             let timer = self.leases.get_mut(&id).expect("every queued lease exists");
             let left = timer.expiry.since(now);
             if left.is_zero() {
-                continue; // Expired: its revocation is next.
+                continue; // The lease has expired and is about to be revoked.
             }
             timer.checkpoint = now + self.config.checkpoint_interval;
             reach!(LeaseCheckpoint);
             timer.checkpoints_pending += 1;
             self.checkpoints.insert((timer.checkpoint, id));
             let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
-            // Rounding up, or the grace of a new leader, must not make it longer than granted.
+            // Cap the value, because rounding up or a new leader's grace period can make it exceed the granted TTL.
             taken.push((id, Some(Ttl(i64::try_from(seconds).unwrap_or(i64::MAX)).min(timer.ttl))));
         }
         self.check();
         taken
     }
 
-    /// The last checkpoints of these leases were not proposed.
+    /// Records that these checkpoints from [`LeaseExpiry::take_checkpoints`] were not proposed.
     pub fn checkpoints_refused(&mut self, checkpoints: &[(LeaseId, Option<Ttl>)]) {
         for (id, _) in checkpoints {
             if let Some(timer) = self.leases.get_mut(id) {
@@ -269,7 +281,7 @@ impl LeaseExpiry {
         }
     }
 
-    /// When [`LeaseExpiry::take_expired`] or [`LeaseExpiry::take_checkpoints`] has something next.
+    /// Returns the time at which the next expiry or checkpoint is due.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let expiry = self.expiries.first().map_or(Instant::FAR, |&(at, _)| at);
@@ -277,7 +289,7 @@ impl LeaseExpiry {
         expiry.min(checkpoint)
     }
 
-    /// Counts the full TTL from now, if this member leads. The timers of the lease must not be running.
+    /// Starts a lease's timers with its full TTL, if this member is the leader. The timers must be stopped beforehand.
     fn start(&mut self, now: Instant, id: LeaseId) {
         let Some(timer) = self.leases.get_mut(&id).filter(|_| self.is_leading) else {
             return;
@@ -304,10 +316,10 @@ impl LeaseExpiry {
         assert!(self.is_leading || queued == 0, "only a leader runs timers");
     }
 
-    /// Every promise about the state, in O(n).
+    /// Checks all invariants of the table. It takes O(n) time.
     ///
     /// # Panics
-    /// If one of them is broken.
+    /// If an invariant is violated.
     pub fn check_deep(&self) {
         self.check();
         for (&id, timer) in &self.leases {
@@ -327,7 +339,8 @@ impl Timer {
     }
 }
 
-/// A TTL as a span; the store admits none below 1 s or above 9,000,000,000 s, and any other number is harmless here.
+/// Converts a TTL to a duration. Granted TTLs are between 1 s and 9,000,000,000 s, but other values are harmless here.
+/// A negative TTL becomes zero.
 fn span(ttl: Ttl) -> Duration {
     Duration::from_secs(u64::try_from(ttl.0).unwrap_or(0))
 }
@@ -377,8 +390,8 @@ mod tests {
         assert_eq!((expiry.deadline(), expiry.remaining_ttl(seconds(12), LeaseId(7))), (Instant::FAR, None));
     }
 
-    /// A renewal clears one checkpoint while the next is pending: the lease is renewed with a clearing again until none
-    /// is.
+    /// A renewal clears one checkpoint while the next checkpoint is pending. Every later renewal must also request a
+    /// clearing, until no checkpoint is applied or pending.
     #[test]
     fn a_pending_checkpoint_is_cleared_by_the_next_renewal_too() {
         let (id, renewed) = (LeaseId(7), Renewal::Renewed { ttl: Ttl(100), clear_checkpoint: true });
@@ -407,11 +420,11 @@ mod tests {
         assert_eq!(expiry.renew(seconds(0), LeaseId(1)), Renewal::NotLeading);
         assert_eq!((expiry.deadline(), expiry.remaining_ttl(seconds(0), LeaseId(1))), (Instant::FAR, None));
         expiry.promote(seconds(1_000));
-        expiry.promote(seconds(1_010)); // Not twice.
+        expiry.promote(seconds(1_010)); // A second promotion has no effect.
         assert_eq!(expiry.take_expired(seconds(1_031), 10), [LeaseId(1)]);
         assert_eq!(expiry.take_expired(seconds(1_100), 10), []);
         expiry.demote();
-        expiry.promote(seconds(1_100)); // The revocation may have been lost with the leadership.
+        expiry.promote(seconds(1_100)); // The leader change may have discarded the revocation.
         assert_eq!(expiry.take_expired(seconds(1_131), 10), [LeaseId(1)]);
         assert_eq!(expiry.take_expired(seconds(1_201), 10), [LeaseId(2)]);
     }
@@ -420,7 +433,7 @@ mod tests {
     fn a_renewal_clears_an_applied_or_pending_checkpoint() {
         let mut expiry = leader();
         expiry.apply(seconds(0), &granted(1, 100));
-        expiry.apply(seconds(0), &granted(2, 20)); // Not longer than the interval.
+        expiry.apply(seconds(0), &granted(2, 20)); // This TTL is too short for checkpoints.
         let plain = Renewal::Renewed { ttl: Ttl(100), clear_checkpoint: false };
         let clearing = Renewal::Renewed { ttl: Ttl(100), clear_checkpoint: true };
         assert_eq!(expiry.renew(seconds(5), LeaseId(1)), plain);
@@ -445,7 +458,7 @@ mod tests {
         let mut expiry = leader();
         let late = Instant(u64::MAX / 4);
         expiry.apply(late, &granted(1, 9_000_000_000));
-        expiry.apply(late, &granted(2, i64::MAX)); // The store admits no such thing.
+        expiry.apply(late, &granted(2, i64::MAX)); // A real grant cannot have this TTL.
         assert_eq!(expiry.remaining_ttl(late, LeaseId(1)), Some(Ttl(9_000_000_000)));
         assert_eq!(expiry.take_checkpoints(late + INTERVAL, 1), [(LeaseId(1), Some(Ttl(9_000_000_000 - 20)))]);
         assert_eq!(expiry.take_expired(Instant(u64::MAX / 2), 10), []);
@@ -467,12 +480,12 @@ mod tests {
         expiry.check_deep();
     }
 
-    /// A lease in a model too simple to be wrong.
+    /// A lease in the reference model.
     #[derive(Clone, Debug)]
     struct Model {
         ttl: u64,
         remaining: Option<u64>,
-        /// When it may expire at the earliest, in ms; while leading.
+        /// The earliest time at which the lease may expire, in milliseconds. It is valid only while leading.
         expiry: u64,
         taken: bool,
     }

@@ -1,9 +1,11 @@
-//! Changes of the membership, from a client's request to the configuration of consensus.
+//! Membership changes, from the client's request to the new Raft configuration.
 //!
-//! A change is a command like any other: the store decides on it, in order, and keeps a record of every member. Two
-//! things are in no record: which members can be reached, and which learners are in sync. Only the leader knows them,
-//! so it is asked before the command is proposed. Once the records have changed, the leader has consensus change its
-//! configuration accordingly (`raft::membership`), and the client is answered when that is done.
+//! A membership change is an ordinary command. The store validates changes in log order and keeps a record for every
+//! member. The records do not show which members are reachable or which learners are in sync. Only the leader knows
+//! this, so a member asks the leader before it proposes a promotion or a strict change.
+//!
+//! After the records change, the leader makes Raft change its configuration to match (see `raft::membership`). The
+//! client receives its response once the configuration change is complete.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -19,31 +21,34 @@ use crate::request::{Member, MemberChange};
 use crate::store::Members;
 use crate::{Instant, NodeId, RequestId, Term};
 
-/// A member that has just started does not vouch for the others: until then a strict change through it is refused.
-/// (etcd: HealthInterval)
+/// The time after its start during which a member treats all other members as unreachable in health checks. Until then,
+/// it rejects a strict change that needs them to be reachable. (etcd: HealthInterval)
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The member records, and the membership changes that are in progress.
 #[derive(Debug)]
 pub(super) struct Membership {
-    /// When this member started.
+    /// The time at which this member started.
     started: Instant,
-    /// The members' records, as applied.
+    /// The member records in the applied state.
     pub(super) records: Arc<Members>,
-    /// Changes that clients of this member wait for.
+    /// The changes that this member's clients are waiting for.
     requested: BTreeMap<RequestId, (Author, MemberChange)>,
-    /// The leader's reports about some of `requested`, which wait until the records here are as new.
+    /// The leader's reports for changes in `requested`. Each is held until this member has applied the report's index.
     reports: Vec<(RequestId, MembersReport)>,
-    /// Those of `requested` that are applied, with what to answer once consensus has followed.
+    /// The changes in `requested` that the store has applied, each with the member list to return once the Raft
+    /// configuration matches.
     applied: Vec<(RequestId, Vec<Member>)>,
-    /// The term in which this leader gave consensus the target that the records say now.
+    /// The term in which this leader gave Raft the current target membership, or `None` if the target must be set
+    /// again.
     target_term: Option<Term>,
     /// The term in which this leader last proposed records for the initial members.
     initial_members_term: Option<Term>,
-    /// The term of the last entry applied here; 0 if none was since the start.
+    /// The term of the last applied entry, or 0 if no entry has been applied since the start.
     applied_term: Term,
-    /// Removed members that are in no configuration any more.
+    /// The removed members that are no longer in any Raft configuration.
     removed: BTreeSet<NodeId>,
-    /// The driver was told that this member itself is removed.
+    /// Whether [`Output::Removed`] has been emitted.
     is_removal_reported: bool,
 }
 
@@ -71,14 +76,16 @@ impl Membership {
         self.applied_term = term;
     }
 
-    /// A client's change is applied; the client is answered with `members` once consensus has followed.
+    /// Records that the store has applied a client's change. The client receives `members` once the Raft configuration
+    /// matches.
     pub(super) fn change_applied(&mut self, id: RequestId, members: Vec<Member>) {
         self.applied.push((id, members));
     }
 }
 
 impl Replica {
-    /// A client wants to change the membership.
+    /// Handles a client's membership change. A promotion or a strict change first needs a report from the leader. Any
+    /// other change is proposed immediately.
     pub(super) fn change_members(
         &mut self,
         id: RequestId,
@@ -100,7 +107,7 @@ impl Replica {
         self.propose(id, author, Command::Members(change), out);
     }
 
-    /// What this leader knows of the members that is in no record.
+    /// Returns this leader's report of which members are reachable and which learners are in sync.
     pub(super) fn report_members(&self) -> MembersReport {
         let learners = self.status.config.learners.keys().copied();
         MembersReport {
@@ -110,14 +117,15 @@ impl Replica {
         }
     }
 
-    /// The leader's report for a client's change has come; see [`Replica::check_changes`].
+    /// Stores the leader's report for a client's change until [`Replica::check_changes`] uses it.
     pub(super) fn members_reported(&mut self, id: RequestId, report: MembersReport) {
         self.membership.reports.push((id, report));
     }
 
-    /// Proposes or refuses the changes for which the leader's report has come, once the records here are as new as
-    /// that. A member that lags, or has just joined, may have no record of a learner yet, and would not check that it
-    /// is in sync.
+    /// Proposes or rejects each change for which the leader's report has arrived.
+    ///
+    /// A change waits until this member has applied the report's index. Otherwise a member that lags or has just joined
+    /// might have no record of a learner yet, and would not check that the learner is in sync.
     fn check_changes(&mut self, out: &mut Vec<Output>) {
         for (id, report) in core::mem::take(&mut self.membership.reports) {
             let Some((author, change)) = self.membership.requested.get(&id).cloned() else { continue };
@@ -133,7 +141,7 @@ impl Replica {
         }
     }
 
-    /// The members' records changed.
+    /// Adopts new member records and reports them to the driver.
     pub(super) fn members_changed(&mut self, members: Arc<Members>, out: &mut Vec<Output>) {
         self.publication.compare(self.member, &self.config, &members);
         self.membership.records = Arc::clone(&members);
@@ -141,7 +149,7 @@ impl Replica {
         out.push(Output::Members(members));
     }
 
-    /// Has consensus follow the records, answers clients whose change is complete, and notices members that are gone.
+    /// Updates Raft's target membership, advances the clients' changes, and reports members whose removal is complete.
     pub(super) fn run_membership(&mut self, out: &mut Vec<Output>) {
         self.set_target(out);
         if !self.membership.reports.is_empty() {
@@ -160,7 +168,8 @@ impl Replica {
         self.note_removed_members(out);
     }
 
-    /// Notes which removed members are in no configuration any more: nothing is sent there from now on.
+    /// Reports the removed members that are no longer in any Raft configuration, so that the driver stops sending to
+    /// them.
     fn note_removed_members(&mut self, out: &mut Vec<Output>) {
         let Membership { records, removed, .. } = &self.membership;
         if records.removed().len() == removed.len() {
@@ -176,19 +185,22 @@ impl Replica {
         }
     }
 
-    /// The excluded incarnations changed. The leader's consensus is told at once, before it takes another step.
+    /// Recomputes the target membership after the set of excluded incarnations changed. A leader passes it to Raft
+    /// immediately, before Raft takes another step.
     pub(super) fn update_target(&mut self, out: &mut Vec<Output>) {
         self.membership.target_term = None;
         self.set_target(out);
     }
 
-    /// Whether this member leads and has applied an entry of its own term, and so everything that was in its log when
-    /// it was elected.
+    /// Returns whether this member is the leader and has applied an entry of its own term. If so, it has applied every
+    /// entry that was in its log when it was elected.
     pub(super) fn has_applied_own_term(&self) -> bool {
         self.leads() && self.membership.applied_term == self.status.term
     }
 
-    /// Has consensus bring the configuration to what the records say, if this member leads and has not done so yet.
+    /// Gives Raft the target membership from the member records, unless it already has the current target. First
+    /// proposes records for initial members that have none. Does nothing until this member has applied an entry of its
+    /// own term as leader.
     fn set_target(&mut self, out: &mut Vec<Output>) {
         let term = self.status.term;
         if self.membership.target_term == Some(term) || !self.has_applied_own_term() {
@@ -214,7 +226,7 @@ impl Replica {
         self.config.initial_members.iter().filter(|member| is_new(member.id)).cloned().collect()
     }
 
-    /// Whether the configuration of consensus is as `change` demands.
+    /// Returns whether the Raft configuration is settled and reflects `change`.
     fn is_complete(&self, change: &MemberChange) -> bool {
         let config = &self.status.config;
         self.raft.is_config_settled()
@@ -228,12 +240,13 @@ impl Replica {
             }
     }
 
-    /// Whether `id` is in no configuration any more, by this member's log.
+    /// Returns whether, according to this member's log, the Raft configuration is settled and does not contain `id`.
     pub(super) fn is_gone(&self, id: NodeId) -> bool {
         self.raft.is_config_settled() && self.status.config.members().all(|(member, _)| member != id)
     }
 
-    /// Whether `from` is no member any more: then it is told so, and its message is ignored.
+    /// Returns whether `from` has been removed, in which case the caller must ignore its message. Replies to a removed
+    /// member with [`PeerMessage::Removed`].
     pub(super) fn reject_removed(&mut self, from: NodeId, out: &mut Vec<Output>) -> bool {
         let is_removed = self.membership.removed.contains(&from);
         if is_removed {
@@ -242,7 +255,8 @@ impl Replica {
         is_removed
     }
 
-    /// [`PeerMessage::Removed`], or this member's own log says that it was removed.
+    /// Emits [`Output::Removed`], at most once. This member learns of its removal from [`PeerMessage::Removed`] or from
+    /// its own log.
     pub(super) fn on_removed(&mut self, out: &mut Vec<Output>) {
         if !core::mem::replace(&mut self.membership.is_removal_reported, true) {
             out.push(Output::Removed);
@@ -250,11 +264,13 @@ impl Replica {
     }
 }
 
-/// Checks what is in no record: whether enough voters are reachable for `change`, and whether a learner is in sync.
-/// (etcd: --strict-reconfig-check, MemberPromote)
+/// Checks that enough voters are reachable for `change`, and that a learner is in sync before its promotion. (etcd:
+/// --strict-reconfig-check, MemberPromote)
 ///
-/// Differs from etcd: the leader's connections of the last election timeout count, not those that the member that was
-/// asked has had for five seconds. `has_settled`: it has run for so long.
+/// `has_settled` is whether this member has been running for [`HEALTH_INTERVAL`].
+///
+/// Differs from etcd: a voter counts as reachable if the leader has heard from it within the last election timeout. In
+/// etcd, the member that received the request must have been connected to the voter for five seconds.
 fn check_health(
     records: &Members,
     change: &MemberChange,
@@ -269,12 +285,13 @@ fn check_health(
         MemberChange::Add { strict: true, .. } if voters.len() > 1 && connected <= voters.len().div_ceil(2) => {
             Err(Error::Unhealthy)
         }
-        // Removing a member that is down costs no quorum.
+        // Removing an unreachable voter cannot break the quorum, so only a reachable voter needs this check.
         MemberChange::Remove { id, strict: true } if voters.contains(id) && heard.contains(id) => {
             let left = voters.len() - 1;
             if connected - 1 > left / 2 { Ok(()) } else { Err(Error::Unhealthy) }
         }
-        // It may be added before the promotion is applied, and then nobody would have checked whether it is in sync.
+        // Reject an unknown member now. It could be added before the promotion is applied, and would then be promoted
+        // without a check that it is in sync.
         MemberChange::Promote { id, .. } if records.get(*id).is_none() => Err(Error::MemberNotFound),
         MemberChange::Promote { id, .. } if is_learner(id) && !in_sync.contains(id) => Err(Error::LearnerNotReady),
         MemberChange::Promote { strict: true, .. } => records.check_started(change),

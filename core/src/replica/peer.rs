@@ -1,4 +1,4 @@
-//! Messages between members, apart from those of consensus itself.
+//! The messages that members exchange. Raft's own messages are defined in [`raft`] and wrapped here.
 
 use alloc::vec::Vec;
 
@@ -8,167 +8,172 @@ use crate::blob::Source;
 use crate::entry::Configuration;
 use crate::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
 
-/// One message from a member to another. May be lost, duplicated and reordered.
+/// A message from one member to another. It can be lost, duplicated or reordered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum PeerMessage {
-    /// Consensus.
+    /// A Raft message.
     Raft(raft::Message),
-    /// Proposals for the leader.
+    /// Proposals that are forwarded to the leader.
     Forward {
         /// Encoded [`crate::command::Envelope`]s.
         commands: Vec<Blob>,
-        /// How often members that do not lead have passed them on. It is limited: two members that each take the other
-        /// for the leader would send them back and forth.
+        /// The number of times that a non-leader has relayed these proposals. The count is limited, because two members
+        /// that each consider the other the leader would otherwise relay them forever.
         hops: u8,
     },
-    /// Asks for the read index: what must be applied before a read that begins now. (Raft thesis §6.4)
+    /// Asks the leader for the read index, which is the index that must be applied before serving a read that starts
+    /// now. (Raft thesis §6.4)
     ReadIndex {
-        /// Unique among the requests with the same `boot_id`.
+        /// The request ID, which is unique among requests with the same `boot_id`.
         read: u64,
-        /// The boot ID of the sender: a reply to an earlier process of it is ignored.
+        /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
         boot_id: Incarnation,
     },
-    /// Answer to [`PeerMessage::ReadIndex`].
+    /// The reply to [`PeerMessage::ReadIndex`] or [`PeerMessage::FollowersReadIndex`].
     ReadIndexReply {
-        /// As in the request.
+        /// The request ID, copied from the request.
         read: u64,
-        /// As in the request.
+        /// The requester's boot ID, copied from the request.
         boot_id: Incarnation,
-        /// The read index; `None` if this member cannot confirm that it leads.
+        /// The read index, or `None` if the sender cannot confirm that it is the leader.
         index: Option<LogIndex>,
     },
-    /// Asks for what only the leader knows: from its lease timers, or about the members it hears.
+    /// Asks the leader about a lease's timer, or about which members are reachable.
     LeaderRequest {
-        /// Unique among the requests with the same `boot_id`.
+        /// The request ID, which is unique among requests with the same `boot_id`.
         request_id: u64,
-        /// The boot ID of the sender: a reply to an earlier process of it is ignored.
+        /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
         boot_id: Incarnation,
-        /// What is asked.
+        /// The request.
         request: LeaderRequest,
     },
-    /// Answer to [`PeerMessage::LeaderRequest`].
+    /// The reply to [`PeerMessage::LeaderRequest`].
     LeaderReply {
-        /// As in the request.
+        /// The request ID, copied from the request.
         request_id: u64,
-        /// As in the request.
+        /// The requester's boot ID, copied from the request.
         boot_id: Incarnation,
-        /// The answer; `None` if this member does not lead.
+        /// The reply, or `None` if the sender is not the leader.
         reply: Option<LeaderReply>,
     },
-    /// State hashes of the sender, for comparison.
+    /// The sender's state hashes, which the receiver compares with its own.
     Hashes {
-        /// The incarnation of the sender.
+        /// The incarnation of the sender's disk.
         incarnation: Incarnation,
-        /// Each with the index of the entry after which it is the hash.
+        /// Pairs of a log index and the state hash after applying the entry at that index.
         hashes: Vec<(LogIndex, u64)>,
-        /// The receiver is to send its own hashes at these indexes, even if it has done so before.
+        /// Whether the receiver must reply with its own hashes at these indexes, even if it has sent them before.
         wants_reply: bool,
     },
-    /// A chunk of a snapshot, from the leader.
+    /// A snapshot chunk from the leader.
     Snapshot(SnapshotChunk),
-    /// The receiver of a snapshot has stored a chunk, or needs no more of them.
+    /// Acknowledges a snapshot chunk, or reports that the follower needs no more chunks.
     SnapshotAck {
-        /// Which snapshot.
+        /// The snapshot that is being transferred.
         snapshot: SnapshotId,
-        /// The stored chunk, or `u64::MAX` if the receiver needs a snapshot from its beginning.
+        /// The sequence number of the stored chunk, or `u64::MAX` if the follower needs the transfer to restart from
+        /// the beginning.
         sequence: u64,
-        /// The receiver has this state, durably: that of the snapshot, or a newer one.
+        /// If set, the follower durably has the state at this index and needs no more chunks. The index is the
+        /// snapshot's or a later one.
         installed: Option<LogIndex>,
     },
-    /// The receiver was removed from the cluster, and that is committed.
+    /// Notifies the receiver that its removal from the cluster has been committed.
     Removed,
-    /// As [`PeerMessage::ReadIndex`], and the sender follows the receiver at this moment. With three members these two
-    /// are a quorum, so the leader need not ask others whether it still leads.
+    /// Asks the leader for the read index like [`PeerMessage::ReadIndex`], and also confirms that the sender currently
+    /// follows the receiver. In a three-member cluster these two members form a quorum, so the leader needs no
+    /// heartbeat round to confirm its leadership.
     FollowersReadIndex {
-        /// As in [`PeerMessage::ReadIndex`].
+        /// The request ID, which is unique among requests with the same `boot_id`.
         read: u64,
-        /// As in [`PeerMessage::ReadIndex`].
+        /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
         boot_id: Incarnation,
         /// The sender's term.
         term: Term,
-        /// The incarnation of the sender's disk, which is in state [`crate::entry::RecoveryState::Normal`].
+        /// The incarnation of the sender's disk. The sender must be in state [`crate::entry::RecoveryState::Normal`].
         incarnation: Incarnation,
     },
 }
 
 impl PeerMessage {
-    /// Whether the message is large and may wait: it is sent apart from the others, so that it delays none of them.
+    /// Returns whether the message is large and not urgent. The driver sends such messages separately, so that they do
+    /// not delay other messages.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Snapshot(_))
     }
 }
 
-/// See [`PeerMessage::LeaderRequest`].
+/// A request that only the leader can answer. It is sent in [`PeerMessage::LeaderRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LeaderRequest {
-    /// Renew the lease. (etcd: LeaseKeepAlive)
+    /// Renews a lease. (etcd: LeaseKeepAlive)
     KeepAlive(LeaseId),
-    /// How much is left of the lease? (etcd: LeaseTimeToLive)
+    /// Queries a lease's remaining TTL. (etcd: LeaseTimeToLive)
     TimeToLive(LeaseId),
-    /// Which members can be reached, and which learners are in sync?
+    /// Queries which members are reachable and which learners are in sync.
     Members,
 }
 
-/// See [`PeerMessage::LeaderReply`].
+/// The leader's reply to a [`LeaderRequest`]. It is sent in [`PeerMessage::LeaderReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LeaderReply {
-    /// Renewed to this TTL; `None`: there is no such lease.
+    /// The TTL to which the lease was renewed, or `None` if the lease does not exist.
     KeptAlive(Option<Ttl>),
-    /// What is left of the lease. The receiver tells its client once it has applied `index`, so that the attached keys
-    /// it adds are not older than the answer.
+    /// A lease's TTLs. The receiver responds to its client only after it has applied `index`, so that the list of
+    /// attached keys that it adds is at least as recent as the TTLs.
     TimeToLive {
-        /// Granted and remaining TTL; `None`: there is no such lease.
+        /// The granted and the remaining TTL, or `None` if the lease does not exist.
         left: Option<(Ttl, Ttl)>,
         /// The leader's applied index.
         index: LogIndex,
     },
-    /// The state of the members.
+    /// The reply to [`LeaderRequest::Members`].
     Members(MembersReport),
 }
 
-/// What the leader knows of the members that is in no record.
+/// The leader's view of the members' health, which is not part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MembersReport {
-    /// The members heard within an election timeout, the leader among them.
+    /// The members that the leader has heard from within the last election timeout, including the leader itself.
     pub heard: Vec<NodeId>,
-    /// The learners that have nearly all of the log.
+    /// The learners that have replicated at least 90% of the committed log.
     pub in_sync: Vec<NodeId>,
-    /// The leader's applied index. The receiver uses the report once it has applied as much: its records of the members
-    /// are as new then.
+    /// The leader's applied index. The receiver uses the report only after it has applied this index, so that its
+    /// member records are at least as recent as the leader's.
     pub index: LogIndex,
 }
 
-/// Identifies one transfer of a snapshot, over all members and restarts.
+/// Identifies one snapshot transfer. It is unique across members and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct SnapshotId {
     /// The sender.
     pub member: NodeId,
     /// The sender's boot ID.
     pub boot_id: Incarnation,
-    /// Counts the snapshots that this process has sent.
+    /// The number of this transfer among those that the sender's process has started.
     pub number: u64,
 }
 
-/// Some rows of a snapshot. Over all chunks they are in key order.
+/// One chunk of a snapshot. Rows are in key order, both within a chunk and across chunks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct SnapshotChunk {
-    /// Which snapshot.
+    /// The snapshot that the chunk belongs to.
     pub snapshot: SnapshotId,
-    /// The sender's term: the receiver ignores a chunk of an earlier term than its own.
+    /// The sender's term. The receiver ignores the chunk if its own term is higher.
     pub term: Term,
-    /// The chunk's number, from 0 without gaps.
+    /// The chunk's sequence number. Numbers start at 0 and have no gaps.
     pub sequence: u64,
-    /// The last index the snapshot contains.
+    /// The last log index that the snapshot includes.
     pub index: LogIndex,
-    /// That index's term.
+    /// The term of the entry at `index`.
     pub index_term: Term,
-    /// The configuration at that index.
+    /// The Raft configuration at `index`.
     pub config: Configuration,
-    /// The rows.
+    /// The chunk's rows, as key-value pairs.
     pub rows: Vec<(Blob, Blob)>,
-    /// Nothing follows.
+    /// Whether this is the final chunk.
     pub last: bool,
 }

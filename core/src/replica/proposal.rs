@@ -1,7 +1,9 @@
-//! Proposals: numbering them, holding them until the leader takes them, forwarding them, and matching results to them.
+//! Proposals: sequence numbering, queueing, batching, forwarding to the leader, and matching results to client
+//! requests.
 //!
-//! A proposal of a client is proposed again to every new leader until its result is known: the leader before may have
-//! lost it. The store applies each number once.
+//! A client's proposal is resubmitted to every new leader until its result is known or the request times out, because
+//! the previous leader may have lost it. This is safe because the store applies each sequence number of a process at
+//! most once.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -16,80 +18,85 @@ use crate::request::Lease;
 use crate::rng::Rng;
 use crate::{Blob, Incarnation, Instant, LeaseId, NodeId, RequestId, Ttl};
 
-/// The largest TTL, in seconds. (etcd)
+/// The maximum lease TTL, in seconds. (etcd)
 const LEASE_TTL_MAX: Ttl = Ttl(9_000_000_000);
 
-/// Members that receive a forwarded proposal and do not lead (any more) pass it on at most this often.
+/// The maximum number of times that a forwarded proposal is relayed by members that are not the leader.
 const HOPS_MAX: u8 = 2;
 
-/// A batch of so many commands is proposed although the one before is not committed yet.
+/// A batch of this many commands is proposed without waiting for the previous batch to commit.
 const BATCH_COMMANDS: usize = 1024;
-/// So is one of so many bytes.
+/// A batch of this many bytes is proposed without waiting for the previous batch to commit.
 const BATCH_BYTES: u64 = 8 << 20;
-/// And one whose first command has waited for so long: the other members may be far away.
+/// The maximum time that a batch waits for the previous batch to commit. The limit matters when the round trip to the
+/// other members is long.
 const BATCH_TIME: Duration = Duration::from_millis(5);
 
-/// Limit for the bytes of proposals that clients wait for, and for those that are held. More are refused.
+/// The size limit for proposals that clients are waiting for, and separately for queued proposals. New proposals are
+/// rejected once either total reaches the limit.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes of commands in one forward message; a single command always fits.
+/// The maximum total size of the commands in one [`PeerMessage::Forward`]. A larger command is sent in a message of its
+/// own.
 const FORWARD_BYTES_MAX: usize = 1 << 20;
 
-/// A command that the leader has not taken yet.
+/// A queued command that has not yet been passed to the leader's Raft log or forwarded to the leader.
 #[derive(Debug)]
 struct Held {
     command: Blob,
     meta: Meta,
 }
 
-/// What is known of a command beside its bytes.
+/// The metadata of a queued command.
 #[derive(Clone, Copy, Debug)]
 struct Meta {
-    /// Its number, if this process proposed it.
+    /// The command's sequence number, or `None` if another member forwarded the command.
     sequence: Option<u64>,
-    /// How often it was forwarded.
+    /// The hop count to send in [`PeerMessage::Forward`] if the command is forwarded.
     hops: u8,
 }
 
 impl Meta {
-    /// Of a command that this process proposes.
+    /// Returns the metadata for a command that this process proposes.
     fn own(sequence: u64) -> Self {
         Self { sequence: Some(sequence), hops: 0 }
     }
 }
 
+/// The proposals that clients are waiting for, and the queue of commands for the leader.
 #[derive(Debug)]
 pub(super) struct Proposals {
     member: NodeId,
     boot_id: Incarnation,
-    /// The number of the last proposal.
+    /// The sequence number of the latest proposal.
     sequence: u64,
     held_max: usize,
-    /// Lease IDs are drawn from here.
+    /// The generator for lease IDs.
     rng: Rng,
     ttl_min: Ttl,
-    /// Own proposals that a client waits for, by number.
+    /// This process's proposals that a client is waiting for, keyed by sequence number.
     waiting: BTreeMap<u64, (RequestId, Blob)>,
-    /// The numbers of `waiting`.
+    /// The sequence number of each request in `waiting`.
     sequences: BTreeMap<RequestId, u64>,
-    /// Bytes of `waiting`.
+    /// The total size of the commands in `waiting`.
     waiting_bytes: u64,
-    /// Commands for the leader, in order. They wait because it refused some, or because a batch is not committed yet.
-    /// Empty while no leader is known.
+    /// The queue of commands for the leader, in order. Commands stay queued between steps if Raft rejected a proposal,
+    /// or if the previous batch is not yet committed. The queue is empty while no leader is known.
     held: VecDeque<Held>,
-    /// Bytes of `held`.
+    /// The total size of the commands in `held`.
     held_bytes: u64,
-    /// What is being proposed to consensus here; empty otherwise.
+    /// The metadata of the commands that are being passed to the local Raft instance. It is empty outside that call.
     proposing: Vec<Meta>,
-    /// Consensus refused what was last proposed to it here.
+    /// Whether the local Raft instance rejected the latest batch.
     is_refused: bool,
-    /// The highest of this process's numbers that was proposed to the present leader.
+    /// The highest sequence number that this process has submitted to the current leader.
     last_proposed: u64,
-    /// The numbers of requests that timed out: they are dropped from `held` together.
+    /// The sequence numbers of timed-out requests. They are collected here so that one pass can remove them all from
+    /// `held`.
     timed_out: BTreeSet<u64>,
-    /// This leader refused proposals: nothing is proposed before then.
+    /// The time until which the queue is not flushed, because Raft rejected a batch.
     blocked_until: Option<Instant>,
-    /// This member leads and collects a batch, until then at the latest.
+    /// The time at which this leader must propose the batch that it is collecting.
     collecting_until: Option<Instant>,
 }
 
@@ -116,14 +123,15 @@ impl Proposals {
         }
     }
 
-    /// The next proposal's number and bytes.
+    /// Assigns the next sequence number to a command. Returns that number and the encoded envelope.
     fn encode(&mut self, author: Author, command: Command) -> (u64, Blob) {
         self.sequence += 1;
         let origin = Origin { member: self.member, incarnation: self.boot_id, sequence: self.sequence };
         (self.sequence, codec::encode(&Envelope { origin, command, author }))
     }
 
-    /// Proposes something that this member itself wants, through whichever member leads. Nobody waits for the result.
+    /// Queues a command on behalf of this member itself, to be submitted to the current leader. No client waits for the
+    /// result.
     pub(super) fn propose_via_leader(&mut self, command: Command) {
         let (sequence, bytes) = self.encode(Author::Member, command);
         self.hold(bytes, Meta::own(sequence));
@@ -134,17 +142,18 @@ impl Proposals {
         self.held.push_back(Held { command, meta });
     }
 
-    /// The commands that the leader has not taken yet.
+    /// Returns the queued commands, in order.
     pub(super) fn held_commands(&self) -> impl Iterator<Item = &Blob> {
         self.held.iter().map(|held| &held.command)
     }
 
-    /// Bytes of commands in memory here, whether somebody waits for them or not.
+    /// Returns the total size of the waiting and the queued commands. A command that is both is counted twice.
     pub(super) fn bytes(&self) -> u64 {
         self.waiting_bytes + self.held_bytes
     }
 
-    /// The request that `origin` answers, if it is one of this process's and still waited for.
+    /// Removes the applied proposal `origin` and returns its client request. Returns `None` if another process proposed
+    /// it, or if its client has stopped waiting.
     pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
         if origin.member != self.member || origin.incarnation != self.boot_id {
             return None;
@@ -155,7 +164,7 @@ impl Proposals {
         Some(id)
     }
 
-    /// A client's request timed out: it is not proposed any more.
+    /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
     pub(super) fn forget(&mut self, id: RequestId) {
         let Some(sequence) = self.sequences.remove(&id) else { return };
         if let Some((_, command)) = self.waiting.remove(&sequence) {
@@ -166,7 +175,7 @@ impl Proposals {
         }
     }
 
-    /// Drops what is held of requests that timed out.
+    /// Removes the commands of timed-out requests from the queue.
     pub(super) fn drop_timed_out(&mut self) {
         if self.timed_out.is_empty() {
             return;
@@ -176,7 +185,8 @@ impl Proposals {
         self.held_bytes = self.held.iter().map(|held| held.command.len() as u64).sum();
     }
 
-    /// Consensus refused what was just proposed to it here: `commands` wait for a leader that takes them.
+    /// Returns `commands` to the front of the queue, because the local Raft instance has just rejected them. They are
+    /// retried at time `retry`, or when the leader changes.
     pub(super) fn rejected(&mut self, commands: Vec<Blob>, retry: Instant) {
         reach!(ProposalRefused);
         self.blocked_until = Some(retry);
@@ -192,7 +202,8 @@ impl Proposals {
         }
     }
 
-    /// There is a new leader, or none.
+    /// Resets the queue after the leader changed or was lost. If there is a leader, refills the queue with all
+    /// proposals that clients are waiting for.
     pub(super) fn leader_changed(&mut self, leader: Option<NodeId>) {
         self.blocked_until = None;
         self.collecting_until = None;
@@ -213,11 +224,11 @@ impl Proposals {
         unblocked.filter(|_| !self.held.is_empty()).unwrap_or(Instant::FAR)
     }
 
-    /// The next command to propose.
+    /// Removes and returns the next queued command.
     ///
-    /// **Invariant:** this process proposes to each leader in the order of its numbers, so they come into the log in
-    /// that order unless messages are lost. The store needs that: a number far below the highest it has seen counts as
-    /// applied.
+    /// **Invariant:** a process submits its proposals to each leader in sequence-number order, so they enter the log in
+    /// that order unless messages are lost. The store relies on this, because it treats a sequence number far below the
+    /// highest one that it has seen as already applied.
     fn take(&mut self) -> Option<Held> {
         let held = self.held.pop_front()?;
         self.held_bytes -= held.command.len() as u64;
@@ -228,7 +239,8 @@ impl Proposals {
         Some(held)
     }
 
-    /// Up to [`FORWARD_BYTES_MAX`] of commands that were forwarded equally often, for one message.
+    /// Removes and returns the commands for one [`PeerMessage::Forward`], with their common hop count. The batch ends
+    /// at [`FORWARD_BYTES_MAX`], or where the hop count changes.
     fn take_batch(&mut self) -> Option<(Vec<Blob>, u8)> {
         let hops = self.held.front()?.meta.hops;
         let (mut commands, mut bytes) = (Vec::new(), 0);
@@ -242,20 +254,23 @@ impl Proposals {
         Some((commands, hops))
     }
 
-    /// No more may be held.
+    /// Returns whether the queue has reached its length or size limit.
     fn is_full(&self) -> bool {
         self.held.len() >= self.held_max || self.held_bytes >= WAITING_BYTES_MAX
     }
 
+    /// Returns a new random lease ID.
     fn lease_id(&mut self) -> LeaseId {
-        // As in etcd: 15 bits of the member's ID, then 48 that the member chooses; never 0, never negative.
+        // As in etcd, an ID consists of 15 bits of the member ID followed by 48 bits that the member chooses. It is
+        // always positive.
         let member = i64::try_from(self.member.0 & 0x7fff).expect("15 bits");
         let own = i64::try_from(self.rng.next_u64() >> 16).expect("48 bits");
         LeaseId((member << 48 | own).max(1))
     }
 }
 
-/// The least TTL, in whole seconds: a lease must outlive an election. (etcd: ceil of 1.5 election timeouts)
+/// Returns the minimum lease TTL, which is 1.5 election timeouts rounded up to whole seconds, as in etcd. A lease must
+/// be long enough to survive an election.
 #[must_use]
 pub fn ttl_min(election_timeout: Duration) -> Ttl {
     let milliseconds = election_timeout.as_millis() * 3 / 2;
@@ -263,7 +278,8 @@ pub fn ttl_min(election_timeout: Duration) -> Ttl {
 }
 
 impl Replica {
-    /// Proposes a client's command, or refuses it.
+    /// Queues a client's command as a proposal, or responds with an error if the command is not allowed or a limit is
+    /// reached.
     pub(super) fn propose(&mut self, id: RequestId, author: Author, mut command: Command, out: &mut Vec<Output>) {
         if let Command::LeaseGrant(lease) = &mut command {
             if lease.ttl > LEASE_TTL_MAX {
@@ -286,19 +302,23 @@ impl Replica {
         self.proposals.waiting_bytes += bytes.len() as u64;
         self.proposals.waiting.insert(sequence, (id, bytes.clone()));
         self.proposals.sequences.insert(id, sequence);
-        // Without a leader it is enough to wait: all of `waiting` is proposed to the next one.
+        // Without a leader, the command need not be queued. All proposals in `waiting` are queued once a leader is
+        // known.
         if self.status.leader.is_some() {
             self.proposals.hold(bytes, Meta::own(sequence));
         }
     }
 
+    /// Assigns an ID to a lease that has none, and raises its TTL to the minimum.
     fn complete_lease(&mut self, lease: Lease) -> Lease {
         let id = if lease.id == LeaseId(0) { self.proposals.lease_id() } else { lease.id };
         Lease { id, ttl: lease.ttl.max(self.proposals.ttl_min) }
     }
 
-    /// Proposes something that this leader itself wants: after all that is held, and only to its own log, so it is
-    /// never forwarded. False if it was refused: then it will never take effect.
+    /// Proposes a command on behalf of this leader itself, after all queued commands. The command goes only to this
+    /// member's own log and is never forwarded.
+    ///
+    /// Returns false if the command was rejected, in which case it will never take effect.
     pub(super) fn propose_here(&mut self, command: Command, out: &mut Vec<Output>) -> bool {
         assert!(self.leads(), "only a leader proposes for itself");
         if self.level.check(&command).is_err() {
@@ -307,14 +327,16 @@ impl Replica {
         let (sequence, bytes) = self.proposals.encode(Author::Member, command);
         self.proposals.hold(bytes, Meta::own(sequence));
         self.propose_held(out);
-        // If it was refused, it is held again, as the last; unless this member lost leadership at the same time.
+        // A rejected command is back at the end of the queue, unless this member also lost leadership in the same step.
+        // Remove it, so that it is not retried.
         if self.proposals.held.back().is_some_and(|held| held.meta.sequence == Some(sequence)) {
             self.proposals.held_bytes -= self.proposals.held.pop_back().map_or(0, |held| held.command.len() as u64);
         }
         !self.proposals.is_refused
     }
 
-    /// [`PeerMessage::Forward`]
+    /// Handles [`PeerMessage::Forward`] by queueing the commands. Drops them if the queue is full, or if this member is
+    /// not the leader and cannot relay them.
     pub(super) fn on_forward(&mut self, from: NodeId, commands: Vec<Blob>, hops: u8) {
         let is_for_another = !self.leads();
         let has_no_way = self.status.leader.is_none_or(|leader| leader == from) || hops >= HOPS_MAX;
@@ -322,7 +344,7 @@ impl Replica {
         let is_full = if is_for_another { self.proposals.is_full() } else { held_bytes >= WAITING_BYTES_MAX };
         if is_full || is_for_another && has_no_way {
             reach!(ForwardDropped);
-            return; // Nothing happens. The member that proposed them does not learn that: its requests time out.
+            return; // The proposer is not notified, so its requests time out unless it resubmits them.
         }
         reach!(ForwardedAgain if is_for_another);
         for command in commands {
@@ -330,10 +352,11 @@ impl Replica {
         }
     }
 
-    /// Passes held proposals to the leader, if there is one that takes them.
+    /// Proposes the queued commands if this member is the leader, or forwards them to the leader.
     ///
-    /// While a batch is not committed, a leader collects the next one. Each costs a sync and several messages, whatever
-    /// its size: so 64 clients have a quarter more puts done than if each batch went out as soon as the log is written.
+    /// A leader collects the next batch while the previous batch is uncommitted, because every batch costs a disk sync
+    /// and several messages regardless of its size. With 64 clients, this gives 25% more put throughput than proposing
+    /// a batch as soon as the log write finishes.
     pub(super) fn flush_proposals(&mut self, out: &mut Vec<Output>) {
         if self.proposals.held.is_empty() {
             return;
@@ -360,7 +383,7 @@ impl Replica {
         }
     }
 
-    /// Proposes all that is held to consensus here, which refuses it unless it leads.
+    /// Passes all queued commands to the local Raft instance, which rejects them unless it is the leader.
     fn propose_held(&mut self, out: &mut Vec<Output>) {
         let mut commands = Vec::with_capacity(self.proposals.held.len());
         while let Some(held) = self.proposals.take() {

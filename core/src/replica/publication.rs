@@ -1,18 +1,21 @@
-//! Keeps this member's name and client URLs in its record equal to those it was started with. (etcd: publish)
+//! Publishes this member's configured name and client URLs in its member record. (etcd: publish)
 //!
-//! The member compares its record with its configuration whenever the records change, and proposes until they agree. A
-//! single proposal is not enough: it may be lost, and a late proposal of an earlier process may overwrite it.
+//! Whenever the records change, the member compares its own record with its configuration. It repeats its proposal
+//! until the two match. A single proposal is not enough, because it can be lost, or be overwritten by a delayed
+//! proposal from an earlier process.
 
 use super::{Config, Replica};
 use crate::command::Command;
 use crate::store::Members;
 use crate::{Instant, NodeId};
 
+/// Tracks whether this member's name and client URLs are published, and when to retry.
 #[derive(Debug, Default)]
 pub(super) struct Publication {
-    /// The applied record has the configured name and client URLs, or there is nothing to publish.
+    /// Whether the applied record has the configured name and client URLs. It is also true if there is nothing to
+    /// publish.
     is_current: bool,
-    /// When to propose again, if a proposal was sent to the present leader.
+    /// The time of the next retry, if a proposal has been sent to the current leader.
     retry_at: Option<Instant>,
 }
 
@@ -23,7 +26,7 @@ impl Publication {
         publication
     }
 
-    /// Compares the record of `member` with its configuration.
+    /// Updates `is_current` by comparing the record of `member` with its configuration.
     pub(super) fn compare(&mut self, member: NodeId, config: &Config, records: &Members) {
         self.is_current = config.publish.as_ref().is_none_or(|own| {
             records.get(member).is_some_and(|record| record.name == own.name && record.client_urls == own.client_urls)
@@ -33,7 +36,7 @@ impl Publication {
         }
     }
 
-    /// The previous leader may have lost the proposal, so the next leader gets one at once.
+    /// Makes the proposal due immediately, because the previous leader may have lost it.
     pub(super) fn leader_changed(&mut self) {
         self.retry_at = None;
     }
@@ -44,13 +47,14 @@ impl Publication {
 }
 
 impl Replica {
-    /// Whether the applied state lists this member with the name and client URLs of [`Config::publish`].
+    /// Returns whether the applied state lists this member with the name and client URLs in [`Config::publish`]. Also
+    /// returns true if there is nothing to publish.
     #[must_use]
     pub fn is_published(&self) -> bool {
         self.publication.is_current
     }
 
-    /// Whether the applied state has a record of this member. A member can only publish into an existing record.
+    /// Returns whether the applied state has a record for this member. A member can publish only if its record exists.
     #[must_use]
     pub fn has_record(&self) -> bool {
         self.membership.records.get(self.member).is_some()
@@ -66,7 +70,8 @@ impl Replica {
             && self.has_record()
             && let Some(own) = self.config.publish.clone()
         {
-            // The first proposal is often lost, because a member hears the leader before its own stream is open.
+            // The first proposal is often lost, because a member can hear from the leader before its own stream to the
+            // leader is open.
             self.publication.retry_at = Some(self.now + self.config.read_retry);
             self.proposals.propose_via_leader(Command::Publish(own));
         }

@@ -1,8 +1,11 @@
-//! Linearizable reads: confirm the leader, then wait until what it had committed is applied here. (Raft thesis §6.4)
+//! Linearizable reads. (Raft thesis §6.4)
 //!
-//! One read index request serves all reads that wait when it is sent; reads that arrive meanwhile wait for the next
-//! one. A request that is not answered in time is sent again under a new ID, together with the reads that came later:
-//! the answer to the old ID must not confirm those.
+//! A member asks the leader for the *read index*, which is the leader's commit index. The leader returns it after a
+//! quorum has confirmed its leadership. The member serves the read once it has applied that index.
+//!
+//! One read index request covers all reads that are waiting when it is sent. Reads that arrive later wait for the next
+//! request. If a request is not answered in time, it is retried together with those later reads. The retry has a new
+//! ID, because a reply to the old request must not confirm reads that arrived after it was sent.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,37 +15,38 @@ use super::{Config, LeaderRequest, Output, PeerMessage, Replica, Response, raft}
 use crate::entry::RecoveryState;
 use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
 
-/// Who waits until a read is linearizable here.
+/// An operation that waits until the read index is confirmed and applied.
 #[derive(Clone, Debug)]
 enum Waiter {
-    /// A client of this member.
+    /// A linearizable read by a client of this member.
     Client(RequestId),
-    /// This leader has to answer a request, and must still lead when it does.
+    /// A request that this member may answer only after confirming that it is still the leader.
     Leader(Requester, LeaderRequest),
 }
 
-/// Who sent a read index request that this leader has its consensus confirm.
+/// The source of a read index request that this leader has passed to Raft for confirmation.
 #[derive(Clone, Debug)]
 enum Round {
-    /// This member itself; the reads are in `outstanding`.
+    /// This member itself. The waiting reads are in [`Reads::outstanding`].
     Own,
-    /// Another member.
+    /// Another member, with the request ID and boot ID to copy into the reply.
     Peer { from: NodeId, read: u64, boot_id: Incarnation },
 }
 
+/// The linearizable reads in progress. A read moves from `queued` to `outstanding` to `confirmed`.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// The last ID of a request or round.
+    /// The last ID that was assigned to a read index request or a confirmation round.
     last_id: u64,
-    /// For the next request.
+    /// The reads that wait for the next read index request.
     queued: Vec<Waiter>,
-    /// The ID of the request that was sent, when that was, and who waits for its answer.
+    /// The read index request in flight: its ID, the time at which it was sent, and the reads that it covers.
     outstanding: Option<(u64, Instant, Vec<Waiter>)>,
-    /// Confirmed, waiting for an index to be applied.
+    /// The confirmed reads, keyed by the read index that must be applied before they are served.
     confirmed: BTreeMap<LogIndex, Vec<Waiter>>,
-    /// What consensus is confirming here.
+    /// The requests that the local Raft instance is confirming, keyed by ID.
     rounds: BTreeMap<u64, Round>,
-    /// Requests of clients that timed out since their reads were last dropped.
+    /// The number of client requests that have timed out since abandoned reads were last removed.
     timed_out: usize,
 }
 
@@ -51,21 +55,22 @@ impl Reads {
         self.queued.push(Waiter::Client(id));
     }
 
-    /// Once a quorum has confirmed that this member leads, it answers `request`.
+    /// Queues `request` to be answered once a quorum has confirmed that this member is the leader.
     pub(super) fn queue_leader_request(&mut self, requester: Requester, request: LeaderRequest) {
         self.queued.push(Waiter::Leader(requester, request));
     }
 
-    /// Reads in memory, some of which nobody may wait for any more.
+    /// Returns the number of reads in memory, including those whose clients have stopped waiting.
     pub(super) fn len(&self) -> usize {
         let outstanding = self.outstanding.as_ref().map_or(0, |(_, _, waiters)| waiters.len());
         self.queued.len() + outstanding + self.confirmed.values().map(Vec::len).sum::<usize>()
     }
 
-    /// A client's request timed out. Now and then this drops all reads that nobody waits for: half of them, or more.
+    /// Records that a client request timed out. Once the timeouts amount to half of the reads in memory, removes all
+    /// abandoned reads in one pass.
     ///
-    /// `is_waiting` says whether a client of this member still waits. Requests of other members matter only while this
-    /// one leads.
+    /// `is_waiting` returns whether a local client is still waiting. Requests from other members are kept only if
+    /// `is_leading` is true.
     pub(super) fn forget_one(&mut self, is_leading: bool, is_waiting: impl Fn(RequestId) -> bool) {
         self.timed_out += 1;
         if self.timed_out * 2 < self.len() {
@@ -86,7 +91,7 @@ impl Reads {
         });
     }
 
-    /// The reads of the request that was sent wait for the next one again.
+    /// Abandons the request in flight and returns its reads to the front of the queue.
     pub(super) fn requeue_outstanding(&mut self) {
         if let Some((_, _, waiters)) = self.outstanding.take() {
             self.queued.splice(0..0, waiters);
@@ -107,7 +112,8 @@ impl Reads {
         self.last_id
     }
 
-    /// Who waits for the answer to `id`, if that is still the outstanding request.
+    /// Removes and returns the reads that request `id` covers, or returns `None` if that request is no longer in
+    /// flight.
     fn take_outstanding(&mut self, id: u64) -> Option<Vec<Waiter>> {
         match &self.outstanding {
             Some((outstanding, _, _)) if *outstanding == id => self.outstanding.take().map(|(_, _, waiters)| waiters),
@@ -117,7 +123,7 @@ impl Reads {
 }
 
 impl Replica {
-    /// Sends a request for everything queued, unless one is outstanding or no leader is known.
+    /// Sends a read index request for all queued reads, unless a request is in flight or no leader is known.
     pub(super) fn flush_reads(&mut self, out: &mut Vec<Output>) {
         if self.reads.queued.is_empty() || self.reads.outstanding.is_some() {
             return;
@@ -148,6 +154,7 @@ impl Replica {
         }
     }
 
+    /// Requeues the reads of the request in flight if its reply is overdue.
     pub(super) fn retry_reads(&mut self) {
         if self.now >= self.reads.deadline(&self.config) {
             reach!(ReadIndexResent);
@@ -155,7 +162,8 @@ impl Replica {
         }
     }
 
-    /// [`PeerMessage::ReadIndex`] and, with a `follower`, [`PeerMessage::FollowersReadIndex`]
+    /// Handles [`PeerMessage::ReadIndex`], or [`PeerMessage::FollowersReadIndex`] if `follower` is set. The leader asks
+    /// Raft to confirm the read. Any other member replies without an index.
     pub(super) fn on_read_index(
         &mut self,
         from: NodeId,
@@ -177,7 +185,8 @@ impl Replica {
         self.consensus(input, out);
     }
 
-    /// [`PeerMessage::ReadIndexReply`]
+    /// Handles [`PeerMessage::ReadIndexReply`]. Ignores replies to earlier requests and to earlier processes of this
+    /// member.
     pub(super) fn on_read_index_reply(
         &mut self,
         read: u64,
@@ -189,7 +198,7 @@ impl Replica {
             reach!(ReadIndexOfFormerBoot);
             return;
         }
-        // Without an index nothing is lost: the request is outstanding until it is sent again.
+        // A reply without an index needs no action. The request stays in flight until it is retried.
         let Some(index) = index else { return };
         if let Some(waiters) = self.reads.take_outstanding(read) {
             self.confirmed(index, waiters, out);
@@ -198,7 +207,8 @@ impl Replica {
         }
     }
 
-    /// [`raft::Output::ReadReady`]
+    /// Handles [`raft::Output::ReadReady`] by confirming this member's own reads, or by sending the read index to the
+    /// member that asked.
     pub(super) fn read_ready(&mut self, id: u64, index: LogIndex, out: &mut Vec<Output>) {
         match self.reads.rounds.remove(&id) {
             Some(Round::Own) => {
@@ -214,7 +224,8 @@ impl Replica {
         }
     }
 
-    /// [`raft::Output::ReadLost`]
+    /// Handles [`raft::Output::ReadLost`] by requeueing this member's own reads, or by sending a reply without an index
+    /// to the member that asked.
     pub(super) fn read_lost(&mut self, id: u64, out: &mut Vec<Output>) {
         match self.reads.rounds.remove(&id) {
             Some(Round::Own) => {
@@ -235,7 +246,7 @@ impl Replica {
         self.serve_reads(out);
     }
 
-    /// Serves every confirmed read whose index is applied.
+    /// Serves every confirmed read whose read index is applied.
     pub(super) fn serve_reads(&mut self, out: &mut Vec<Output>) {
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {

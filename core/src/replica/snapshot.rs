@@ -1,8 +1,8 @@
 //! Sending and receiving snapshots. (Raft §7: InstallSnapshot)
 //!
-//! The leader reads a view of its applied state chunk by chunk. The follower stores the chunks beside its own state,
-//! and consensus switches over once all of them are durable. One chunk is under way at a time; a lost one is sent
-//! again.
+//! The leader reads a consistent view of its applied state in chunks. The follower stores the chunks next to its
+//! current state, and Raft switches to the snapshot once all chunks are durable. Only one chunk per follower is in
+//! flight at a time, and it is resent until it is acknowledged.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,29 +11,30 @@ use super::{Output, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
 use crate::entry::{Configuration, RecoveryState};
 use crate::{Blob, Generation, Instant, LogIndex, NodeId, Term};
 
-/// A chunk that is not acknowledged is sent again after this.
+/// The time after which an unacknowledged chunk is resent.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After so many repetitions of one chunk the snapshot is given up. Consensus asks for a new one when it hears the
-/// follower again.
+/// The number of times that a chunk is resent before the sender abandons the snapshot. Raft requests a new snapshot
+/// when it hears from the follower again.
 const RESENDS_MAX: u32 = 15;
 
-/// A receiver gives a snapshot up if its next chunk does not come for so long: later than its sender does.
+/// The time that a receiver waits for the next chunk before it abandons the snapshot. It is longer than the time for
+/// which the sender retries.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const _: () =
     assert!(RECEIVE_TIMEOUT.as_secs() > RESEND_INTERVAL.as_secs() * RESENDS_MAX as u64, "a sender gives up first");
 
-/// Acknowledged in place of a chunk by a receiver that lacks the earlier ones: it has restarted, for example. No chunk has
-/// this number, so older builds ignore it.
+/// The sequence number that a receiver acknowledges if it lacks the earlier chunks, for example after a restart. It
+/// makes the sender start over. Older builds ignore it, because no chunk has this number.
 const START_OVER: u64 = u64::MAX;
 
-/// A snapshot being sent to one follower.
+/// The state of a snapshot transfer to one follower.
 #[derive(Debug)]
 pub(super) struct SnapshotSender {
     id: SnapshotId,
-    /// The next chunk to send.
+    /// The sequence number of the chunk that is being read or sent.
     sequence: u64,
-    /// The chunk that waits for its acknowledgement; `None` while the next one is being read.
+    /// The chunk that is waiting for an acknowledgement, or `None` while the next chunk is being read.
     chunk: Option<SnapshotChunk>,
     sent: Instant,
     resends: u32,
@@ -45,7 +46,7 @@ impl SnapshotSender {
     }
 }
 
-/// A snapshot being received.
+/// The state of an incoming snapshot transfer.
 #[derive(Debug)]
 pub(super) struct SnapshotReceiver {
     id: SnapshotId,
@@ -53,13 +54,13 @@ pub(super) struct SnapshotReceiver {
     index: LogIndex,
     index_term: Term,
     config: Configuration,
-    /// Chunks stored so far.
+    /// The number of chunks stored so far.
     stored: u64,
-    /// A chunk is being stored; whether it is the last one.
+    /// `Some` while a chunk is being stored. The value is whether that chunk is the final one.
     storing: Option<bool>,
-    /// All chunks are stored, and consensus is installing the snapshot.
+    /// Whether all chunks are stored and Raft is installing the snapshot.
     is_complete: bool,
-    /// When the last chunk arrived or was stored.
+    /// The time at which a chunk last arrived or was stored.
     heard: Instant,
 }
 
@@ -75,7 +76,8 @@ impl SnapshotReceiver {
 }
 
 impl Replica {
-    /// Begins to send a snapshot to a follower that the log no longer reaches.
+    /// Starts a snapshot transfer to a follower that needs entries which the log no longer has. Does nothing if a
+    /// transfer to that follower is in progress.
     pub(super) fn send_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
         if self.senders.contains_key(&to) {
             return;
@@ -87,14 +89,14 @@ impl Replica {
         out.push(Output::ReadSnapshot { snapshot: id, to });
     }
 
-    /// This member leads no more.
+    /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
     pub(super) fn stop_sending_snapshots(&mut self, out: &mut Vec<Output>) {
         for sender in core::mem::take(&mut self.senders).into_values() {
             out.push(Output::DropSnapshot { snapshot: sender.id });
         }
     }
 
-    /// [`super::Input::SnapshotRead`]
+    /// Handles [`super::Input::SnapshotRead`] by sending the chunk to the follower.
     pub(super) fn snapshot_read(
         &mut self,
         snapshot: SnapshotId,
@@ -109,7 +111,8 @@ impl Replica {
         let Some(sender) = self.senders.get_mut(&to).filter(|sender| sender.id == snapshot) else { return };
         let Some(config) = config else {
             reach!(SnapshotTooOld);
-            // The log was compacted beyond the snapshot meanwhile: it would leave a gap. Start over with a newer one.
+            // The log has been compacted past the snapshot's index, so the follower could not catch up from this
+            // snapshot. Start over with a newer snapshot.
             self.give_up_snapshot(to, out);
             return;
         };
@@ -121,6 +124,7 @@ impl Replica {
         out.push(Output::Send { to, message: PeerMessage::Snapshot(chunk) });
     }
 
+    /// Cancels the snapshot transfer to `to`, and reports the failure to Raft.
     fn give_up_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
         if let Some(sender) = self.senders.remove(&to) {
             out.push(Output::DropSnapshot { snapshot: sender.id });
@@ -128,7 +132,7 @@ impl Replica {
         self.consensus(raft::Input::SnapshotSent { to, index: None }, out);
     }
 
-    /// [`PeerMessage::SnapshotAck`]
+    /// Handles [`PeerMessage::SnapshotAck`] by reading the next chunk, or by ending the transfer.
     pub(super) fn on_snapshot_ack(
         &mut self,
         from: NodeId,
@@ -140,7 +144,7 @@ impl Replica {
         let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) else { return };
         if installed.is_some() {
             self.senders.remove(&from);
-            self.hashes.discard(from); // They are of the state that was replaced.
+            self.hashes.discard(from); // These hashes describe the state that the snapshot replaced.
             out.push(Output::DropSnapshot { snapshot });
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
@@ -153,7 +157,8 @@ impl Replica {
             return;
         }
         if sender.chunk.as_ref().is_some_and(|chunk| chunk.last) {
-            // Stored, and not installed yet: go on sending the last chunk until it is.
+            // The snapshot is stored but not yet installed. Keep resending the final chunk until the follower reports
+            // the installation.
             sender.sent = self.now;
             sender.resends = 0;
             return;
@@ -165,6 +170,7 @@ impl Replica {
         self.consensus(raft::Input::SnapshotProgress { to: from, bytes }, out);
     }
 
+    /// Resends overdue chunks, and abandons outgoing and incoming transfers that have timed out.
     pub(super) fn retry_snapshots(&mut self, out: &mut Vec<Output>) {
         let mut unreachable = Vec::new();
         for (&to, sender) in &mut self.senders {
@@ -192,20 +198,22 @@ impl Replica {
         }
     }
 
-    /// What was received of a snapshot, if anything, is of no use.
+    /// Discards the incoming snapshot, if there is one.
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         if let Some(receiver) = self.receiver.take() {
             out.push(Output::AbandonSnapshot { snapshot: receiver.id });
         }
     }
 
-    /// [`PeerMessage::Snapshot`]
+    /// Handles [`PeerMessage::Snapshot`]. Stores the chunk if it is the next one expected, and acknowledges a duplicate
+    /// again.
     pub(super) fn on_snapshot_chunk(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Vec<Output>) {
         if chunk.term < self.status.term || self.leads() {
             return;
         }
         let is_known = self.receiver.as_ref().is_some_and(|receiver| receiver.id == chunk.snapshot);
-        // The log of a member that counts is replaced only by that of a leader of its own cluster.
+        // A member in state `Normal` accepts a new snapshot only from the leader that it follows. This ensures that
+        // only a leader of its own cluster can replace its log.
         if !is_known && self.status.recovery_state == RecoveryState::Normal && self.status.leader != Some(from) {
             return;
         }
@@ -260,7 +268,8 @@ impl Replica {
         }
     }
 
-    /// [`super::Input::SnapshotWritten`]
+    /// Handles [`super::Input::SnapshotWritten`] by acknowledging the chunk. After the final chunk, asks Raft to
+    /// install the snapshot.
     pub(super) fn snapshot_written(
         &mut self,
         snapshot: SnapshotId,
@@ -281,7 +290,8 @@ impl Replica {
         }
         if self.raft.status().commit >= index {
             reach!(SnapshotOvertakenWhileWritten);
-            // The entries arrived meanwhile. The leader learns that when it sends the last chunk again.
+            // The snapshot's entries arrived through the log in the meantime. The leader finds out when it resends the
+            // final chunk.
             return self.abandon_snapshot(out);
         }
         receiver.is_complete = true;
@@ -289,7 +299,7 @@ impl Replica {
         self.consensus(raft::Input::Install { index, term, config, generation }, out);
     }
 
-    /// The applied state is that of the snapshot now.
+    /// Notifies the sender that the snapshot has replaced this member's applied state.
     pub(super) fn snapshot_installed(&mut self, index: LogIndex, out: &mut Vec<Output>) {
         let Some(receiver) = self.receiver.take() else { return };
         assert!(receiver.is_complete, "a snapshot was installed before it was complete");

@@ -1,8 +1,9 @@
-//! Comparing state hashes: a member whose hash is not the one that a majority of the voters has at the same index has
-//! diverged.
+//! State hash comparison. A member has *diverged* if its hash differs from the hash that a majority of voters has at
+//! the same log index.
 //!
-//! Every member sends the others its hash at each multiple of [`HASH_INTERVAL`]. So that a divergence is noticed soon
-//! in a quiet cluster too, the leader picks its applied index now and then, and everyone sends its hash there.
+//! Every member sends its hash to the others at each index that is a multiple of [`HASH_INTERVAL`]. In addition, the
+//! leader periodically asks all members for their hash at its applied index, so that divergence is also detected
+//! quickly in a cluster with few writes.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -11,42 +12,45 @@ use crate::entry::Configuration;
 use crate::store::HASH_INTERVAL;
 use crate::{Incarnation, LogIndex, NodeId};
 
-/// Compared hashes kept of each member.
+/// The maximum number of compared hashes that are kept per member. It also limits [`StateHashes::wanted`].
 const KEPT: usize = 64;
-/// Applied entries whose hash is kept, for indexes that others pick.
+/// The number of most recently applied entries whose hashes are kept, in case another member asks for them.
 const RECENT: usize = 1024;
 
 type History = BTreeMap<LogIndex, u64>;
-/// Hashes to compare, with their indexes.
+/// Pairs of a log index and the state hash at that index.
 pub(super) type Hashes = Vec<(LogIndex, u64)>;
 
+/// The recent state hashes of this member and of its peers.
 #[derive(Debug, Default)]
 pub(super) struct StateHashes {
-    /// Of the last entries applied here, without gaps.
+    /// This member's hashes for the most recently applied entries, without gaps.
     recent: VecDeque<(LogIndex, u64)>,
-    /// This member's hashes that were compared.
+    /// This member's hashes at the indexes that were chosen for comparison.
     ours: History,
-    /// The other members' hashes, with the incarnation that they are of.
+    /// The hashes received from each other member, with the incarnation that sent them.
     theirs: BTreeMap<NodeId, (Incarnation, History)>,
-    /// Some of `ours` below it were dropped: those are sent only to members that ask.
+    /// The index below which hashes may have been dropped from `ours`. Hashes below this index are sent only if a
+    /// member explicitly asks for a reply.
     floor: LogIndex,
-    /// Indexes of hashes that others sent before this member had applied so much.
+    /// The indexes for which other members sent a hash before this member had applied them. This member sends its own
+    /// hash once it reaches each index.
     wanted: BTreeSet<LogIndex>,
 }
 
-/// What a comparison of the hashes shows.
+/// A disagreement that the state hash comparison has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
-    /// This member's state is not the majority's.
+    /// This member's state differs from the majority's.
     Own { index: LogIndex, ours: u64, theirs: u64 },
-    /// This member has the majority's state, and the other one has not.
+    /// This member's state matches the majority's, but the given member's state does not.
     Other { member: NodeId, incarnation: Incarnation },
-    /// The hashes of all voters are known, and no majority agrees.
+    /// The hashes of all voters are known, and no hash has a majority.
     NoMajority,
 }
 
 impl StateHashes {
-    /// Takes note of the hashes after entries that were applied here; returns those to send to the others.
+    /// Records the hashes of newly applied entries, and returns the hashes to send to the other members.
     pub(super) fn applied(&mut self, hashes: &[(LogIndex, u64)]) -> Hashes {
         let mut sent = Hashes::new();
         for &(index, hash) in hashes {
@@ -63,15 +67,16 @@ impl StateHashes {
         sent
     }
 
-    /// The hash after the last entry applied here, for everyone to compare with.
+    /// Chooses the last applied entry for a comparison, and returns its index and hash. Returns `None` if no entry has
+    /// been applied since the start or the last snapshot restore.
     pub(super) fn pick_last(&mut self) -> Option<(LogIndex, u64)> {
         let last = *self.recent.back()?;
         self.keep(&[last]);
         Some(last)
     }
 
-    /// Takes note of another member's hashes. Returns this one's at the same indexes, if it has not sent them yet or
-    /// the other one `wants_reply`.
+    /// Records another member's hashes, and returns this member's hashes at the same indexes. Hashes that were sent
+    /// before are omitted unless `wants_reply` is true.
     pub(super) fn received(
         &mut self,
         from: NodeId,
@@ -94,7 +99,7 @@ impl StateHashes {
                 continue;
             }
             if index < self.floor && !wants_reply {
-                continue; // It was sent once. Members that answered each other here would never stop.
+                continue; // Already sent. Replying again would start an endless exchange between members.
             }
             let first = self.recent.front().map_or(LogIndex(0), |(first, _)| *first);
             let at = index.0.checked_sub(first.0).and_then(|at| usize::try_from(at).ok());
@@ -114,25 +119,25 @@ impl StateHashes {
         sent
     }
 
-    /// This member's state was replaced: hashes of the former one say nothing about it.
+    /// Discards this member's hashes, because a snapshot has replaced the state that they describe.
     pub(super) fn discard_own(&mut self) {
         self.ours.clear();
         self.recent.clear();
     }
 
-    /// Drops what `member` sent: its state was, or will be, replaced.
+    /// Discards the hashes from `member`, because its state was or will be replaced.
     pub(super) fn discard(&mut self, member: NodeId) {
         self.theirs.remove(&member);
     }
 
-    /// Whether the hash at `index` is known of every voter but `member`, which is this one.
+    /// Returns whether every other voter's hash at `index` is known. `member` is this member's ID.
     pub(super) fn is_complete(&self, member: NodeId, config: &Configuration, index: LogIndex) -> bool {
         let mut others = config.voters.iter().filter(|(id, _)| **id != member);
         others.all(|(id, incarnation)| self.hash_of(*id, *incarnation, index).is_some())
     }
 
-    /// The divergence at the latest index that shows one, seen from `member`, which is this one. Joint configurations
-    /// are not judged.
+    /// Returns the divergence at the latest index that shows one. `member` is this member's ID. Always returns `None`
+    /// in a joint configuration.
     ///
     /// Once all voters agree at an index, the hashes at earlier indexes are dropped.
     pub(super) fn divergence(&mut self, member: NodeId, config: &Configuration) -> Option<Divergence> {
@@ -179,6 +184,7 @@ impl StateHashes {
         None
     }
 
+    /// Adds hashes to `ours`, and drops the oldest hashes beyond [`KEPT`].
     fn keep(&mut self, sent: &[(LogIndex, u64)]) {
         self.ours.extend(sent.iter().copied());
         while self.ours.len() > KEPT {
@@ -187,6 +193,7 @@ impl StateHashes {
         }
     }
 
+    /// Returns the hash that this incarnation of `member` sent for `index`, if any.
     fn hash_of(&self, member: NodeId, incarnation: Incarnation, index: LogIndex) -> Option<u64> {
         let (known, history) = self.theirs.get(&member)?;
         history.get(&index).copied().filter(|_| *known == incarnation)
@@ -206,7 +213,8 @@ mod tests {
         Configuration { voters: (1..=count).map(|id| (NodeId(id), INCARNATION)).collect(), ..Default::default() }
     }
 
-    /// What member 1 of `count` finds, if the first of these hashes is its own and the rest are the other members'.
+    /// Returns the divergence that member 1 finds among `count` voters. The first hash is its own, and the remaining
+    /// hashes belong to the other members.
     fn divergence(count: u64, hashes: &[u64]) -> Option<Divergence> {
         let mut all = StateHashes::default();
         all.applied(&[(AT, hashes[0])]);
@@ -251,7 +259,7 @@ mod tests {
             let answer = members[to].received(NodeId(from as u64 + 1), INCARNATION, &sent, false);
             assert_eq!(members[to].divergence(NodeId(to as u64 + 1), &voters(3)), None);
             send(&mut queue, to, answer);
-            // A message from before the voters agreed at the index comes again, late.
+            // Deliver a delayed duplicate of a message that was sent before the voters agreed.
             if received == 6 {
                 send(&mut queue, from, sent);
             }
@@ -303,8 +311,8 @@ mod tests {
         assert_eq!(hashes.applied(&[hash(130), hash(131)]), [hash(131)]);
     }
 
-    /// With one member missing, no hashes are dropped; with all of them, old hashes are. In both cases late and repeated
-    /// hashes must not be answered without end.
+    /// If one voter is missing, agreement never drops any hashes. If all voters are present, it drops old hashes. In
+    /// both cases, delayed and duplicate hashes must not cause an endless exchange of replies.
     #[test]
     fn late_and_repeated_hashes_are_not_answered_for_ever() {
         for members in [3, 5] {

@@ -1,4 +1,4 @@
-//! Client requests that wait for their answer, and when they time out.
+//! The client requests that are waiting for a response, and their timeouts.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 use crate::error::Error;
 use crate::{Instant, RequestId};
 
-/// All requests have the same timeout, so their deadlines come in the order of their arrival.
+/// The unanswered client requests. All requests have the same timeout, so they time out in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct WaitingRequests {
-    /// Each with the time it arrived.
+    /// The arrival time of each waiting request.
     arrived: BTreeMap<RequestId, Instant>,
-    /// Ascending. The deadline of an answered request is dropped when it becomes the first.
+    /// The deadlines in ascending order. An answered request's deadline is dropped when it reaches the front.
     deadlines: VecDeque<(Instant, RequestId)>,
-    /// When this member last lost its leader.
+    /// The time at which this member last lost its leader.
     leader_lost: Option<Instant>,
 }
 
@@ -24,7 +24,7 @@ impl WaitingRequests {
         self.deadlines.push_back((deadline, id));
     }
 
-    /// Whether `id` was still waiting; it is not any more.
+    /// Removes request `id`, and returns whether it was still waiting.
     pub(super) fn remove(&mut self, id: RequestId) -> bool {
         let was_waiting = self.arrived.remove(&id).is_some();
         while self.deadlines.front().is_some_and(|(_, id)| !self.arrived.contains_key(id)) {
@@ -50,7 +50,8 @@ impl WaitingRequests {
         self.leader_lost = Some(now);
     }
 
-    /// Removes the next request that has timed out; gives the error to answer it with. Its outcome is unknown.
+    /// Removes the next request that has timed out, and returns it with the error for its client. The request's outcome
+    /// is unknown.
     pub(super) fn remove_timed_out(&mut self, now: Instant, is_leader_known: bool) -> Option<(RequestId, Error)> {
         while let Some(&(deadline, id)) = self.deadlines.front() {
             let arrived = self.arrived.get(&id).copied();
