@@ -238,7 +238,11 @@ async fn run(row: Row) -> Outcome {
         assert!(matches!(start(&mut nodes[0]), Outcome::Refuses(_)), "a second attempt gets past the refusal");
         remove(&path);
         copy(&intact, &path);
-        overlaid_log.into_iter().for_each(|wal| copy(&folder.join("intact-log"), wal));
+        if let Some(wal) = overlaid_log {
+            // The backup's segment has a name of its own if the member's first segment was compacted away.
+            remove(wal);
+            copy(&folder.join("intact-log"), wal);
+        }
         assert_eq!(start(&mut nodes[0]), Outcome::Serves, "the refused start has destroyed something");
     }
     assert_eq!(keys(&nodes[0]).await, expected, "{}", nodes[0].log());
