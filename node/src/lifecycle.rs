@@ -14,6 +14,9 @@
 //! before, and authentication may be off in it. The member's own disk cannot tell how far it had come: the commit index
 //! is written lazily, and the disk may be new or an old copy. So the member serves nothing until a quorum has confirmed
 //! a read index, and it has applied the log up to there.
+//!
+//! A new member, or a member with a new disk, also waits until its vote counts. Operators stop the next member as soon as
+//! this one reports ready, and the cluster would otherwise lose its quorum.
 
 use std::time::Duration;
 
@@ -65,6 +68,9 @@ enum Step {
     /// Waits until the member's name and client URLs are in its record. `record_due` limits only the wait for the record
     /// itself, and is `None` once it has passed.
     Publishing { record_due: Option<Instant> },
+    /// Waits until the member's vote counts, unless it is meant to be a learner. The wait is limited, because a member that
+    /// cannot keep up with the leader is not promoted, but can serve.
+    AwaitingVote { until: Instant },
     /// See [`Phase::Serving`].
     Serving,
     /// See [`Phase::HandingOver`].
@@ -114,9 +120,11 @@ impl Lifecycle {
 
     pub(crate) fn gate(&self) -> Gate {
         let phase = match self.step {
-            Step::CatchingUp { .. } | Step::Storing { .. } | Step::Acknowledging { .. } | Step::Publishing { .. } => {
-                Phase::Starting
-            }
+            Step::CatchingUp { .. }
+            | Step::Storing { .. }
+            | Step::Acknowledging { .. }
+            | Step::Publishing { .. }
+            | Step::AwaitingVote { .. } => Phase::Starting,
             Step::Serving => Phase::Serving,
             Step::HandingOver { .. } => Phase::HandingOver,
             Step::Draining { .. } => Phase::Draining,
@@ -131,7 +139,8 @@ impl Lifecycle {
     pub(crate) fn deadline(&self) -> Instant {
         let step = match self.step {
             Step::CatchingUp { ask_at: due } | Step::Publishing { record_due: due } => due.unwrap_or(Instant::FAR),
-            Step::HandingOver { until }
+            Step::AwaitingVote { until }
+            | Step::HandingOver { until }
             | Step::Draining { until }
             | Step::Closing { until }
             | Step::Leaving { until } => until,
@@ -201,6 +210,7 @@ impl Lifecycle {
     fn next_step(&mut self, now: Instant, replica: &Replica) -> Option<Step> {
         let (raft, request_timeout) = (replica.raft(), replica.config().request_timeout);
         let has_successor = || replica.status().role != Role::Leader && replica.status().leader.is_some();
+        let awaiting_vote = Step::AwaitingVote { until: now + request_timeout };
         match self.step {
             _ if self.handover_timeout.is_some() && self.gate().phase == Phase::Starting => {
                 Some(Step::Leaving { until: self.hand_over(now, replica) })
@@ -211,11 +221,16 @@ impl Lifecycle {
             Step::Acknowledging { heartbeats } if !raft.is_learner() || raft.heartbeats_answered() > heartbeats => {
                 Some(Step::Publishing { record_due: Some(now + request_timeout) })
             }
-            Step::Publishing { .. } if replica.is_published() => Some(Step::Serving),
+            Step::Publishing { .. } if replica.is_published() => Some(awaiting_vote),
             // Only a leader that was started with `--initial-cluster-state new` creates the records of the initial members.
             // If all were restarted with `existing` before that, the cluster must still serve.
             Step::Publishing { record_due: Some(due) } if now >= due => {
-                Some(if replica.has_record() { Step::Publishing { record_due: None } } else { Step::Serving })
+                Some(if replica.has_record() { Step::Publishing { record_due: None } } else { awaiting_vote })
+            }
+            Step::AwaitingVote { until }
+                if now >= until || raft.is_settled_voter() || replica.is_listed_as_learner() =>
+            {
+                Some(Step::Serving)
             }
             Step::Serving if self.handover_timeout.is_some() => {
                 Some(Step::HandingOver { until: self.hand_over(now, replica) })

@@ -11,7 +11,7 @@ use quorate_node::service::Method as _;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::process::{self, Node, cluster, joiner, wait_for};
+use crate::process::{self, Node, cluster, joiner};
 
 async fn client(node: &Node) -> ClusterClient<Channel> {
     ClusterClient::new(node.channel().await)
@@ -172,14 +172,13 @@ async fn a_dead_member_is_replaced_at_its_own_address_and_the_new_one_votes() {
     let mut next = nodes.pop().unwrap();
     let added = add(&nodes[0], &mut next, false).await;
     assert_ne!(added.member.unwrap().id, dead, "an ID is used once");
-    let earlier = next.log().len(); // Its predecessor wrote to the same log.
     next.start();
     next.wait_ready(2);
     // It starts again from its own data, whatever it is told about the cluster's beginning.
     assert_eq!(next.terminate().0, Some(143));
     next.start();
     next.wait_ready(3);
-    wait_for("it does not count", &next, async || next.log()[earlier..].contains(r#""recovery-state":"Normal""#)).await;
+    // A member that reports ready votes, so another member can fail at once.
     nodes[0].kill();
     eventually_put(&next, "after").await;
     assert_eq!(keys(&next).await, ["after", "before"]);

@@ -27,7 +27,7 @@ use core::time::Duration;
 use super::progress::{Progress, ProgressState};
 use super::quorum::is_quorum;
 use super::{Body, Output, Raft, Role};
-use crate::entry::{Configuration, Payload};
+use crate::entry::{Configuration, Payload, RecoveryState};
 use crate::mutant::{self, Mutant};
 use crate::{FeatureLevel, Incarnation, NodeId};
 
@@ -195,6 +195,18 @@ impl Raft {
     #[must_use]
     pub fn is_config_settled(&self) -> bool {
         self.log.config_index() <= self.commit && self.log.config().outgoing.is_empty()
+    }
+
+    /// Whether this member's vote counts in every quorum of the committed configuration. It does not while the member is
+    /// recovering, or while the joint configuration that promotes it is in effect.
+    #[must_use]
+    pub fn is_settled_voter(&self) -> bool {
+        let identity = self.identity();
+        let is_among = |voters: &BTreeMap<NodeId, Incarnation>| voters.get(&self.id()) == Some(&identity.incarnation);
+        let counts = |config: Configuration| {
+            is_among(&config.voters) && (config.outgoing.is_empty() || is_among(&config.outgoing))
+        };
+        identity.recovery_state == RecoveryState::Normal && self.config_at(self.commit).is_some_and(counts)
     }
 
     /// Keeps one [`Progress`] for every other member of the latest configuration, and for those that were removed

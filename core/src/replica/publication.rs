@@ -60,6 +60,13 @@ impl Replica {
         self.membership.records.get(self.member).is_some()
     }
 
+    /// Whether the applied state lists this member as a learner. A member that was added as a voter is not listed as one,
+    /// although consensus treats it as a learner until it has caught up.
+    #[must_use]
+    pub fn is_listed_as_learner(&self) -> bool {
+        self.membership.records.get(self.member).is_some_and(|record| record.is_learner)
+    }
+
     /// Proposes this member's name and client URLs if its record differs from them.
     pub(super) fn publish(&mut self) {
         if self.publication.is_current || self.publication.retry_at.is_some_and(|at| self.now < at) {

@@ -1,19 +1,21 @@
 //! What clients may expect of a member across its restarts:
 //! - `served`: a member never serves an older state than it has served before, whatever happened to its disk.
 //! - `published`: a member that reports ready is listed with the name and client URLs that it was started with.
+//! - `voting`: a member that reports ready votes, unless it is a learner or has waited several seconds for its vote.
 //! - `session`: a member accepts the token of every login that was sent after it had started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::entry::Configuration;
 use quorate_core::request::Member;
-use quorate_core::{LogIndex, NodeId};
+use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::{Verdict, Violation};
 use crate::time::{Nanos, SECOND};
 use crate::workload::Token;
 
-/// A member may report ready without a record after this time, because the cluster may never create one.
+/// A member may report ready without a record or a vote after this time, because it may never get them.
 const RECORD_WAIT_MIN: Nanos = 4 * SECOND;
 
 /// What the oracles know of the present process of a member.
@@ -26,11 +28,13 @@ struct Boot {
     listed_at: Option<LogIndex>,
     /// The process has a record in its applied state.
     has_record: bool,
+    /// Its record has been that of a learner since the start.
+    was_learner: bool,
     /// When the process last lost its sessions, by its start or by a snapshot.
     sessions_lost: Nanos,
 }
 
-/// The oracles `served`, `published` and `session`.
+/// The oracles `served`, `published`, `voting` and `session`.
 #[derive(Debug, Default)]
 pub struct Restarts {
     /// The newest state that each member has served, by its applied index.
@@ -55,6 +59,7 @@ impl Restarts {
     pub fn observe_record(&mut self, own: &Member, record: Option<&Member>, applied: LogIndex) {
         let boot = self.boots.entry(own.id).or_default();
         boot.has_record = record.is_some();
+        boot.was_learner |= record.is_some_and(|record| record.is_learner);
         if is_listed(own, record) {
             boot.listed_at = Some(applied);
         }
@@ -96,6 +101,25 @@ impl Restarts {
         }
         let text = format!("member {member} reports ready before its name and client URLs are published: {boot:?}");
         Err(Violation::new("published", text))
+    }
+
+    /// `member` has begun to report ready, and `config` is the last configuration that it knows to be committed.
+    ///
+    /// # Errors
+    /// A quorum of `config` can need another member in place of this one, so stopping that member would stop the cluster.
+    pub fn check_vote(
+        &self,
+        now: Nanos,
+        (member, incarnation): (NodeId, Incarnation),
+        config: &Configuration,
+    ) -> Verdict {
+        let boot = self.boots[&member];
+        let mut voter_sets = [&config.voters, &config.outgoing].into_iter().filter(|set| !set.is_empty());
+        let votes = voter_sets.all(|set| set.get(&member) == Some(&incarnation));
+        if votes || boot.was_learner || now >= boot.started + RECORD_WAIT_MIN {
+            return Ok(());
+        }
+        Err(Violation::new("voting", format!("member {member} reports ready before it votes in {config:?}")))
     }
 
     /// `member` has refused `token`, whose session is open according to the log. Sessions expire after `ttl`.

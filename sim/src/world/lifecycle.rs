@@ -163,6 +163,7 @@ impl World {
         if phase == Phase::Serving {
             self.machines[member].connections.ready_at = Some(now);
             self.restarts.check_ready(now, id)?;
+            self.check_vote(now, member)?;
             self.check_sessions(now, member)?;
         }
         self.release_held(now, member);
@@ -174,6 +175,14 @@ impl World {
         }
         self.report_clients_gone(member);
         if phase == Phase::Stopped { self.exit(now, member, before) } else { Ok(()) }
+    }
+
+    /// Checks that a member that has become ready votes.
+    fn check_vote(&self, now: Nanos, member: usize) -> Verdict {
+        let Some(process) = &self.machines[member].process else { return Ok(()) };
+        let raft = process.replica().raft();
+        let config = raft.config_at(raft.status().commit).expect("the log has its last committed configuration");
+        self.restarts.check_vote(now, (raft.identity().member, raft.identity().incarnation), &config)
     }
 
     /// Tries every open session on a member that has become ready, because few clients happen to bring the right token.
