@@ -45,7 +45,6 @@ pub use members::Members;
 use crate::command::{Origin, Outcome};
 use crate::entry::{Entry, FEATURE_LEVEL};
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::parallel::{Parallel, Sequential};
 use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
@@ -314,7 +313,7 @@ impl Store {
     fn answers(&self, origin: Origin) -> bool {
         let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.incarnation);
         let is_own = origin.member == self.member && !origin.is_in_etcd();
-        is_own && (is_this_process || mutant::is_on(Mutant::AnswerWithResultOfFormerBoot))
+        is_own && is_this_process
     }
 
     /// Applies `entries` in order, up to one that this build does not support ([`Batch::too_new`]). `rows` is the

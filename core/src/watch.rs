@@ -38,7 +38,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::mutant::{self, Mutant};
 use crate::request::{KeyRange, KeyValue};
 use crate::rng::Rng;
 use crate::store::{Event, RevisionEvents};
@@ -301,7 +300,7 @@ impl WatchHub {
     /// When [`Input::Wake`] is due at the latest; the time of the last step if there is more to do at once.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.wants_pass() && !mutant::is_on(Mutant::SleepBetweenPasses) {
+        if self.wants_pass() {
             return self.now;
         }
         self.timers.first().map_or(Instant::FAR, |&(at, _)| at)

@@ -8,7 +8,6 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use crate::mutant::{self, Mutant};
 use crate::store::SessionChange;
 use crate::{Instant, LogIndex};
 
@@ -38,7 +37,6 @@ impl Sessions {
     /// No sessions. Those that entries up to `since` open are ignored.
     #[must_use]
     pub fn new(ttl: Duration, since: LogIndex) -> Self {
-        let ttl = if mutant::is_on(Mutant::KeepIdleSessions) { Duration::MAX } else { ttl };
         Self { ttl, since, open: BTreeMap::new(), sweep: Instant::default() }
     }
 
@@ -85,9 +83,7 @@ impl Sessions {
         if session.until <= now || Self::token(&session.secret, index) != token {
             return None;
         }
-        if !mutant::is_on(Mutant::ExpireSessionsInUse) {
-            session.until = now + self.ttl;
-        }
+        session.until = now + self.ttl;
         Some(session.user.clone())
     }
 

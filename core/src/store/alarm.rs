@@ -21,7 +21,6 @@ use super::{View, rows};
 use crate::command::Command;
 use crate::error::Error;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
 use crate::{Incarnation, NodeId};
 
@@ -77,7 +76,6 @@ impl View {
 fn may_put(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         RequestOp::Put(_) => true,
-        RequestOp::Txn(_) if mutant::is_on(Mutant::IgnoreNestedPutsInAlarm) => false,
         RequestOp::Txn(txn) => may_put(txn),
         RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
     })
@@ -100,7 +98,7 @@ impl Builder<'_> {
         if !Arc::make_mut(&mut self.store.view.alarms).remove(&alarm) {
             return Vec::new();
         }
-        self.writes.extend((!mutant::is_on(Mutant::KeepClearedAlarm)).then(|| rows::remove(rows::alarm(alarm))));
+        self.writes.push(rows::remove(rows::alarm(alarm)));
         self.hasher.effect(Effect::AlarmCleared).encoded(&alarm);
         self.alarms_changed = true;
         alloc::vec![alarm]

@@ -12,7 +12,6 @@ use crate::command::{Command, Envelope, Origin, Outcome};
 use crate::entry::{Entry, Payload};
 use crate::error::Error;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::request::{Lease, Member, MemberChange};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, FeatureLevel, LeaseId, LogIndex, Revision, Ttl};
@@ -114,23 +113,19 @@ impl Builder<'_> {
                 return Err(TooNew { level, supported: self.store.supported });
             }
             is_hashed = !origin.is_in_etcd();
-            let is_new = !is_hashed || self.store.dedup.admit(origin, entry.index);
-            let is_new = is_new || mutant::is_on(Mutant::ApplyDuplicates);
-            if is_new {
-                let is_answered = self.store.answers(origin);
-                self.builds_reply = is_answered;
+            if origin.is_in_etcd() || self.store.dedup.admit(origin, entry.index) {
+                self.builds_reply = self.store.answers(origin);
                 let outcome = if origin.is_in_etcd() {
                     self.etcd_command(command, &author, entry.index)
                 } else {
                     let allowed = self.store.view.authorize(&author, &Need::Command(&command));
-                    let allowed = if mutant::is_on(Mutant::SkipAuthOnApply) { Ok(()) } else { allowed };
                     allowed.and_then(|()| self.command(command, entry.index))
                 };
                 self.finish_revision();
                 if let Err(error) = &outcome {
                     self.hasher.refused(error);
                 }
-                result = is_answered.then_some((origin, outcome));
+                result = self.builds_reply.then_some((origin, outcome));
             } else {
                 reach!(ProposalRepeated);
                 self.hasher.effect(Effect::Duplicate);
@@ -144,13 +139,7 @@ impl Builder<'_> {
     }
 
     pub(super) fn command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
-        let refusal = self.store.view.check_alarms(&command).err();
-        let refusal = refusal.filter(|error| {
-            !mutant::is_on(Mutant::EnforceAlarmOnOneMember)
-                || *error != Error::NoSpace
-                || self.store.view.alarms().any(|alarm| alarm.member == self.store.member)
-        });
-        if let Some(refusal) = refusal {
+        if let Err(refusal) = self.store.view.check_alarms(&command) {
             if let Command::LeaseExpire(ids) = command {
                 self.leases.extend(ids.into_iter().map(LeaseChange::ExpiryRefused));
             }
@@ -175,10 +164,6 @@ impl Builder<'_> {
             Command::LeaseExpire(ids) => {
                 for id in ids {
                     if self.store.view.leases.contains(id) {
-                        if mutant::is_on(Mutant::ExpireWithoutDelete) {
-                            let leases = &mut self.store.view.leases;
-                            leases.keys(id).iter().for_each(|key| leases.move_key(key, Some(id), None));
-                        }
                         self.revoke(id);
                         self.leases_expired += 1;
                     }
@@ -264,9 +249,7 @@ impl Builder<'_> {
     /// (etcd: Compact) Only moves the floor. `store::compact` removes the rows later.
     fn compact(&mut self, revision: Revision) -> Result<Revision, Error> {
         let view = &self.store.view;
-        let is_compacted = revision <= view.floor;
-        let is_compacted = is_compacted && !mutant::is_on(Mutant::LowerCompactedRevision);
-        if is_compacted {
+        if revision <= view.floor {
             return Err(Error::Compacted { oldest: view.floor });
         }
         if revision > view.revision {
@@ -287,9 +270,6 @@ impl Builder<'_> {
         }
         let made = self.events.first().and_then(|first| revision.0.checked_sub(first.revision.0));
         if let Some(removable) = made.and_then(|at| self.removable.get(usize::try_from(at).ok()?)) {
-            if mutant::is_on(Mutant::FreeQuotaOfWholeBatch) {
-                return self.store.logical_size.removable();
-            }
             return *removable;
         }
         let record = self.values().record(revision, 0);
@@ -300,7 +280,7 @@ impl Builder<'_> {
         if lease.ttl > lease::TTL_MAX {
             return Err(Error::LeaseTtlTooLarge);
         }
-        if self.store.view.leases.contains(lease.id) && !mutant::is_on(Mutant::GrantExistingLease) {
+        if self.store.view.leases.contains(lease.id) {
             return Err(Error::LeaseExists);
         }
         self.store.view.leases.grant(lease, None);
@@ -317,16 +297,14 @@ impl Builder<'_> {
         }
         self.finish_revision();
         self.store.view.leases.remove(id);
-        self.writes.extend((!mutant::is_on(Mutant::KeepEndedLeases)).then(|| rows::remove(rows::lease(id))));
+        self.writes.push(rows::remove(rows::lease(id)));
         self.hasher.effect(Effect::LeaseRevoked).i64(id.0);
         self.leases.push(LeaseChange::Revoked(id));
     }
 
     fn checkpoint(&mut self, id: LeaseId, remaining: Option<Ttl>) {
         if self.store.view.leases.checkpoint(id, remaining) {
-            if remaining.is_some() || !mutant::is_on(Mutant::KeepClearedCheckpointRow) {
-                self.write_lease(id);
-            }
+            self.write_lease(id);
             self.hasher.effect(Effect::LeaseCheckpointed).i64(id.0).encoded(&remaining);
             self.leases.push(LeaseChange::Checkpointed(id, remaining));
         }
@@ -387,8 +365,5 @@ impl Builder<'_> {
             logical_size: store.logical_size,
         };
         self.writes.push(rows::write(rows::totals(), codec::encode(&totals)));
-        if mutant::is_on(Mutant::SkipAppliedIndexForAuth) && (0x07..=0x09).contains(&self.writes[0].key[0]) {
-            self.writes.pop(); // The first row is about users or roles, so the others are, too.
-        }
     }
 }

@@ -17,7 +17,6 @@ use crate::Blob;
 use crate::auth::{Allows, AuthRevision, Permission, ROOT};
 use crate::blob::Source;
 use crate::format::codec::MESSAGE_BYTES_MAX;
-use crate::mutant::{self, Mutant};
 use spans::Spans;
 
 /// Users and roles. Cloning shares them.
@@ -68,7 +67,6 @@ impl Role {
             Spans::merge(granted.map(|((key, end), _)| spans::span(key, end)))
         };
         let (reads, writes) = (merged(Allows::reading), merged(Allows::writing));
-        let reads = if mutant::is_on(Mutant::ReadWhatIsWritable) { merged(|_| true) } else { reads };
         Self { permissions, reads, writes }
     }
 }

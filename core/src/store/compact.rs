@@ -15,7 +15,6 @@ use core::ops::ControlFlow;
 use super::rows::{self, CompactionCursor, Record};
 use super::{CompactionSlice, Store};
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::rows::Rows;
 use crate::{Blob, Revision};
 
@@ -44,7 +43,6 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
     } else {
         before
     };
-    let from = if mutant::is_on(Mutant::LeaveTombstonesOfFormerFloor) { before } else { from };
     let (visits, complete) = visits(rows, from, target, records);
     let (mut writes, mut budget) = (Vec::new(), records * REMOVALS_PER_RECORD);
     let mut reached = complete;
@@ -53,22 +51,18 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
         budget -= removed.len();
         for rev in removed {
             writes.push(rows::remove(rows::record(rev.main(), rev.sub())));
-            if !rev.is_tombstone() && !mutant::is_on(Mutant::KeepCompactedValues) {
+            if !rev.is_tombstone() {
                 writes.push(rows::remove(rows::value(&key, rev.main(), rev.sub())));
             }
         }
         if budget == 0 {
             reach!(CompactionSplitsKey);
             // There may be more revisions of this key: the next slice begins with it.
-            let sub = sub + u32::from(mutant::is_on(Mutant::SkipRestOfSplitKey));
             store.compaction.cursor = CompactionCursor { floor: target, main, sub };
             reached = false;
             break;
         }
         store.compaction.cursor = CompactionCursor { floor: target, main, sub: sub + 1 };
-    }
-    if mutant::is_on(Mutant::HashCompactionProgress) && !writes.is_empty() {
-        store.hash = store.hash.rotate_left(1);
     }
     if reached {
         store.compaction =

@@ -11,7 +11,6 @@ use super::rows;
 use crate::blob::Source;
 use crate::command::Origin;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::rows::RowWrite;
 use crate::{Incarnation, LogIndex, NodeId};
 
@@ -67,8 +66,7 @@ impl Dedup {
     /// Whether `origin`, proposed by entry `at`, was not applied yet. From now on it counts as applied.
     pub(super) fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
         let (admitted, retired) = self.members.entry(origin.member).or_default().admit(origin, at);
-        let is_late = || self.members[&origin.member].windows[&origin.incarnation].highest > origin.sequence;
-        if admitted && !(mutant::is_on(Mutant::SkipWindowOfLateProposal) && is_late()) {
+        if admitted {
             self.changed.insert((origin.member, origin.incarnation));
         }
         self.changed.extend(retired.map(|boot| (origin.member, boot)));
@@ -144,7 +142,6 @@ impl Window {
         for at in (0..self.applied.len()).rev() {
             let word = |back: usize| at.checked_sub(back).map_or(0, |from| self.applied[from]);
             let carried = if bits == 0 { 0 } else { word(words.saturating_add(1)) >> (64 - bits) };
-            let carried = if mutant::is_on(Mutant::DropCarryInWindow) { 0 } else { carried };
             self.applied[at] = word(words) << bits | carried;
         }
     }

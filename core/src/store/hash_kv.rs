@@ -10,7 +10,6 @@ use super::values::Values;
 use super::{View, index::Versions};
 use crate::Revision;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 use crate::rows::Rows;
 
@@ -63,9 +62,7 @@ impl View {
             let (main, sub) =
                 rows::parse_record(&row_key[1..]).unwrap_or_else(|| panic!("row key {row_key:?} is damaged"));
             let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
-            let is_compacted = main <= self.floor;
-            let is_compacted = is_compacted && !mutant::is_on(Mutant::HashCompactedRevisions);
-            if is_compacted {
+            if main <= self.floor {
                 let versions = self.index.get(&record.key);
                 if !versions.is_some_and(|versions| is_kept(versions, main, sub)) {
                     return ControlFlow::Continue(());

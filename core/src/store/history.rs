@@ -10,7 +10,6 @@ use super::values::Values;
 use super::{Event, RevisionEvents, View};
 use crate::Revision;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::KeyValue;
 use crate::rows::Rows;
 
@@ -83,11 +82,6 @@ impl View {
         });
         let seen = found.last().map_or(Revision(whole.0 - 1), |events| events.revision);
         assert!(seen >= last, "records of revisions {}..={last} are missing", seen.next());
-        if mutant::is_on(Mutant::DropDeletesAtCompaction) {
-            for events in found.iter_mut().filter(|events| events.revision == self.floor) {
-                events.events.retain(|event| !event.deleted);
-            }
-        }
         let values = Values::stored(rows);
         for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
             event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);
@@ -117,8 +111,7 @@ impl View {
     #[must_use]
     pub fn previous(&self, rows: &dyn Rows, event: &Event) -> Option<KeyValue> {
         let (main, sub) = event.previous?;
-        let is_read = mutant::is_on(Mutant::ReadPreviousAtFloor) && event.kv.mod_revision == self.floor;
-        if event.kv.mod_revision <= self.floor && !is_read {
+        if event.kv.mod_revision <= self.floor {
             return None;
         }
         let (key, values) = (&event.kv.key, Values::stored(rows));

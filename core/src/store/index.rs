@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use super::revisions::{Older, Replaced, Rev};
-use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 use crate::tree::{Item, Key, Run, Tree};
 use crate::{LeaseId, Revision};
@@ -122,9 +121,8 @@ impl Versions<'_> {
         let (rev, count) = self.older(|rev| (rev.main(), rev.sub()) <= (main, sub))?;
         let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
         let meta = Meta { create: self.newest.create, version: self.newest.version - later, lease: None };
-        let had_lease = rev.had_lease() && !mutant::is_on(Mutant::ForgetFormerLease);
-        let is_same_life = meta.version > 0 || mutant::is_on(Mutant::DeriveCountersAcrossDelete);
-        ((rev.main(), rev.sub()) == (main, sub) && is_same_life && !had_lease).then_some(meta)
+        let is_same_generation = meta.version > 0;
+        ((rev.main(), rev.sub()) == (main, sub) && is_same_generation && !rev.had_lease()).then_some(meta)
     }
 
     /// The newest replaced revision before the first one for which `is_before` is false, and how many there are up to

@@ -9,7 +9,6 @@ use super::revisions::Rev;
 use super::txn::{Done, execute};
 use crate::Blob;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{
     DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RangeResult, RequestOp, ResponseOp,
     TxnRequest, TxnResult,
@@ -24,7 +23,7 @@ impl Builder<'_> {
             if request.ignore_value {
                 value = self.values().value(key, rev.main(), rev.sub());
             }
-            if request.ignore_lease && !mutant::is_on(Mutant::DropIgnoredLease) {
+            if request.ignore_lease {
                 lease = meta.lease;
             }
         }

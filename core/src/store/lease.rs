@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use bytes::Buf;
 
 use super::LeaseRecord;
-use crate::mutant::{self, Mutant};
 use crate::request::Lease;
 use crate::tree::{Item, Tree};
 use crate::{Blob, LeaseId, Ttl};
@@ -72,7 +71,6 @@ impl Leases {
         if from == to {
             return;
         }
-        let from = from.filter(|_| to.is_none() || !mutant::is_on(Mutant::KeepFormerAttachment));
         if let Some(from) = from {
             self.attached.remove(&attachment(from, key));
         }

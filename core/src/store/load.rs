@@ -10,7 +10,6 @@ use super::rows::{self, CompactionCursor, Kind, LeaseRow, Totals};
 use super::{LoadError, Store, TooNew, records};
 use crate::blob::Source;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::parallel::Parallel;
 use crate::request::{Lease, Member};
 use crate::rows::Rows;
@@ -75,9 +74,6 @@ fn load_rows(
     members(&mut store, rows)?;
     each(rows, Kind::Alarms, |key, _| {
         let alarm = rows::parse_alarm(key).ok_or("an alarm row's key is damaged")?;
-        if mutant::is_on(Mutant::DropAlarmsOnRestart) {
-            return Ok(());
-        }
         Arc::make_mut(&mut store.view.alarms).insert(alarm);
         Ok(())
     })?;
@@ -87,9 +83,6 @@ fn load_rows(
     }
     each(rows, Kind::Windows, |key, row| {
         let (member, boot) = rows::parse_window(key).ok_or("a deduplication row's key is damaged")?;
-        if mutant::is_on(Mutant::LoadWithoutWindows) {
-            return Ok(());
-        }
         store.dedup.restore(member, boot, decode("a deduplication window", &row)?);
         Ok(())
     })?;
@@ -110,7 +103,6 @@ fn leases(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
     each(rows, Kind::Leases, |key, row| {
         let id = LeaseId(rows::parse_id(key).ok_or("a lease row's key is damaged")?.cast_signed());
         let LeaseRow { ttl, remaining } = decode("a lease", &row)?;
-        let remaining = remaining.filter(|_| !mutant::is_on(Mutant::LoadWithoutCheckpoints));
         store.view.leases.grant(Lease { id, ttl }, remaining);
         Ok(())
     })
@@ -133,18 +125,12 @@ fn members(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
         if stored != id {
             return Err(format!("removed member {stored} is stored as {id}"));
         }
-        if mutant::is_on(Mutant::LoadWithoutRemoved) {
-            return Ok(());
-        }
         members.restore_removed(id);
         Ok(())
     })
 }
 
 fn auth(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
-    if mutant::is_on(Mutant::LoadWithoutAuth) {
-        return Ok(());
-    }
     let name = |key: &[u8]| String::from_utf8(key.to_vec()).map_err(|_| "a user's or a role's row key is damaged");
     let auth = Arc::make_mut(&mut store.view.auth);
     if let Some(row) = rows.get(&rows::auth()) {

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use crate::NodeId;
 use crate::command::Command;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::raft::TargetMembership;
 use crate::request::{Member, MemberChange};
 
@@ -142,9 +141,7 @@ impl Members {
             MemberChange::Update { id, peer_urls } => {
                 let member = self.get(id).ok_or(Error::MemberNotFound)?.clone();
                 self.check_urls(id, &peer_urls)?;
-                let mut member = Member { peer_urls, ..member };
-                member.is_learner &= !mutant::is_on(Mutant::PromoteOnUrlUpdate);
-                Ok(self.write(member))
+                Ok(self.write(Member { peer_urls, ..member }))
             }
             MemberChange::Promote { id, .. } => {
                 let member = self.get(id).ok_or(Error::MemberNotFound)?.clone();

@@ -13,7 +13,6 @@
 use bincode::{Decode, Encode};
 
 use crate::blob::Source;
-use crate::mutant::{self, Mutant};
 
 /// Sums of bytes since the store began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -60,7 +59,7 @@ impl LogicalSize {
     /// The bytes, since the store began, that a compaction at the next revision frees. To be called once all changes of
     /// that revision were added.
     pub(super) fn removable(&self) -> u64 {
-        self.superseded + if mutant::is_on(Mutant::KeepDeletedBytes) { 0 } else { self.tombstones }
+        self.superseded + self.tombstones
     }
 
     pub(super) fn tombstone(&mut self, key: usize) {

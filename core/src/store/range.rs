@@ -8,7 +8,6 @@ use super::index::Meta;
 use super::revisions::Rev;
 use super::values::Values;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{KeyValue, RangeRequest, RangeResult, SortOrder, SortTarget};
 use crate::{Blob, Revision};
 
@@ -19,9 +18,6 @@ impl View {
         match revision.filter(|revision| revision.0 != 0) {
             Some(revision) if revision > self.revision => Err(Error::FutureRevision),
             Some(revision) if revision < self.floor => Err(Error::Compacted { oldest: self.floor }),
-            Some(oldest) if mutant::is_on(Mutant::RefuseReadAtFloor) && oldest == self.floor => {
-                Err(Error::Compacted { oldest })
-            }
             _ => Ok(()),
         }
     }
@@ -30,7 +26,6 @@ impl View {
     /// the next one if it has changes already.
     pub(super) fn read(&self, values: &Values, request: &RangeRequest, now: Revision) -> RangeResult {
         let at = request.revision.filter(|revision| revision.0 > 0 && *revision < now);
-        let at = at.filter(|at| !mutant::is_on(Mutant::ReadOwnWritesAtPastRevision) || *at < self.revision);
         if request.count_only {
             let count = self.count(request, at);
             return RangeResult { revision: now, kvs: Vec::new(), more: false, count };
@@ -98,7 +93,6 @@ impl View {
     }
 
     fn count(&self, request: &RangeRequest, at: Option<Revision>) -> i64 {
-        let at = at.filter(|_| !mutant::is_on(Mutant::CountPresentKeys));
         let count = match at {
             None => self.index.count(&request.range),
             Some(at) => self.index.count_at(&request.range, at),
@@ -123,7 +117,6 @@ fn passes(request: &RangeRequest, kv: &KeyValue) -> bool {
     let min = |bound: Revision, revision: Revision| bound.0 == 0 || bound <= revision;
     let max = |bound: Revision, revision: Revision| bound.0 == 0 || revision <= bound;
     let (modified, created) = (kv.mod_revision, kv.create_revision);
-    let created = if mutant::is_on(Mutant::FilterCreateByModRevision) { modified } else { created };
     min(request.min_mod_revision, modified)
         && max(request.max_mod_revision, modified)
         && min(request.min_create_revision, created)

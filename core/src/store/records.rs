@@ -14,7 +14,6 @@ use super::Store;
 use super::index::{Index, Meta, Newest};
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use crate::mutant::{self, Mutant};
 use crate::parallel::Parallel;
 use crate::rows::Rows;
 use crate::tree::{Run, RunBuilder, divide, merge};
@@ -105,11 +104,9 @@ impl Range {
             if !may_begin(place.0, record.put.map(|put| put.meta), is_complete) {
                 return Err(contradiction(place, &record.key));
             }
-            if !is_skipped(&record) {
-                chunk.push(&record.key, newest(place, &record));
-                if chunk.is_full() {
-                    range.runs.push(chunk.take_sorted(&mut range.later));
-                }
+            chunk.push(&record.key, newest(place, &record));
+            if chunk.is_full() {
+                range.runs.push(chunk.take_sorted(&mut range.later));
             }
             Ok(())
         };
@@ -236,9 +233,7 @@ fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'
                     return;
                 }
                 (later, passed) = (&later[1..], 0);
-                if !is_skipped(&record) {
-                    chunk.push(&record.key, newest(place, &record));
-                }
+                chunk.push(&record.key, newest(place, &record));
             });
             let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !chunk.is_full();
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -270,9 +265,6 @@ impl RecordLoader {
         if main > self.floor {
             check_order(self.last, (main, sub))?;
             self.last = (main, sub);
-        }
-        if is_skipped(record) {
-            return Ok(());
         }
         add(store, &record.key, newest((main, sub), record), main, self.floor)
     }
@@ -325,10 +317,6 @@ fn newest((main, sub): Place, record: &Record) -> Newest {
 
 fn contradiction((main, sub): Place, key: &Blob) -> String {
     format!("{key:?} at revision {main}.{sub} does not follow from its state before")
-}
-
-fn is_skipped(record: &Record) -> bool {
-    record.put.is_none() && mutant::is_on(Mutant::SkipTombstonesOnLoad)
 }
 
 /// Adds a record whose key has only older ones so far. No record that was added is newer than `through`.

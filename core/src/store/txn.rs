@@ -12,7 +12,6 @@ use super::index::Meta;
 use super::values::Values;
 use crate::Revision;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{Compare, CompareResult, CompareTarget, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResult};
 
 /// The branch that a txn takes, and the paths of the nested txns in it, in order.
@@ -74,10 +73,8 @@ impl View {
     /// 3.7; older versions check all puts before the ranges)
     pub(super) fn check_txn(&self, txn: &TxnRequest, path: &Path) -> Result<(), Error> {
         path.steps(txn).try_for_each(|(op, nested)| match (op, nested) {
-            (RequestOp::Txn(_), _) if mutant::is_on(Mutant::SkipChecksOfNestedTxns) => Ok(()),
             (RequestOp::Txn(txn), Some(path)) => self.check_txn(txn, path),
             (RequestOp::Put(put), _) => self.check_put(put),
-            (RequestOp::Range(_), _) if mutant::is_on(Mutant::SkipRangeCheckInTxn) => Ok(()),
             (RequestOp::Range(range), _) => self.check_readable(range.revision),
             _ => Ok(()),
         })
@@ -121,18 +118,12 @@ impl View {
             if !satisfies(compare.result, ordering) {
                 return false;
             }
-            if mutant::is_on(Mutant::CompareFirstKeyOnly) {
-                break;
-            }
         }
         if !none {
             return true;
         }
         match &compare.target {
             CompareTarget::Value(_) => false,
-            CompareTarget::Create(Revision(1..)) if mutant::is_on(Mutant::KeepCreateRevisionOfDeleted) => {
-                self.index.iter(&compare.range).next().is_some()
-            }
             other => {
                 let nothing = Meta { create: Revision(0), version: 0, lease: None };
                 satisfies(compare.result, counters(other, Revision(0), nothing))

@@ -12,7 +12,6 @@ use super::index::Index;
 use super::ring::SharedEvents;
 use super::watcher::WatcherState;
 use super::{Delivered, Output, Previous, Response, WatchHub, WatcherId};
-use crate::mutant::{self, Mutant};
 use crate::request::KeyValue;
 use crate::store::RevisionEvents;
 use crate::{JobId, Revision, StreamId, WatchId};
@@ -43,8 +42,7 @@ impl WatchHub {
             let [first, last] = [0, events.len() - 1].map(|at| events[at].event.kv.mod_revision);
             if self.streams[&id.0].is_full() {
                 reach!(WatcherFallsBehind);
-                let next = if mutant::is_on(Mutant::FallBehindAtLastEvent) { last } else { first };
-                self.set_state(id, WatcherState::Blocked, next);
+                self.set_state(id, WatcherState::Blocked, first);
             } else {
                 self.deliver(id, last, events, out);
                 self.watchers.get_mut(&id).expect("matched watchers exist").next = last.next();
@@ -129,21 +127,11 @@ impl WatchHub {
             reach!(RestoreAheadOfWatchers if !self.watchers.is_empty());
             let unseen = self.revision.next();
             self.revision = revision;
-            if !mutant::is_on(Mutant::KeepRingOnRestore) {
-                self.ring.reset(revision);
-            }
+            self.ring.reset(revision);
             let synced = self.watchers.iter().filter(|(_, watcher)| watcher.state == WatcherState::Synced);
-            let mut behind: Vec<_> = synced.map(|(&id, watcher)| (id, watcher.next.max(unseen))).collect();
-            if mutant::is_on(Mutant::IgnoreWatchStartOnRestore) {
-                behind.iter_mut().for_each(|(_, next)| *next = unseen);
-            }
-            if mutant::is_on(Mutant::SkipFutureWatchersOnRestore) {
-                behind.retain(|(id, _)| self.watchers[id].start < unseen);
-            }
-            if mutant::is_on(Mutant::RewindWatchersOnRestore) {
-                behind.iter_mut().for_each(|(id, next)| *next = self.watchers[id].start.max(Revision(1)));
-            }
-            behind.retain(|(_, next)| *next <= revision); // The others wait for a future revision.
+            let needs = synced.map(|(&id, watcher)| (id, watcher.next.max(unseen)));
+            // A watcher that waits for a future revision stays synced.
+            let behind: Vec<_> = needs.filter(|(_, next)| *next <= revision).collect();
             for (id, next) in behind {
                 self.set_state(id, WatcherState::Ready, next);
             }
@@ -193,8 +181,7 @@ impl WatchHub {
     fn still_reading(&self, mut group: Vec<WatcherId>) -> Vec<WatcherId> {
         let before = group.len();
         // A new watcher with the ID of a cancelled one cannot be in this state, since there is one read at a time.
-        let is_reading = |state| state == WatcherState::Reading || mutant::is_on(Mutant::ServeReusedWatchId);
-        group.retain(|id| self.watchers.get(id).is_some_and(|watcher| is_reading(watcher.state)));
+        group.retain(|id| self.watchers.get(id).is_some_and(|watcher| watcher.state == WatcherState::Reading));
         reach!(WatcherGoneWhileReading if group.len() < before);
         group
     }
@@ -214,30 +201,20 @@ impl WatchHub {
         }
         let mut collected: BTreeMap<_, _> = self.match_events(&index, revisions, previous).into_iter().collect();
         for id in group {
-            let mut next = self.watchers[&id].next.max(through.next());
             if let Some(events) = collected.remove(&id) {
                 if self.streams[&id.0].is_full() {
-                    if mutant::is_on(Mutant::RepeatWatchEvents) {
-                        self.deliver(id, self.revision, events.clone(), out);
-                    }
                     reach!(WatcherFallsBehindAgain);
-                    next = events[0].event.kv.mod_revision;
-                    self.set_state(id, WatcherState::Blocked, next);
+                    self.set_state(id, WatcherState::Blocked, events[0].event.kv.mod_revision);
                     continue;
                 }
                 self.deliver(id, self.revision, events, out);
             }
-            if mutant::is_on(Mutant::SkipRevisionInCatchUp) && next <= self.revision {
-                next = next.next();
-            }
+            let next = self.watchers[&id].next.max(through.next());
             self.set_state(id, if next > self.revision { WatcherState::Synced } else { WatcherState::Ready }, next);
         }
     }
 
     fn deliver(&mut self, id: WatcherId, revision: Revision, events: Vec<Delivered>, out: &mut Vec<Output>) {
-        if mutant::is_on(Mutant::SplitRevisionEvents) && events.len() > 1 {
-            return events.into_iter().for_each(|event| self.deliver(id, revision, alloc::vec![event], out));
-        }
         let watcher = self.watchers.get_mut(&id).expect("matched watchers exist");
         watcher.active = self.now;
         let response = Response { events, fragment: watcher.fragment, ..Response::to(id.1, revision) };

@@ -4,7 +4,6 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
 use super::WatcherId;
-use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 use crate::rng::Rng;
 use crate::{Blob, StreamId, WatchId};
@@ -184,9 +183,7 @@ fn merge(left: Tree, right: Tree) -> Tree {
                 Some(left)
             } else {
                 right.left = merge(Some(left), right.left.take());
-                if !mutant::is_on(Mutant::KeepSubtreeEndOnMerge) {
-                    right.update();
-                }
+                right.update();
                 Some(right)
             }
         }

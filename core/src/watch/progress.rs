@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use super::watcher::{Watcher, WatcherState};
 use super::{Output, Response, WatchHub, WatcherId};
-use crate::mutant::{self, Mutant};
 use crate::{Instant, StreamId, WatchId};
 
 /// (etcd: the least `--watch-progress-notify-interval`)
@@ -33,13 +32,8 @@ impl WatchHub {
             let watcher = &self.watchers[&id];
             let since = if watcher.active + self.interval() > self.now { watcher.active } else { self.now };
             let is_due = since == self.now && self.is_current(watcher) && !self.streams[&id.0].is_full();
-            let is_due = is_due && !mutant::is_on(Mutant::SkipWatchProgress);
             if is_due {
                 self.send(id.0, Response::to(id.1, self.revision), out);
-            }
-            if mutant::is_on(Mutant::DisarmSkippedProgress) && since == self.now && !is_due {
-                self.timers.remove(&(at, id));
-                continue;
             }
             self.arm_progress(id, since);
         }
@@ -57,8 +51,7 @@ impl WatchHub {
     }
 
     fn is_current(&self, watcher: &Watcher) -> bool {
-        let has_begun = watcher.start <= self.revision || mutant::is_on(Mutant::PassBeforeStart);
-        (watcher.state == WatcherState::Synced || mutant::is_on(Mutant::NotifyLaggingWatcher)) && has_begun
+        watcher.state == WatcherState::Synced && watcher.start <= self.revision
     }
 
     fn interval(&self) -> Duration {

@@ -5,7 +5,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::Revision;
-use crate::mutant::{self, Mutant};
 use crate::store::{Event, RevisionEvents};
 
 /// One revision's events, shared by all responses that contain them.
@@ -67,8 +66,7 @@ impl Ring {
         while self.bytes > self.bytes_max {
             let oldest = self.revisions.pop_front().expect("bytes are held, so a revision is");
             self.bytes -= oldest.bytes();
-            self.from =
-                if mutant::is_on(Mutant::ClaimDroppedRevision) { oldest.revision } else { oldest.revision.next() };
+            self.from = oldest.revision.next();
         }
     }
 
@@ -97,7 +95,7 @@ impl Ring {
             }
             taken.push(Arc::clone(shared));
             if bytes > bytes_max {
-                return (taken, if mutant::is_on(Mutant::ClaimWholeRingInPass) { end } else { shared.revision });
+                return (taken, shared.revision);
             }
         }
         (taken, end)

@@ -3,7 +3,6 @@
 use alloc::collections::BTreeSet;
 
 use super::{Output, Response, WatchHub, WatcherId};
-use crate::mutant::{self, Mutant};
 use crate::{Revision, StreamId, WatchId};
 
 /// One stream.
@@ -51,9 +50,6 @@ impl WatchHub {
             stream.full = false;
             for (next, watch) in core::mem::take(&mut stream.blocked) {
                 self.unblock((id, watch), next);
-                if mutant::is_on(Mutant::UnblockFirstWatcherOnly) {
-                    break;
-                }
             }
         }
     }

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use super::{Create, Output, Response, WatchHub, WatcherId};
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 use crate::store::Event;
 use crate::{Instant, Revision, StreamId, WatchId};
@@ -54,9 +53,7 @@ impl WatchHub {
         if !self.streams.contains_key(&stream) {
             return; // Closed meanwhile.
         }
-        let is_negative = create.start.is_some_and(|start| start < Revision(0));
-        let is_negative = is_negative && !mutant::is_on(Mutant::AcceptNegativeWatchStart);
-        if is_negative {
+        if create.start.is_some_and(|start| start < Revision(0)) {
             let reason = Error::Compacted { oldest: self.compacted }.to_string();
             return self.refuse(stream, &reason, out);
         }
@@ -74,15 +71,13 @@ impl WatchHub {
         let now = self.now;
         let start = create.start.unwrap_or(Revision(0));
         let next = if start == Revision(0) { self.revision.next() } else { start };
-        let next = if mutant::is_on(Mutant::WatchFromBeginning) { start.max(Revision(1)) } else { next };
-        let next = if mutant::is_on(Mutant::SkipCurrentRevision) && next == self.revision { next.next() } else { next };
         let watcher = Watcher {
             range: range.clone(),
             start,
             next,
             state: WatcherState::Synced,
             no_put: create.no_put,
-            no_delete: create.no_delete && !mutant::is_on(Mutant::IgnoreDeleteFilter),
+            no_delete: create.no_delete,
             prev_kv: create.prev_kv,
             fragment: create.fragment,
             progress: None,
@@ -94,7 +89,7 @@ impl WatchHub {
             self.arm_progress(id, now);
         }
         self.send(stream, Response { created: true, ..Response::to(watch, self.revision) }, out);
-        if next < self.compacted || mutant::is_on(Mutant::CancelWatchAtFloor) && next == self.compacted {
+        if next < self.compacted {
             self.cancel_compacted(id, out);
         } else if next <= self.revision {
             self.set_state(id, WatcherState::Ready, next);
@@ -104,9 +99,7 @@ impl WatchHub {
     /// Answers a cancel request; an unknown watcher has none. (etcd)
     pub(super) fn cancel(&mut self, id: WatcherId, out: &mut Vec<Output>) {
         if self.watchers.contains_key(&id) {
-            if !mutant::is_on(Mutant::KeepCanceledWatchers) {
-                self.remove_watcher(id)
-            }
+            self.remove_watcher(id);
             self.send(id.0, Response { canceled: true, ..Response::to(id.1, self.revision) }, out);
         }
     }
@@ -124,16 +117,13 @@ impl WatchHub {
     }
 
     fn refuse(&mut self, stream: StreamId, reason: &str, out: &mut Vec<Output>) {
-        let mut response = Response {
+        let response = Response {
             watch: None,
             created: true,
             canceled: true,
             cancel_reason: String::from(reason),
             ..Response::to(WatchId(0), self.revision)
         };
-        if mutant::is_on(Mutant::NameWatcherInRefusal) {
-            response.watch = Some(WatchId(0));
-        }
         self.send(stream, response, out);
     }
 

@@ -10,7 +10,6 @@ use crate::LeaseId;
 use crate::auth::{AuthCommand, Author, ROOT};
 use crate::command::Command;
 use crate::error::Error;
-use crate::mutant::{self, Mutant};
 use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 
 /// The permission that a request needs.
@@ -95,7 +94,6 @@ impl View {
             Command::Txn(txn) => Need::Txn(txn),
             Command::LeaseGrant(_) => Need::AnyUser,
             Command::LeaseRevoke(id) => Need::WriteLease(*id),
-            Command::Compact { .. } if mutant::is_on(Mutant::LetAnyoneCompact) => Need::AnyUser,
             Command::Compact { .. }
             | Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
@@ -132,7 +130,6 @@ impl View {
             Need::Delete(delete) => allows_delete(access, delete),
             Need::Txn(txn) => self.allows_txn(access, txn),
             Need::WriteLease(id) => self.can_write_lease(access, *id),
-            Need::ReadLease(_) if mutant::is_on(Mutant::TellUnreadableLeaseKeys) => true,
             Need::ReadLease(id) => self.leases.keys(*id).into_iter().all(|key| access.can_read(&KeyRange::Key(key))),
             Need::ReadLeases => self.leases.attachments().all(|(_, key)| access.can_read(&KeyRange::Key(key))),
             Need::Nothing | Need::AnyUser | Need::Root | Need::User(_) | Need::Role(_) | Need::Command(_) => {
@@ -147,7 +144,6 @@ impl View {
                 RequestOp::Range(range) => access.can_read(&range.range),
                 RequestOp::Put(put) => self.allows_put(access, put),
                 RequestOp::DeleteRange(delete) => allows_delete(access, delete),
-                RequestOp::Txn(_) if mutant::is_on(Mutant::AllowNestedTxns) => true,
                 RequestOp::Txn(txn) => self.allows_txn(access, txn),
             })
     }
@@ -157,9 +153,7 @@ impl View {
     fn allows_put(&self, access: &UserAccess, put: &PutRequest) -> bool {
         let key = KeyRange::Key(put.key.clone());
         let may_return = !put.prev_kv || access.can_read(&key);
-        let may_return = may_return || mutant::is_on(Mutant::ReturnUnreadablePrevKv);
         let may_attach = put.lease.is_none_or(|lease| self.can_write_lease(access, lease));
-        let may_attach = may_attach || mutant::is_on(Mutant::AttachToAnyLease);
         access.can_write(&key) && may_return && may_attach
     }
 

@@ -8,7 +8,6 @@ use crate::auth::{AuthCommand, AuthRevision, Permission, ROOT, local_hash};
 use crate::command::Outcome;
 use crate::error::Error;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 use crate::store::apply::Builder;
 use crate::store::hash::Effect;
 use crate::store::{SessionChange, rows};
@@ -100,9 +99,7 @@ impl Builder<'_> {
         self.find_user(name)?;
         self.change().users.remove(name);
         self.write(rows::user(name), None);
-        if !mutant::is_on(Mutant::KeepSessionsOfDeletedUser) {
-            self.sessions.push(SessionChange::AllOfUserClosed(name.into()));
-        }
+        self.sessions.push(SessionChange::AllOfUserClosed(name.into()));
         self.changed();
         Ok(())
     }
@@ -116,9 +113,6 @@ impl Builder<'_> {
         }
         self.put_user(name.clone(), user, bytes_max)?;
         self.sessions.push(SessionChange::AllOfUserClosed(name));
-        if mutant::is_on(Mutant::KeepSessionsOnPasswordChange) {
-            self.sessions.pop();
-        }
         self.changed();
         Ok(())
     }
@@ -199,11 +193,7 @@ impl Builder<'_> {
     fn revoke_permission(&mut self, role: String, keys: &(Blob, Blob)) -> Result<(), Error> {
         let mut permissions = self.find_role(&role)?.permissions;
         permissions.remove(keys).ok_or(Error::PermissionNotGranted)?;
-        let mut changed = Role::of(permissions);
-        if mutant::is_on(Mutant::KeepRevokedPermission) {
-            changed = Role { permissions: changed.permissions, ..self.find_role(&role)? };
-        }
-        self.write_role(role, changed);
+        self.write_role(role, Role::of(permissions));
         self.changed();
         Ok(())
     }
@@ -219,7 +209,7 @@ impl Builder<'_> {
         if !auth.enabled {
             return Err(Error::AuthNotEnabled);
         }
-        if auth.revision != revision && !mutant::is_on(Mutant::OpenSessionWithOldPassword) {
+        if auth.revision != revision {
             return Err(Error::AuthOldRevision);
         }
         self.sessions.push(SessionChange::Opened { index, secret, user });

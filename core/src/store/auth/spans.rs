@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use crate::Blob;
-use crate::mutant::{self, Mutant};
 use crate::request::KeyRange;
 
 /// Keys `>= .0` and `< .1`; without an end, all from `.0` on.
@@ -16,7 +15,6 @@ pub(super) struct Spans(Vec<Span>);
 /// The keys of a permission, from its form on the wire.
 pub(super) fn span(key: &Blob, range_end: &Blob) -> Span {
     let end = match &range_end[..] {
-        [] if mutant::is_on(Mutant::WidenKeyPermission) => None,
         [] => Some(after(key)),
         [0] => None,
         _ => Some(range_end.clone()),
@@ -40,8 +38,7 @@ impl Spans {
             match merged.last_mut() {
                 Some((_, None)) => break, // Everything that follows is in it.
                 Some((_, Some(last))) if start <= *last => {
-                    if end.as_ref().is_none_or(|end| end > last) || mutant::is_on(Mutant::ShortenSpanByNestedPermission)
-                    {
+                    if end.as_ref().is_none_or(|end| end > last) {
                         merged.last_mut().expect("just seen").1 = end;
                     }
                 }
@@ -73,7 +70,6 @@ pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a Spans> + Clone, range: &K
         let Some(covered) = farthest else { return false };
         match range {
             KeyRange::Key(_) => return true,
-            _ if mutant::is_on(Mutant::AuthorizeFirstKeyOnly) => return true,
             KeyRange::Bounded { end, .. } if covered >= end => return true,
             KeyRange::Bounded { .. } | KeyRange::From(_) => from = covered,
         }
