@@ -25,6 +25,7 @@ compile_error!(
 pub mod backend;
 pub mod call;
 pub mod causality;
+#[cfg(not(feature = "mutants"))]
 pub mod check;
 pub mod clock;
 pub mod cluster;
@@ -46,6 +47,11 @@ pub mod timeline;
 pub mod trace;
 pub mod wire;
 pub mod workload;
+#[cfg(not(feature = "mutants"))]
 pub mod world;
+
+// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
 pub use cluster::Cluster;

@@ -15,7 +15,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{AlarmKind, RequestOp};
 use quorate_core::{Instant, LogIndex};
 use quorate_jepsen::auth::Access;
@@ -210,8 +209,6 @@ impl Audit {
         let Some(arrival) = call.arrival else { return Ok(()) };
         let window = Window { reference, call: &call, arrival, applied };
         let verdict = match answer {
-            Ok(_) if mutant::is_on(Mutant::AcceptAnyAnswer) => Ok(()),
-            Err(_) if mutant::is_on(Mutant::AcceptAnyDenial) => Ok(()),
             Ok(bytes) => window.check_answer(bytes).and_then(|()| self.check_hash(&call, member, bytes)),
             Err(status) => window.check_denial(status),
         };
@@ -282,9 +279,11 @@ impl Audit {
         let revisions = (reply.hash_revision, reply.compact_revision);
         let (hash, first) = *self.hashes.entry(revisions).or_insert((reply.hash, member));
         self.counters.hashes_compared += u64::from(first != member);
-        let is_same = hash == reply.hash;
-        let is_same = is_same || mutant::is_on(Mutant::AcceptHashMismatch);
-        if is_same { Ok(()) } else { Err(format!("its hash is {:08x}, member {first}'s was {hash:08x}", reply.hash)) }
+        if hash == reply.hash {
+            Ok(())
+        } else {
+            Err(format!("its hash is {:08x}, member {first}'s was {hash:08x}", reply.hash))
+        }
     }
 
     /// A session that is open by the log is accepted for its TTL after a call that has needed it.

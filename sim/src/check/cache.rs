@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, KeyValue};
 use quorate_core::{Blob, Revision};
 use quorate_jepsen::model::Kv;
@@ -98,9 +97,7 @@ fn compare_all<'a>(
     let objects: Vec<&KeyValue> = objects.collect();
     let differs = objects.iter().zip(&expected).position(|(has, was)| has != was);
     let number = differs.unwrap_or_else(|| objects.len().min(expected.len()));
-    let is_same = number == objects.len() && number == expected.len();
-    let is_same = is_same || mutant::is_on(Mutant::IgnoreListedObjects);
-    if is_same {
+    if number == objects.len() && number == expected.len() {
         return Ok(());
     }
     Err(format!("it has {}, there was {}", brief(objects.get(number)), brief(expected.get(number))))
@@ -126,7 +123,6 @@ fn compare_changes(
     for revision in (from.0..=through.0).map(Revision) {
         let missed = kv.changes(revision).iter().map(quorate_jepsen::model::Change::key);
         let missed = missed.into_iter().find(|key| prefix.contains(key) && !changed.contains_key(key));
-        let missed = missed.filter(|_| !mutant::is_on(Mutant::AcceptMissedCacheUpdates));
         if let Some(key) = missed {
             return Err(format!("it has missed the change of {key:?} at {revision}"));
         }

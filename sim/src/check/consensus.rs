@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 
 use quorate_core::entry::Entry;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{MatchIndex, Raft, Role, Status};
 use quorate_core::store::Applied;
 use quorate_core::{LogIndex, NodeId, Term};
@@ -97,9 +96,7 @@ impl Consensus {
             return Ok(());
         }
         let (first, leader) = *self.leaders.entry(status.term).or_insert((member, id));
-        let is_only_leader = leader == id;
-        let is_only_leader = is_only_leader || mutant::is_on(Mutant::AcceptTwoLeaders);
-        if is_only_leader {
+        if leader == id {
             return Ok(());
         }
         Err(Violation::new("leader", format!("members {first} and {member} both lead term {}", status.term)))
@@ -132,9 +129,7 @@ impl Consensus {
     pub fn check_commit(&mut self, member: usize, term: Term, entries: &[Entry]) -> Verdict {
         for entry in entries {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
-            let is_next = entry.index == *expected;
-            let is_next = is_next || mutant::is_on(Mutant::AcceptSkippedEntries);
-            if !is_next {
+            if entry.index != *expected {
                 let text = format!("member {member} applies index {}, the next one is {expected}", entry.index);
                 return Err(Violation::new("apply", text));
             }
@@ -142,9 +137,7 @@ impl Consensus {
             let digest = digest(entry);
             match self.committed.get(entry.index.0) {
                 Some(known) => {
-                    let is_same = (known.term, known.digest) == (entry.term, digest);
-                    let is_same = is_same || mutant::is_on(Mutant::AcceptChangedEntries);
-                    if !is_same {
+                    if (known.term, known.digest) != (entry.term, digest) {
                         let text = format!(
                             "index {}: member {} committed an entry of term {}, member {member} another of term {}",
                             entry.index, known.member, known.term, entry.term
@@ -184,7 +177,6 @@ impl Consensus {
                 let index = LogIndex(last);
                 let held = raft.entry(index).map(|entry| entry.term);
                 let is_complete = index <= raft.log_start() || held == Some(known.term);
-                let is_complete = is_complete || mutant::is_on(Mutant::AcceptIncompleteLeaderLog);
                 if !is_complete {
                     let text = format!(
                         "member {member} leads term {term} with {held:?} at index {index}, where an entry of term {} was \
@@ -216,7 +208,6 @@ impl Consensus {
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
             let Some((other, log)) = running else { continue };
             let is_comparable = other.identity().incarnation == incarnation && other.status().term == term;
-            let is_comparable = is_comparable && !mutant::is_on(Mutant::AcceptWrongMatchIndex);
             let entry_term = raft.entry(index).map(|entry| entry.term);
             if is_comparable && !log.holds(index, entry_term) {
                 let text = format!(
@@ -269,9 +260,7 @@ impl Consensus {
             return Err(Violation::new("committed", text));
         }
         let (other, first) = *self.states.entry(index).or_insert((hash, member));
-        let is_same = other == hash;
-        let is_same = is_same || mutant::is_on(Mutant::AcceptDivergedStates);
-        if is_same {
+        if other == hash {
             return Ok(());
         }
         let text =

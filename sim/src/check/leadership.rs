@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{Role, Status};
 use quorate_core::{LogIndex, NodeId, Term};
 
@@ -81,7 +80,6 @@ impl Leadership {
         });
         *since = quorums.min().unwrap_or(now).max(*since);
         let has_quorum = now <= *since + patience;
-        let has_quorum = has_quorum || mutant::is_on(Mutant::AcceptLeaderWithoutQuorum);
         if has_quorum {
             return Ok(());
         }

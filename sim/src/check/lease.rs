@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::store::LeaseChange;
 use quorate_core::{LeaseId, Ttl};
 
@@ -182,7 +181,6 @@ impl Leases {
     fn check_end(&self, id: LeaseId) -> Verdict {
         let Lifetime { ended, until, .. } = self.lifetimes[&id];
         let is_early = ended.is_some_and(|ended| ended < until) && !self.may_end_early.contains(&id);
-        let is_early = is_early && !mutant::is_on(Mutant::AcceptEarlyExpiry);
         if !is_early {
             return Ok(());
         }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use quorate_core::command::{Command, Envelope};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
 use super::{Verdict, Violation};
@@ -85,7 +84,6 @@ impl Level {
         for id in &self.members {
             let supported = self.supported.get(id).copied();
             let is_supported = supported.is_some_and(|supported| level <= supported);
-            let is_supported = is_supported || mutant::is_on(Mutant::AcceptUnsupportedLevel);
             if !is_supported {
                 return wrong(format!("{id} supports {supported:?}"));
             }

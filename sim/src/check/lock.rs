@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::KeyValue;
 use quorate_core::{Blob, LeaseId, Revision};
 use quorate_jepsen::model::{Change, Kv};
@@ -172,7 +171,6 @@ impl Locks {
         for (at, place) in self.acquired.drain(..) {
             let first = self.checked.first_at(at);
             let was_first = first.is_some_and(|first| first.place == place);
-            let was_first = was_first || mutant::is_on(Mutant::AcceptLockOutOfOrder);
             if !was_first {
                 return fail(format!("a response says that place {place} was the first at {at}, it was {first:?}"));
             }
@@ -240,7 +238,6 @@ impl Queue {
         let mut is_changed = false;
         for (key, kv) in changes {
             if key[..] == *PROTECTED.as_bytes() {
-                let kv = kv.filter(|_| !mutant::is_on(Mutant::AcceptUnfencedWrites));
                 if let Some(kv) = kv {
                     self.check_fenced_write(revision, kv, before.as_ref())?;
                 }

@@ -15,7 +15,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Configuration, Entry, Identity, Payload};
 use quorate_core::format::codec;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{Raft, Role, Status};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
@@ -297,7 +296,6 @@ impl Membership {
         for voters in [&config.voters, &config.outgoing].into_iter().filter(|voters| !voters.is_empty()) {
             let copies = self.durable_copies(voters, status.commit, status.term);
             let is_quorum = copies > voters.len() / 2;
-            let is_quorum = is_quorum || mutant::is_on(Mutant::AcceptMinorityCommit);
             if !is_quorum {
                 let text = format!("{id} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
                 return Err(Violation::new("quorum", text));
@@ -354,7 +352,6 @@ impl Membership {
         let config = &status.config;
         let is_voter = config.voters.contains_key(&id) || config.outgoing.contains_key(&id);
         let is_learner = config.learners.contains_key(&id) && !is_voter;
-        let is_learner = is_learner && !mutant::is_on(Mutant::AcceptLearnerCampaign);
         if is_learner {
             let text = format!("{id} is {:?} in term {}, and is a learner in {config}", status.role, status.term);
             return Err(Violation::new("membership", text));
@@ -406,7 +403,6 @@ impl Membership {
         let (index, expected) =
             self.versions.iter().rev().find(|(index, _)| *index <= applied).expect("version 0 is at index 0");
         let is_expected = self.has_auth || members.iter().eq(expected.values());
-        let is_expected = is_expected || mutant::is_on(Mutant::AcceptWrongMembers);
         if is_expected {
             return Ok(());
         }
@@ -470,7 +466,6 @@ fn wrong_step(last: &Configuration, next: &Configuration) -> Option<&'static str
     }
     if next.outgoing.is_empty() {
         let has_same_voters = next.voters.keys().eq(last.voters.keys());
-        let has_same_voters = has_same_voters || mutant::is_on(Mutant::AcceptDirectVoterChange);
         if !has_same_voters {
             return Some("voters change only by a joint configuration");
         }

@@ -14,7 +14,6 @@ use quorate_core::command::{Command, Envelope, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::AutoCompaction;
 use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use quorate_core::store::{Applied, View};
@@ -430,7 +429,6 @@ impl Reference {
             return fail(format!("the compacted revision goes from {before} to {at}"));
         }
         match self.mode {
-            _ if mutant::is_on(Mutant::AcceptAnyAutoCompaction) => Ok(()),
             None => fail(format!("automatic compaction at {at}, which is off")),
             Some(AutoCompaction::Revisions { keep, .. }) if at.0 > self.model.revision().0 - keep => fail(format!(
                 "automatic compaction at {at}, which does not keep {keep} revisions up to {}",
@@ -475,9 +473,7 @@ impl Reference {
                 return fail(format!("the result of {origin:?} is {result:?}, and the log has no such command"));
             };
             self.compared += 1;
-            let is_same = is_same_result(result, expected);
-            let is_same = is_same || mutant::is_on(Mutant::AcceptAnyResult);
-            if !is_same {
+            if !is_same_result(result, expected) {
                 return fail(format!("the result of entry {index} is {result:?}, not {expected:?}"));
             }
         }
@@ -490,7 +486,6 @@ impl Reference {
     /// It differs from the reference, or from the state that another member has published.
     pub fn check_published(&mut self, member: usize, at: LogIndex, view: &View) -> Verdict {
         let fail = |what: String| Err(Violation::new("reference", format!("member {member} at {at}: {what}")));
-        let fail = |what| if mutant::is_on(Mutant::AcceptAnyPublishedState) { Ok(()) } else { fail(what) };
         let &State { revision, compacted, .. } = self.state(at);
         let alarms = self.alarms_at(at);
         if (view.revision(), view.compacted()) != (revision, compacted) {
@@ -529,9 +524,7 @@ impl Reference {
     /// # Errors
     /// There still is a lease.
     pub fn check_leases_expired(&self) -> Verdict {
-        let lease = self.model.leases().first_key_value();
-        let lease = lease.filter(|_| !mutant::is_on(Mutant::AcceptEndlessLease));
-        let Some((lease, ttl)) = lease else { return Ok(()) };
+        let Some((lease, ttl)) = self.model.leases().first_key_value() else { return Ok(()) };
         let text = format!("lease {lease}, granted for {} s and not renewed any more, has not expired", ttl.0);
         Err(Violation::new("lease", text))
     }

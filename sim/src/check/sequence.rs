@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::mutant::{self, Mutant};
-
 /// Values with consecutive numbers.
 #[derive(Clone, Debug)]
 pub struct Sequence<T> {
@@ -62,8 +60,7 @@ impl<T> Sequence<T> {
     /// The newest value for which `test` holds, and its number.
     #[must_use]
     pub fn rfind(&self, test: impl Fn(&T) -> bool) -> Option<(u64, &T)> {
-        let at = self.values.iter().rposition(&test)?;
-        let at = if mutant::is_on(Mutant::FindOldestForNewest) { self.values.iter().position(&test)? } else { at };
+        let at = self.values.iter().rposition(test)?;
         Some((self.first + at as u64, &self.values[at]))
     }
 

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LogIndex, NodeId};
 use quorate_node::status::Status;
@@ -99,8 +98,7 @@ impl Space {
     /// # Errors
     /// There was space for each request that may have raised it.
     pub fn check_alarm(&mut self, reference: &Reference, member: usize, id: NodeId, at: LogIndex) -> Verdict {
-        let quota = self.quota.filter(|_| !mutant::is_on(Mutant::AcceptAnyNoSpaceAlarm));
-        let Some(quota) = quota else { return Ok(()) };
+        let Some(quota) = self.quota else { return Ok(()) };
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: id };
         let may_have_raised = |request: &Request| {
             let through = request.until.min(LogIndex(at.0 - 1));

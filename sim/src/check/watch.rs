@@ -20,7 +20,6 @@ use std::collections::VecDeque;
 
 use quorate_api::mvccpb;
 use quorate_core::Revision;
-use quorate_core::mutant::{self, Mutant};
 use quorate_jepsen::watch::{self, Truth};
 
 use super::{Verdict, Violation};
@@ -55,7 +54,6 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
             recent.pop_front();
         }
         recent.push_back(brief(notification));
-        let verdict = if mutant::is_on(Mutant::IgnoreWatchEvents) { Ok(()) } else { verdict };
         verdict.map_err(|violation| {
             let recent: Vec<&str> = recent.iter().map(String::as_str).collect();
             Violation::new("watch", format!("{}\n  before: {}", violation.text, recent.join("; ")))
@@ -71,7 +69,6 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
 /// An event is missing.
 pub fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
     let checker = watcher.checker.watcher.as_ref().filter(|_| !watcher.finished);
-    let checker = checker.filter(|_| !mutant::is_on(Mutant::AcceptUnfinishedWatch));
     let verdict = checker.map_or(Ok(()), |checker| checker.must_have(truth, last));
     verdict.map_err(|violation| Violation::new("watch", violation.text))
 }

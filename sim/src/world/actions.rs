@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{self, Role};
 use quorate_core::replica;
 use quorate_core::request::KeyValue;
@@ -51,9 +50,7 @@ impl World {
         if actions.is_other_cluster {
             return Err(Violation::new("recovery", format!("member {member} takes the others for another cluster")));
         }
-        let malformed = std::mem::take(&mut actions.malformed);
-        let malformed = if mutant::is_on(Mutant::AcceptMalformedFrames) { 0 } else { malformed };
-        if malformed > 0 {
+        if std::mem::take(&mut actions.malformed) > 0 {
             return Err(Violation::new("codec", format!("member {member} received a frame that it cannot decode")));
         }
         if !actions.committed.is_empty() {

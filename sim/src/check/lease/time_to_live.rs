@@ -19,7 +19,6 @@
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::KeyRange;
 use quorate_core::store::{Applied, LeaseChange};
 use quorate_core::{Blob, Incarnation, LeaseId, NodeId, Revision, Term, Ttl};
@@ -279,7 +278,6 @@ impl Leases {
         let latest = self.expires_by(id, lifetime, now);
         let max = u128::from(latest.saturating_sub(sent)) * (MILLION - DRIFT) / MILLION;
         let is_possible = remaining == 0 || remaining <= max + u128::from(MICRO);
-        let is_possible = is_possible || mutant::is_on(Mutant::AcceptAnyRemainingTtl);
         if is_possible { Ok(()) } else { Err(format!("by any clock it has expired at {latest}")) }
     }
 
@@ -309,7 +307,6 @@ impl Leases {
                 }
             });
             let is_right = *revision <= kv.revision() && said.iter().eq(attached.iter().copied());
-            let is_right = is_right || mutant::is_on(Mutant::AcceptAnyLeaseKeys);
             if !is_right {
                 let text = format!("lease {id} is said to have {said:?} at {revision}, it has {attached:?}");
                 return Err(Violation::new("lease", text));

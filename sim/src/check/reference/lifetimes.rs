@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use quorate_core::LeaseId;
 use quorate_core::command::Command;
-use quorate_core::mutant::{self, Mutant};
 
 use crate::check::lease::by_fastest_clock;
 use crate::check::{Verdict, Violation};
@@ -68,7 +67,7 @@ impl Lifetimes {
 
 impl Lifetime {
     fn check_end(self, id: LeaseId, end: Nanos) -> Verdict {
-        if end >= self.until || mutant::is_on(Mutant::AcceptEarlyExpiry) {
+        if end >= self.until {
             return Ok(());
         }
         Err(Violation::new(
