@@ -51,3 +51,6 @@ include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 pub use blob::Blob;
 pub use time::Instant;
 pub use types::*;
+
+/// Whether this build contains the deliberate bugs of the `mutants` feature. The server refuses to compile if it does.
+pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

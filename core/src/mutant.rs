@@ -13,7 +13,7 @@
 //! code around it reads as if there were none.
 
 /// Whether mutants can be planted in this build.
-pub const PLANTABLE: bool = cfg!(feature = "mutants");
+pub const PLANTABLE: bool = crate::HAS_MUTANTS;
 
 macro_rules! mutants {
     ($($name:ident $id:literal $text:literal,)*) => {

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use quorate_core::auth::Sessions;
 use quorate_core::entry::{Entry, Payload};
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{self, SnapshotId};
 use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
@@ -442,7 +441,6 @@ impl<B: Backends> Applier<B> {
                 Input::Restore { index, generation } => self.restore(now, index, generation, effects)?,
                 Input::ReadSnapshot { snapshot, to } => self.read_snapshot(snapshot, to, effects),
                 Input::ChunkRead { snapshot, rows, next } => self.chunk_read(snapshot, rows, next, effects),
-                Input::DropSnapshot(_) if mutant::is_on(Mutant::KeepDroppedSnapshotReader) => {}
                 Input::DropSnapshot(snapshot) => {
                     self.outgoing.remove(&snapshot);
                 }
@@ -466,13 +464,6 @@ impl<B: Backends> Applier<B> {
         let batch = self.store.apply(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.
-        }
-        // The last row is the applied index.
-        if mutant::is_on(Mutant::CommitAppliedIndexFirst) {
-            self.backend.commit(batch.applied.index, &batch.writes[batch.writes.len().saturating_sub(1)..])?;
-        }
-        if mutant::is_on(Mutant::CommitAppliedIndexLast) {
-            self.backend.commit(self.published.applied, &batch.writes[..batch.writes.len().saturating_sub(1)])?;
         }
         self.backend.commit(batch.applied.index, &batch.writes)?;
         if !self.log_tail.is_empty() {
@@ -535,9 +526,8 @@ impl<B: Backends> Applier<B> {
     ) -> Result<(), OpenError> {
         self.outgoing.clear();
         (self.incoming, self.is_state_lost) = (None, false);
-        let backend = self.backends.open(generation, &store::applied_index)?;
-        self.backend = backend;
-        self.generation = if mutant::is_on(Mutant::KeepGenerationOnRestore) { self.generation } else { generation };
+        self.backend = self.backends.open(generation, &store::applied_index)?;
+        self.generation = generation;
         let Config { member, feature_level_max, .. } = self.config;
         let loaded = Store::load_as(member, feature_level_max, &self.backend.snapshot(), &self.backends.readers());
         self.store = loaded?;
@@ -545,8 +535,7 @@ impl<B: Backends> Applier<B> {
             self.store.answer_only(boot_id);
         }
         // Users may have been deleted or changed meanwhile.
-        let closed = if mutant::is_on(Mutant::KeepSessionsOnRestore) { &[][..] } else { &[SessionChange::AllClosed] };
-        self.sessions.lock().expect("no holder panics").apply(now, closed);
+        self.sessions.lock().expect("no holder panics").apply(now, &[SessionChange::AllClosed]);
         assert_eq!(self.applied(), index, "a snapshot said to end at {index} ends at {}", self.applied());
         self.flushing = self.backend.durable();
         self.unflushed.clear();

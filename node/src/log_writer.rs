@@ -14,7 +14,6 @@ use std::io;
 
 use quorate_core::WriteId;
 use quorate_core::entry::Record;
-use quorate_core::mutant::{self, Mutant};
 
 use crate::disk::Disk;
 use crate::wal::Wal;
@@ -86,8 +85,7 @@ impl<D: Disk> LogWriter<D> {
     /// If nothing was appended.
     pub fn sync(&mut self) -> io::Result<WriteId> {
         self.wal.sync()?;
-        let synced = self.syncing.take().expect("a sync follows an append");
-        Ok(if mutant::is_on(Mutant::ReportWaitingWrites) { self.waiting_through.unwrap_or(synced) } else { synced })
+        Ok(self.syncing.take().expect("a sync follows an append"))
     }
 
     /// Removes segments if the records written have made some unneeded, and gives whether they have.
@@ -108,9 +106,6 @@ impl<D: Disk> LogWriter<D> {
     /// # Errors
     /// The disk failed.
     pub fn mark(&mut self) -> io::Result<()> {
-        if mutant::is_on(Mutant::SkipIdleMark) {
-            return Ok(());
-        }
         if self.waiting_through.is_some() { Ok(()) } else { self.wal.mark() }
     }
 

@@ -2,7 +2,6 @@
 //! whether the cluster has excluded an incarnation.
 
 use quorate_core::entry::{Configuration, RecoveryState};
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::Raft;
 use quorate_core::store::View;
 use quorate_core::{Incarnation, LogIndex, NodeId};
@@ -51,7 +50,6 @@ impl QuorumInfo {
             let is_named = self.configs.iter().flat_map(Configuration::members).any(|named| named == incarnation);
             self.recovery_state == RecoveryState::Normal && self.commit >= config_index && !is_named
         };
-        let is_excluded = view.excludes(incarnation) || is_replaced();
-        is_excluded || mutant::is_on(Mutant::ReportFalseExclusion)
+        view.excludes(incarnation) || is_replaced()
     }
 }

@@ -20,12 +20,11 @@ use std::time::{Duration, SystemTime};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::Member;
 use quorate_core::rows::Rows;
 use quorate_core::store::{Need, View};
-use quorate_core::{LogIndex, Revision, Term, raft};
+use quorate_core::{LogIndex, Revision, raft};
 
 use self::call::Step;
 use self::subject::Subject;
@@ -120,17 +119,13 @@ impl ServerState<'_> {
     /// The header of a reply about `revision`.
     #[must_use]
     pub fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        self.settings.responder.header(self.term(), revision)
+        self.settings.responder.header(self.status.raft.term, revision)
     }
 
     /// The header of a reply that is not about keys. It has the store's revision.
     #[must_use]
     pub fn header_now(&self) -> pb::ResponseHeader {
         self.header(self.view.revision())
-    }
-
-    fn term(&self) -> Term {
-        if mutant::is_on(Mutant::OmitTermInHeader) { Term(0) } else { self.status.raft.term }
     }
 
     /// Bytes of the whole state: on disk, or more if part of it is still in memory only. Never 0, and never less than

@@ -8,7 +8,6 @@ use quorate_core::entry::{Configuration, HardState, Identity, Record, Recovered}
 use quorate_core::format::wal::{
     Checkpoint, Damage, Layout, LogContents, Recovery, SalvagedLog, Segment, file_name, sequence,
 };
-use quorate_core::mutant::{self, Mutant};
 
 use crate::disk::Disk;
 
@@ -128,7 +127,7 @@ pub fn salvage<D: Disk>(disk: &mut D) -> io::Result<Option<SalvagedLog>> {
 /// # Errors
 /// As [`Wal::open`].
 pub fn read<D: Disk>(disk: &mut D) -> Result<Recovered, WalError> {
-    Ok(Inspected::read(disk, Options::default())?.contents.recovered)
+    Ok(Inspected::read(disk)?.contents.recovered)
 }
 
 /// A log that was read and has not been changed yet.
@@ -143,23 +142,20 @@ pub(crate) struct Inspected {
 
 impl Inspected {
     /// Reads the log on `disk`.
-    pub(crate) fn read<D: Disk>(disk: &mut D, options: Options) -> Result<Self, WalError> {
+    pub(crate) fn read<D: Disk>(disk: &mut D) -> Result<Self, WalError> {
         let sequences = sequences(&disk.list()?);
         let (stale, chain) = sequences.split_at(chain_start(&sequences));
-        let (contents, bytes) = recover(disk, options, chain)?;
+        let (contents, bytes) = recover(disk, chain)?;
         Ok(Self { contents, bytes, stale: stale.to_vec() })
     }
 }
 
 /// What the segments `chain` say, and the bytes of the last one.
-fn recover<D: Disk>(disk: &mut D, options: Options, chain: &[u64]) -> Result<(LogContents, Vec<u8>), WalError> {
+fn recover<D: Disk>(disk: &mut D, chain: &[u64]) -> Result<(LogContents, Vec<u8>), WalError> {
     let mut recovery = Recovery::new();
     let mut bytes = Vec::new();
     for sequence in chain {
         bytes = disk.read(&file_name(*sequence))?;
-        if mutant::is_on(Mutant::IgnoreOversizedSegmentEnd) {
-            bytes.truncate(options.segment_bytes as usize);
-        }
         recovery.segment(*sequence, &bytes, chain.last() == Some(sequence))?;
     }
     Ok((recovery.finish()?, bytes))
@@ -226,7 +222,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// The log is damaged, or the file system failed. Nothing has been changed then.
     pub fn open(mut disk: D, options: Options) -> Result<(Self, Recovered), WalError> {
-        let inspected = Inspected::read(&mut disk, options)?;
+        let inspected = Inspected::read(&mut disk)?;
         Ok(Self::open_inspected(disk, options, inspected)?)
     }
 
@@ -238,12 +234,9 @@ impl<D: Disk> Wal<D> {
         // may take pages for clean that are not on disk. So everything that is not proven to be durable is written and
         // synced again.
         let name = file_name(found.sequence);
-        if !mutant::is_on(Mutant::TrustCachedLogTail) {
-            disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
-        }
+        disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
         // Its unused space goes before another segment follows: no later start would come back for it.
         let (next, previous_end) = (found.sequence + 1, found.end);
-        let previous_end = if mutant::is_on(Mutant::UnderstatePreviousEnd) { found.proven } else { previous_end };
         disk.truncate(&name, previous_end.into())?;
         disk.sync(&name)?;
 
@@ -316,14 +309,8 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// Like [`Wal::append`].
     pub fn sync(&mut self) -> io::Result<()> {
-        if mutant::is_on(Mutant::SkipMostSyncs) && !(self.segment.end() / 8).is_multiple_of(8) {
-            return Ok(());
-        }
         if self.dirty {
-            self.guard(|disk, name| {
-                let result = disk.sync(name);
-                if mutant::is_on(Mutant::RetryFailedSync) { result.or_else(|_| disk.sync(name)) } else { result }
-            })?;
+            self.guard(|disk, name| disk.sync(name))?;
             self.dirty = false;
             self.segment.synced();
         }
@@ -391,14 +378,9 @@ impl<D: Disk> Wal<D> {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        if !mutant::is_on(Mutant::RotateWithoutSync) {
-            self.sync()?;
-        }
+        self.sync()?;
         let (sequence, previous_end) = (self.segment.sequence() + 1, self.segment.end());
-        let (options, mut checkpoint, mut has_reserve) = (self.options, self.checkpoint.clone(), self.has_reserve);
-        if mutant::is_on(Mutant::DropVoteOnRotate) {
-            checkpoint.hard_state.vote = None;
-        }
+        let (options, checkpoint, mut has_reserve) = (self.options, self.checkpoint.clone(), self.has_reserve);
         let name = file_name(sequence);
         self.segment =
             self.guard(|disk, _| place(disk, options, &name, sequence, previous_end, &checkpoint, &mut has_reserve))?;
@@ -437,9 +419,6 @@ impl<D: Disk> Wal<D> {
 /// Renames a file. The new name survives a power cut on return.
 fn rename_durably<D: Disk>(disk: &mut D, from: &str, to: &str) -> io::Result<()> {
     disk.rename(from, to)?;
-    if mutant::is_on(Mutant::SkipDirSync) {
-        return Ok(());
-    }
     disk.sync_dir()
 }
 

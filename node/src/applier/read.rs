@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::SnapshotId;
 use quorate_core::rows::Rows;
 use quorate_core::{Blob, JobId, Revision, watch};
@@ -53,9 +52,6 @@ impl<S: Rows> HistoryRead<S> {
                     chunk.push((Blob::copy(key), value));
                     ControlFlow::Continue(())
                 });
-                if mutant::is_on(Mutant::SkipRowBetweenChunks) {
-                    next.iter_mut().for_each(|key| key.push(0));
-                }
                 Input::ChunkRead { snapshot, rows: chunk, next }
             }
         }

@@ -123,7 +123,7 @@ pub(super) fn open_checked_log<D: Disk>(
         let state = if boot.joins || is_lost { RecoveryState::Recovering } else { RecoveryState::Bootstrapping };
         return create_log(disk, options, boot, state);
     }
-    match Inspected::read(&mut disk, options) {
+    match Inspected::read(&mut disk) {
         Ok(inspected) => {
             // Check before opening. Opening adds a segment, so refused starts would let the log catch up with the stamp.
             let log = &inspected.contents.recovered;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use quorate_core::entry::{Configuration, Payload, Recovered, RecoveryState};
 use quorate_core::format::wal::{Damage, SalvagedLog};
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::BootOptions;
@@ -79,7 +78,6 @@ pub(super) enum RecoveryPlan {
 pub(super) fn plan(boot: &BootOptions, recovered: &Recovered, applied: LogIndex) -> Result<RecoveryPlan, Damage> {
     let Err(missing) = check_applied(recovered, applied) else { return Ok(RecoveryPlan::Continue) };
     let is_log_sound = applied < recovered.start_index;
-    let is_log_sound = is_log_sound && !mutant::is_on(Mutant::DiscardLogOnStateLoss);
     if is_log_sound && is_relied_on(recovered) && is_restorable(recovered) {
         return Ok(RecoveryPlan::KeepLog(missing));
     }
@@ -106,7 +104,7 @@ fn check_applied(recovered: &Recovered, applied: LogIndex) -> Result<(), Damage>
 pub(super) fn is_removed(recovered: &Recovered, applied: LogIndex) -> bool {
     let (index, config) = configurations(recovered).next().expect("there is always the configuration at the start");
     index > LogIndex(0)
-        && (index <= applied.max(recovered.hard_state.commit) || mutant::is_on(Mutant::RefuseStartOnUncommittedRemoval))
+        && index <= applied.max(recovered.hard_state.commit)
         && config.members().all(|(member, _)| member != recovered.identity.member)
 }
 

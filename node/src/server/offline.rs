@@ -207,7 +207,7 @@ impl Member {
         if !wal::exists(&mut disk)? {
             return Err(refusal(Conflict::LogMissing).into());
         }
-        let contents = Inspected::read(&mut disk, wal::Options::default())?.contents;
+        let contents = Inspected::read(&mut disk)?.contents;
         let (log, inventory) = (contents.recovered, data_dir.inventory()?);
         inventory.check_log(&log, contents.sequence).map_err(refusal)?;
         // Opening would create an empty generation next to the existing ones.

@@ -8,7 +8,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 
 use super::authorization::ATTEMPTS_MAX;
@@ -67,9 +66,6 @@ impl AuthenticateCall {
                 Ok(Step::Reply)
             }
             Ok(other) => mismatch(Some(&other)),
-            Err(status) if mutant::is_on(Mutant::FailOvertakenLogin) && status == Error::AuthOldRevision.into() => {
-                Err(Error::AuthFailed.into())
-            }
             Err(status) if status == Error::AuthOldRevision.into() && self.attempts < ATTEMPTS_MAX => {
                 Ok(Step::Request(Request::ReadIndex))
             }
@@ -101,7 +97,6 @@ impl Call for AuthenticateCall {
                 self.token = token;
                 Ok(Step::Reply)
             }
-            Event::Received if mutant::is_on(Mutant::LoginWithoutReadIndex) => Ok(self.look_up_hash(state)?),
             Event::Received | Event::Hashed(_) | Event::Done => {
                 admit(false, state)?;
                 Ok(Step::Request(Request::ReadIndex))

@@ -10,7 +10,6 @@ use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::store::{Need, View};
 
@@ -180,7 +179,6 @@ impl Authorization {
     /// Whether the request is a command that may succeed on behalf of whom the caller is by now.
     fn is_retried(&self, refusal: &Status) -> bool {
         let is_outdated = [Error::UserEmpty, Error::AuthOldRevision].into_iter().any(|error| *refusal == error.into());
-        let is_outdated = is_outdated && !mutant::is_on(Mutant::SkipAuthRetry);
         is_outdated
             && matches!(self.request, Some(Request::Command(_)))
             && !self.is_anonymous

@@ -10,7 +10,6 @@ use quorate_core::Revision;
 use quorate_core::auth::{AuthRevision, Author};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::store::Need;
@@ -163,7 +162,6 @@ impl<M: Method> Call for MethodCall<M> {
             // This member may be behind, and history may have been compacted since. Without a read index, a member that
             // has just started would raise an alarm that stops all writes.
             let needs_confirmation = matches!(event, Event::Received) && is_beyond_quota(&self.request, state);
-            let needs_confirmation = needs_confirmation && !mutant::is_on(Mutant::RaiseNoSpaceWhileBehind);
             if needs_confirmation {
                 return Ok(Step::Request(Request::ReadIndex));
             }
@@ -246,7 +244,6 @@ fn check_request<M: Method>(
     let alarm = Alarm { kind: AlarmKind::NoSpace, member: state.settings.responder.member };
     let is_raised = state.view.alarms().any(|other| other == alarm);
     let raise = (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm)));
-    let raise = if mutant::is_on(Mutant::WriteBeyondQuota) { request.prepare(state)?.0 } else { raise };
     Ok((raise, Err(Error::NoSpace.into())))
 }
 

@@ -3,7 +3,6 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Need;
@@ -25,9 +24,6 @@ impl Method for pb::MemberListRequest {
     }
 
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        if mutant::is_on(Mutant::ListMembersWithoutReadIndex) {
-            return Ok((None, ()));
-        }
         Ok((self.linearizable.then_some(Request::ReadIndex), ()))
     }
 

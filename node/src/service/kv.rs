@@ -4,7 +4,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Outcome};
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest};
 use quorate_core::store::Need;
@@ -202,7 +201,6 @@ fn txn_cost(txn: &pb::TxnRequest) -> u64 {
     let branch = |ops: &[pb::RequestOp]| -> u64 {
         let cost = |op: &pb::RequestOp| match &op.request {
             Some(Request::RequestPut(put)) => put_cost(put),
-            Some(Request::RequestTxn(_)) if mutant::is_on(Mutant::IgnoreNestedTxnSize) => 0,
             Some(Request::RequestTxn(txn)) => txn_cost(txn),
             _ => 0,
         };
@@ -305,9 +303,7 @@ impl RangeStream {
         // All chunks are of one revision. The header has the store's revision at the first chunk, even for an older
         // read.
         let now = *self.now.get_or_insert(result.revision);
-        if !mutant::is_on(Mutant::StreamRangeAcrossRevisions) {
-            self.request.revision.get_or_insert(now);
-        }
+        self.request.revision.get_or_insert(now);
         self.sent += result.kvs.len() as u64;
         self.finished = !result.more || (self.request.limit != 0 && self.sent >= self.request.limit);
         if let Some(last) = result.kvs.iter().map(|kv| &kv.key).max() {

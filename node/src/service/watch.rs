@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{etcdserverpb as pb, mvccpb};
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, KeyValue};
 use quorate_core::store::Event;
 use quorate_core::watch::{Create, Delivered, Input, Response};
@@ -42,7 +41,6 @@ pub fn keys(request: &pb::WatchRequest) -> Option<KeyRange> {
         return None; // The hub refuses this create for every caller.
     }
     let (key, end) = (create.key.clone(), create.range_end.clone());
-    let end = if mutant::is_on(Mutant::AuthorizeFirstWatchedKeyOnly) { Bytes::new() } else { end };
     // An empty range is refused later, and only to a client that may read its start.
     let empty = || KeyRange::Bounded { start: Blob(create.key.clone()), end: Blob(create.range_end.clone()) };
     Some(range(key, end).unwrap_or_else(empty))
@@ -136,7 +134,7 @@ pub fn queue(waiting: &mut VecDeque<WatchReply>, reply: WatchReply) {
         && last.events.len() + reply.events.len() <= JOINED_EVENTS_MAX
         && last.events.iter().chain(&reply.events).map(Bytes::len).sum::<usize>() <= JOINED_BYTES_MAX
     {
-        last.header = if mutant::is_on(Mutant::KeepFirstHeader) { last.header } else { reply.header };
+        last.header = reply.header;
         last.events.extend(reply.events);
     } else {
         waiting.push_back(reply);
@@ -177,13 +175,11 @@ impl Encoder {
             fragment: false,
             events: response.events.iter().map(|event| self.encoded(event)).collect(),
         };
-        let may_split = response.fragment || mutant::is_on(Mutant::SplitUnasked);
-        if may_split { fragments(whole, self.fragment_bytes) } else { vec![whole] }
+        if response.fragment { fragments(whole, self.fragment_bytes) } else { vec![whole] }
     }
 
     fn encoded(&mut self, delivered: &Delivered) -> Bytes {
         let previous = delivered.prev_kv.as_ref().map_or(0, |kv| Arc::as_ptr(kv).addr());
-        let previous = if mutant::is_on(Mutant::ShareEventAcrossPrevKv) { 0 } else { previous };
         let identity = (Arc::as_ptr(&delivered.event).addr(), previous);
         let (_, bytes) = self.shared.entry(identity).or_insert_with(|| {
             let message = event(&delivered.event, delivered.prev_kv.as_deref());
@@ -224,7 +220,7 @@ pub(crate) fn fragments(whole: WatchReply, bytes_max: u64) -> Vec<WatchReply> {
             piece.events.push(event);
         }
     }
-    pieces.last_mut().expect("the list is never empty").fragment = mutant::is_on(Mutant::LeaveFragmentsOpen);
+    pieces.last_mut().expect("the list is never empty").fragment = false;
     pieces
 }
 

@@ -7,7 +7,6 @@ use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{Allows, Permission};
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp,
     SortOrder, SortTarget, TxnRequest,
@@ -42,8 +41,7 @@ pub fn permission(permission: authpb::Permission) -> Permission {
         Ok(Type::Readwrite) => Allows::ReadWrite,
         Err(_) => Allows::Unknown(permission.perm_type),
     };
-    let range_end = if mutant::is_on(Mutant::GrantFirstKeyOnly) { Bytes::new() } else { permission.range_end };
-    Permission { allows, key: Blob(permission.key), range_end: Blob(range_end) }
+    Permission { allows, key: Blob(permission.key), range_end: Blob(permission.range_end) }
 }
 
 /// A range outside of any txn. (etcd: checkRangeRequest)
@@ -110,8 +108,7 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
 /// Whether a read-only `txn` may be answered without a quorum: all its ranges are serializable, or it has none.
 #[must_use]
 pub fn is_serializable(txn: &TxnRequest) -> bool {
-    let looked_at = if mutant::is_on(Mutant::JudgeSerializableBySuccess) { txn.success.len() } else { usize::MAX };
-    ops(txn).take(looked_at).all(|op| matches!(op, RequestOp::Range(range) if range.serializable))
+    ops(txn).all(|op| matches!(op, RequestOp::Range(range) if range.serializable))
 }
 
 fn ops(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {

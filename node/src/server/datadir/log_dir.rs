@@ -60,7 +60,7 @@ impl DataDir {
     /// Whether the log in `new` fits the rest of the data directory, and the log in `old` conflicts with it.
     fn supersedes(&self, new: &Path, old: &Path) -> io::Result<bool> {
         let inventory = self.inventory()?;
-        let fits = |folder: &Path| match Inspected::read(&mut FileDisk::new(folder)?, wal::Options::default()) {
+        let fits = |folder: &Path| match Inspected::read(&mut FileDisk::new(folder)?) {
             Ok(Inspected { contents, .. }) => {
                 Ok(Some(inventory.check_log(&contents.recovered, contents.sequence).is_ok()))
             }

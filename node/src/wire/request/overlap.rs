@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, RequestOp, TxnRequest};
 
 /// Refuses a txn that could change a key twice.
@@ -63,9 +62,6 @@ impl<'a> Writes<'a> {
     }
 
     fn admit_delete(&self, start: &'a [u8], end: End<'a>) -> Result<(), Error> {
-        if mutant::is_on(Mutant::AcceptPutInDeletedRange) {
-            return Ok(());
-        }
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(start), end.bound());
         if self.puts.range::<[u8], _>(bounds).next().is_some() { Err(Error::DuplicateKey) } else { Ok(()) }
     }
@@ -103,7 +99,6 @@ impl<'a> End<'a> {
 
     fn reaches(self, key: &[u8]) -> bool {
         match self {
-            Self::Before(end) if mutant::is_on(Mutant::RefusePutAtRangeEnd) => key <= end,
             Self::Before(end) => key < end,
             Self::With(end) => key <= end,
             Self::Never => true,
