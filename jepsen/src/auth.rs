@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_core::{Blob, LeaseId};
 
@@ -170,7 +169,6 @@ impl Monitor {
                 RequestOp::Range(range) => reads(&range.range),
                 RequestOp::Put(put) => puts(put),
                 RequestOp::DeleteRange(delete) => writes(&delete.range) && (!delete.prev_kv || reads(&delete.range)),
-                RequestOp::Txn(_) if mutant::is_on(Mutant::MonitorAllowsNestedTxns) => true,
                 RequestOp::Txn(nested) => self.allows_txn(roles, nested, attached),
             };
             if !allowed {
@@ -201,7 +199,6 @@ impl Monitor {
             critical.push(permission.range_end.to_vec());
             critical.push([&permission.key[..], &[0]].concat());
         }
-        critical.truncate(if mutant::is_on(Mutant::MonitorFirstKeyOnly) { 1 } else { usize::MAX });
         critical.iter().filter(|key| range.contains(key) || **key == range.start().to_vec()).all(|key| is_granted(key))
     }
 
@@ -278,9 +275,7 @@ impl Monitor {
             AuthCommand::RoleDelete(role) if root(role) => return Err(Error::InvalidAuthManagement),
             AuthCommand::RoleDelete(role) => {
                 self.roles.remove(role).ok_or(Error::RoleNotFound)?;
-                let users = self.users.values_mut();
-                let users = users.filter(|_| !mutant::is_on(Mutant::MonitorKeepsDeletedRole));
-                for (roles, _) in users {
+                for (roles, _) in self.users.values_mut() {
                     roles.remove(role);
                 }
             }

@@ -45,11 +45,20 @@
 //! );
 //! ```
 
+#[cfg(not(feature = "mutants"))]
 pub mod auth;
 pub mod history;
+#[cfg(not(feature = "mutants"))]
 pub mod linearize;
+#[cfg(not(feature = "mutants"))]
 pub mod model;
+#[cfg(not(feature = "mutants"))]
 pub mod watch;
 #[cfg(feature = "wire")]
 pub mod wire;
+#[cfg(not(feature = "mutants"))]
 pub mod witness;
+
+// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/mutated.rs"));

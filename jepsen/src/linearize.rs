@@ -16,8 +16,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-use quorate_core::mutant::{self, Mutant};
-
 pub mod kv;
 pub mod lock;
 pub mod queue;
@@ -336,13 +334,12 @@ impl<'c, S: Spec> Search<'c, S> {
     fn linearize(&mut self, entry: usize) -> bool {
         let Call { op, returned, .. } = self.call(entry);
         let next = if self.is_forced(entry) {
-            if !self.spec.apply(&mut self.state, op) && !mutant::is_on(Mutant::TakeWrongForUnchanged) {
+            if !self.spec.apply(&mut self.state, op) {
                 return false;
             }
             None
         } else {
             match self.spec.step(&self.state, op) {
-                Effect::Wrong if mutant::is_on(Mutant::TakeWrongForUnchanged) => None,
                 Effect::Wrong => return false,
                 // An unanswered call that changes nothing need not be linearized.
                 Effect::Same if returned.is_none() => return false,
@@ -372,7 +369,7 @@ impl<'c, S: Spec> Search<'c, S> {
     fn reach(&mut self, state: S::State) -> bool {
         self.remaining.clear();
         let mut entry = self.next[0];
-        while entry != 0 && !mutant::is_on(Mutant::MergeStatesOfDifferentCalls) {
+        while entry != 0 {
             self.remaining.push(entry);
             entry = if self.entries[entry].is_return { 0 } else { self.next[entry] };
         }

@@ -6,7 +6,6 @@
 
 use std::fmt;
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, KeyValue};
 use quorate_core::{Blob, Revision};
 
@@ -222,13 +221,10 @@ impl Watcher {
         for expected in self.expected(truth, next, last) {
             match received.next() {
                 Some(event) => self.compare(truth, event, expected)?,
-                None if mutant::is_on(Mutant::AcceptMissingWatchEvents) => break,
                 None => return self.violation(&format!("missing: {}", show(expected))),
             }
         }
-        let extra = received.next();
-        let extra = extra.filter(|_| !mutant::is_on(Mutant::AcceptExtraWatchEvents));
-        if let Some(event) = extra {
+        if let Some(event) = received.next() {
             let what = format!("not expected at {next} and above: {} at {}", show_kv(&event.kv), event.kv.mod_revision);
             return self.violation(&what);
         }
@@ -287,7 +283,6 @@ impl Watcher {
             (given, true) => given.as_ref() == prev,
             (given, false) => given.is_none(),
         };
-        let is_right = is_right || mutant::is_on(Mutant::IgnoreWatchPrevKv);
         if is_right { Ok(()) } else { self.violation(&format!("{} before {}", show_prev(event), show(expected))) }
     }
 

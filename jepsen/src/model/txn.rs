@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResult,
 };
@@ -48,7 +47,6 @@ impl Kv {
         each(txn, &path, &mut |op| match op {
             RequestOp::Put(put) => {
                 let may_attach = put.lease.is_none_or(lease_exists);
-                let may_attach = may_attach || mutant::is_on(Mutant::ModelAttachesToMissingLease);
                 if !may_attach {
                     return Err(Error::LeaseNotFound);
                 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::{LeaseId, Revision};
 
 use super::{Author, Witness};
@@ -117,8 +116,7 @@ impl Leases {
 
     /// Whether a key can have been attached to `lease` at `revision`.
     pub(super) fn may_attach(&self, lease: LeaseId, revision: Revision) -> bool {
-        let may_exist = self.may_exist(lease, revision, Revision(revision.0 - 1));
-        may_exist || mutant::is_on(Mutant::AcceptDeadLeaseAttachment)
+        self.may_exist(lease, revision, Revision(revision.0 - 1))
     }
 
     /// Whether a revoke that was answered with `revision` can have succeeded.
@@ -176,7 +174,7 @@ impl Leases {
         let was_granted_before = record.first_granted.is_some_and(|granted| granted < invoked);
         let was_alive_after = record.last_alive.is_some_and(|alive| alive > completed);
         let is_alive = record.grants_max == 1 && was_granted_before && was_alive_after;
-        !is_alive || mutant::is_on(Mutant::AcceptMissingLiveLease)
+        !is_alive
     }
 }
 

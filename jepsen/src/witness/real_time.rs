@@ -1,7 +1,6 @@
 //! The real-time order: an operation that is invoked after an answer has arrived must not see an older store.
 
 use quorate_core::Revision;
-use quorate_core::mutant::{self, Mutant};
 
 use super::checkpoint::{ByOperation, Checkpoint};
 use super::footprint::{changed, fits, is_serializable};
@@ -51,7 +50,6 @@ pub(super) fn check(history: &History, checkpoint: &Checkpoint) -> Result<RealTi
                     Some(true) => revision <= known,
                     _ => revision < known && !is_serializable(&operation.op),
                 };
-                let is_stale = is_stale && !mutant::is_on(Mutant::AcceptStaleAnswers);
                 if is_stale || revision < Revision(1) {
                     return Err(violation(history, id, revision, known));
                 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_core::error::Error;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use quorate_core::{LeaseId, Revision};
 
@@ -60,7 +59,6 @@ pub(super) fn check(
         match &operation.status {
             Status::Returned(_) => {
                 let is_compacted = oldest_read(operation).is_some_and(|oldest| oldest < compacted.certain);
-                let is_compacted = is_compacted && !mutant::is_on(Mutant::AcceptCompactedReads);
                 if is_compacted {
                     let what = format!("history below revision {} had been compacted", compacted.certain);
                     return Err(certain(Violation::new(history, Rule::Compaction, &[id], &what)));
@@ -80,9 +78,7 @@ pub(super) fn check(
                     events: (operation.invoked.index, completed),
                     compacted,
                 };
-                let is_justified = states.may_refuse(&operation.op, error);
-                let is_justified = is_justified || mutant::is_on(Mutant::AcceptAnyRefusal);
-                if is_justified {
+                if states.may_refuse(&operation.op, error) {
                     continue;
                 }
                 let is_last = newest == witness.kv.revision();

@@ -1,6 +1,5 @@
 //! Executes single operations on the replayed store and compares the predicted answers with the given ones.
 
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::request::{KeyRange, RangeRequest, TxnResult};
 use quorate_core::{LeaseId, Revision};
 
@@ -77,9 +76,7 @@ pub(super) fn check_read(
         (Op::Range(range), Some(Response::Range(given))) => {
             kv.check_range(range, now, UNCOMPACTED).map_err(refused)?;
             let expected = kv.range(range, now);
-            let is_right = expected == *given;
-            let is_right = is_right || mutant::is_on(Mutant::IgnoreRangeAnswers);
-            (!is_right).then_some(Response::Range(expected))
+            (expected != *given).then_some(Response::Range(expected))
         }
         (Op::DeleteRange(delete), Some(Response::DeleteRange(given))) => {
             let expected = kv.delete_range(delete);
