@@ -25,7 +25,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::entry::{Configuration, Entry, HardState, Identity, RESTORED_LOG_START, Record, Recovered, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::rng::Rng;
 use crate::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
@@ -425,16 +424,13 @@ impl Raft {
         assert!(applied <= log.last(), "applied {applied}, but the log ends at {}", log.last());
         log.set_applied(applied);
         let HardState { term, vote, commit: written_commit } = hard_state;
-        let (term, vote) = if mutant::is_on(Mutant::ForgetVoteOnRestart) { (Term(0), None) } else { (term, vote) };
         let (term, vote) = if log.last_term() > term { (log.last_term(), None) } else { (term, vote) };
         let commit = written_commit.min(log.last()).max(applied);
         // The leader of this term created the last entry, so its log has that entry and all before it. (Raft §5.3) It
         // sends nothing again that this member has acknowledged, and the commit index counts only up to `received`.
-        let is_of_leader = log.last_term() == term && !mutant::is_on(Mutant::ForgetReceivedOnRestart);
-        let received = if is_of_leader { log.last() } else { commit };
+        let received = if log.last_term() == term { log.last() } else { commit };
         let is_first = start_index == LogIndex(0) || (start_index, start_term) == RESTORED_LOG_START;
         let knows_bootstrap = identity.recovery_state == RecoveryState::Normal && is_first;
-        let knows_bootstrap = knows_bootstrap && !mutant::is_on(Mutant::ForgetBootstrapPeers);
         let bootstrap_peers =
             if knows_bootstrap { log.config_at(start_index).1.voters.clone() } else { BTreeMap::new() };
         let status = Status {
@@ -666,25 +662,15 @@ impl Raft {
             }
             _ => {}
         }
-        if mutant::is_on(Mutant::IgnoreTermOfPreVoteReply)
-            && let Body::PreVoteReply { granted: false, .. } = message.body
-        {
-            return;
-        }
         if message.term > self.term {
             self.become_follower(message.term, None, out);
         }
         let is_current = message.term == self.term;
-        let is_current =
-            is_current || (mutant::is_on(Mutant::CountStaleVotes) && matches!(message.body, Body::VoteReply { .. }));
-        let is_current = is_current
-            || (mutant::is_on(Mutant::CountAckOfFormerTerm) && matches!(message.body, Body::Accepted { .. }));
         match message.body {
             Body::PreVoteReply { campaign, granted } => {
                 self.on_pre_vote_reply(from, message.incarnation, campaign, granted, out);
             }
             Body::Vote { last_index, last_term, .. } => self.on_vote(from, &message, last_index, last_term, out),
-            _ if !is_current && mutant::is_on(Mutant::IgnoreStaleLeader) => {}
             Body::Append { .. } | Body::Heartbeat { .. } if !is_current => {
                 reach!(StaleLeader);
                 self.send_after_vote(from, Body::Stale, out);
@@ -709,7 +695,7 @@ impl Raft {
         assert!(term > self.term, "term {term} after {}", self.term);
         self.term = term;
         self.vote = None;
-        self.received = if mutant::is_on(Mutant::KeepReceivedInNewTerm) { self.received } else { self.commit };
+        self.received = self.commit;
         self.is_vote_new = true;
         self.vote_write = self.next_write;
     }
@@ -727,7 +713,6 @@ impl Raft {
     fn persist_records(&mut self, out: &mut Vec<Output>) {
         // Only of what is durable by now: a crash may tear off the entries behind it in this very write.
         let commit = self.commit.min(self.log.durable()).max(self.written_commit);
-        let commit = if mutant::is_on(Mutant::WriteCommitBeforeEntries) { self.commit } else { commit };
         let is_commit_new = !self.records.is_empty() && commit > self.written_commit;
         if self.is_vote_new || is_commit_new {
             let hard_state = HardState { term: self.term, vote: self.vote, commit };
@@ -817,10 +802,7 @@ impl Raft {
 
     /// Emits the entries that are committed, and durable here.
     fn emit_committed(&mut self, out: &mut Vec<Output>) {
-        let mut to = self.commit.min(self.log.durable());
-        if mutant::is_on(Mutant::SingleVoterSkipsSync) && self.leader.is_some() && self.has_single_voter() {
-            to = self.commit;
-        }
+        let to = self.commit.min(self.log.durable());
         if to > self.emitted {
             out.push(Output::Commit { entries: self.log.range(self.emitted.next(), to) });
             self.emitted = to;

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use super::quorum::is_quorum;
 use super::{Body, Leader, Message, Output, Raft, Role, Transfer};
 use crate::entry::{Configuration, Payload, RESTORED_LOG_START, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term};
 
 impl Raft {
@@ -33,16 +32,15 @@ impl Raft {
         let leader = self.leader.as_mut().expect("a leader has its state");
         if leader.transfer.as_ref().is_some_and(|transfer| self.now >= transfer.deadline) {
             reach!(TransferTimesOut);
-            leader.transfer.take_if(|_| !mutant::is_on(Mutant::KeepFailedTransfer));
+            leader.transfer = None;
         }
         if self.now < leader.heartbeat_deadline {
             return;
         }
         leader.heartbeat_deadline = self.now + self.config.heartbeat;
-        let is_checked = self.now >= leader.quorum_deadline;
-        let is_checked = is_checked && !mutant::is_on(Mutant::SkipCheckQuorum);
+        let must_have_quorum = self.now >= leader.quorum_deadline;
         self.drop_removed_peers();
-        if is_checked && !self.has_heard_quorum() {
+        if must_have_quorum && !self.has_heard_quorum() {
             reach!(CheckQuorum);
             // Check quorum: a leader that few can hear must not keep clients waiting. (thesis §6.2)
             self.become_follower(self.term, None, out);
@@ -51,7 +49,7 @@ impl Raft {
         self.start_round(out);
     }
 
-    pub(super) fn has_heard_quorum(&self) -> bool {
+    fn has_heard_quorum(&self) -> bool {
         is_quorum(self.log.config(), |id, incarnation| {
             self.is_self(id, incarnation)
                 || self.counted(id, incarnation).is_some_and(|it| it.is_recently_active(self.now, &self.config))
@@ -69,9 +67,6 @@ impl Raft {
         let config = self.log.config();
         let is_voter =
             names_us(config) || (self.log.config_index() > self.commit && names_us(&self.log.config_at(self.commit).1));
-        let is_voter = if mutant::is_on(Mutant::RetireBeforeRemovalCommits) { names_us(config) } else { is_voter };
-        let is_voter =
-            is_voter || (mutant::is_on(Mutant::LetLearnersCampaign) && config.learners.contains_key(&self.id()));
         is_voter && self.recovery_state() == RecoveryState::Normal
     }
 
@@ -112,7 +107,6 @@ impl Raft {
         ids.sort_unstable();
         ids.dedup();
         ids.retain(|id| *id != self.id());
-        ids.retain(|id| !mutant::is_on(Mutant::AskIncomingVotersOnly) || config.voters.contains_key(id));
         for to in ids {
             self.send_after_vote(to, body.clone(), out);
         }
@@ -127,7 +121,6 @@ impl Raft {
         let is_granted =
             |id: NodeId, incarnation: Incarnation| votes.get(&id).is_some_and(|vote| *vote == (incarnation, true));
         let has_won = is_quorum(self.log.config(), is_granted);
-        let has_won = has_won || (mutant::is_on(Mutant::CountPreVotes) && self.role == Role::Candidate);
         match self.role {
             Role::PreCandidate if has_won => self.campaign(false, out),
             Role::Candidate if has_won => self.become_leader(out),
@@ -172,16 +165,13 @@ impl Raft {
 
     /// Whether a candidate's log is "at least as up-to-date as" ours. (Raft §5.4.1)
     fn is_up_to_date(&self, last_index: LogIndex, last_term: Term) -> bool {
-        let is_up_to_date = (last_term, last_index) >= (self.log.last_term(), self.log.last());
-        let is_up_to_date = is_up_to_date || mutant::is_on(Mutant::VoteForLongerLog) && last_index > self.log.last();
-        (is_up_to_date && self.rollbacks.allows_leader(last_index)) || mutant::is_on(Mutant::VoteForStaleLog)
+        (last_term, last_index) >= (self.log.last_term(), self.log.last()) && self.rollbacks.allows_leader(last_index)
     }
 
     /// Whether this member grants votes. It need not be a voter in its own log: it may not have the entry yet that
     /// makes it one. (thesis §4.2.2)
     fn may_vote(&self) -> bool {
-        let may_vote = self.recovery_state() == RecoveryState::Normal;
-        may_vote && (!mutant::is_on(Mutant::VoteOnlyIfPromotable) || self.is_promotable())
+        self.recovery_state() == RecoveryState::Normal
     }
 
     /// [`Body::PreVote`]
@@ -238,7 +228,6 @@ impl Raft {
             Some(vote) => vote == from,
             None => self.leader_id.is_none(),
         };
-        let is_free = is_free || mutant::is_on(Mutant::GiveUpOwnVote) && self.vote == Some(self.id());
         let is_current = message.term == self.term;
         let granted = is_current && is_free && self.is_up_to_date(last_index, last_term);
         reach!(VoteRefusedForLog if is_current && is_free && !granted);
@@ -250,13 +239,9 @@ impl Raft {
             }
             self.reset_election_deadline();
         }
-        let reply = Body::VoteReply { to: message.incarnation, granted };
-        if mutant::is_on(Mutant::SendVoteBeforeDurable) {
-            return self.send(from, reply, out);
-        }
         // If a crash could make us forget a vote, two leaders could share a term: the reply waits until the vote is
         // durable.
-        self.send_after_vote(from, reply, out);
+        self.send_after_vote(from, Body::VoteReply { to: message.incarnation, granted }, out);
     }
 
     /// [`Body::VoteReply`] of the current term.
@@ -328,16 +313,10 @@ impl Raft {
             reach!(LeaderSteppedDown);
             reach!(ReadsLost if !leader.reads.is_empty() || !leader.rounds.is_empty());
             for read in leader.rounds.into_iter().flat_map(|round| round.reads).chain(leader.reads) {
-                if mutant::is_on(Mutant::ConfirmReadsOnStepDown) {
-                    out.push(Output::ReadReady { read, index: self.commit });
-                }
                 out.push(Output::ReadLost { read });
             }
             self.leader_id = None;
             self.received = self.commit; // Entries that this member created were received from nobody.
-        }
-        if mutant::is_on(Mutant::CountStaleVotes) && self.role == Role::Candidate && leader_id.is_none() {
-            return;
         }
         if self.role != Role::Follower {
             self.role = Role::Follower;

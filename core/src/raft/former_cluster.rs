@@ -26,7 +26,6 @@ use alloc::vec::Vec;
 
 use super::{Body, Message, Output, Raft};
 use crate::entry::{RESTORED_LOG_START, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, NodeId, Term};
 
 /// Builds that do not say how they name a member say their term instead, which is lower than this. No name is but the one
@@ -52,8 +51,7 @@ impl Raft {
         if self.leader_check.known == Some(incarnation) || self.recovery_state() != RecoveryState::Normal {
             return true;
         }
-        let is_named = self.log.config().members().any(|member| member == (from, incarnation));
-        if is_named || mutant::is_on(Mutant::FollowOtherCluster) {
+        if self.log.config().members().any(|member| member == (from, incarnation)) {
             self.leader_check.known = Some(incarnation);
             return true;
         }

@@ -4,7 +4,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::entry::{Configuration, Entry, Payload};
-use crate::mutant::{self, Mutant};
 use crate::{LogIndex, Term, WriteId};
 
 /// What an entry costs beyond its command, in bytes: for budgets only.
@@ -195,10 +194,7 @@ impl Log {
         }
         self.durable = self.durable.min(keep);
         for (_, to) in &mut self.unpersisted {
-            *to = if mutant::is_on(Mutant::CountReplacedWrites) { *to } else { (*to).min(keep) };
-        }
-        if mutant::is_on(Mutant::KeepTruncatedConfig) {
-            return;
+            *to = (*to).min(keep);
         }
         while self.configs.back().is_some_and(|(index, _)| *index > keep) {
             self.configs.pop_back();
@@ -226,7 +222,7 @@ impl Log {
     pub(super) fn restore(&mut self, index: LogIndex, term: Term, config: Configuration, write: WriteId) {
         *self = Self::new(index, term, config, Vec::new());
         self.applied = index;
-        self.durable = if mutant::is_on(Mutant::AckSnapshotBeforeDurable) { index } else { LogIndex(0) };
+        self.durable = LogIndex(0);
         self.unpersisted.push_back((write, index));
     }
 

@@ -28,7 +28,6 @@ use super::progress::{Progress, ProgressState};
 use super::quorum::is_quorum;
 use super::{Body, Output, Raft, Role};
 use crate::entry::{Configuration, Payload, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{FeatureLevel, Incarnation, NodeId};
 
 /// The incarnation of a member that was added and has not been heard yet. No disk has it.
@@ -68,9 +67,6 @@ impl Raft {
             return;
         }
         if !config.outgoing.is_empty() {
-            if mutant::is_on(Mutant::StayInInheritedJoint) && self.log.config_index() < leader.term_start {
-                return;
-            }
             reach!(JointLeft);
             let config = Configuration { outgoing: Default::default(), ..config.clone() };
             return self.append_new(Payload::Config(config));
@@ -89,12 +85,11 @@ impl Raft {
     /// The configuration that follows the current one, which is not joint, on the way to `target`.
     fn next_config(&self, target: &TargetMembership) -> Option<Configuration> {
         let config = self.log.config();
-        let excluded = if mutant::is_on(Mutant::PromoteExcluded) { &BTreeSet::new() } else { &target.excluded };
         let stays = |id: &NodeId| !target.removed.contains(id);
         let is_member = |id: &NodeId| config.voters.contains_key(id) || config.learners.contains_key(id);
         let is_promoted = |id: &NodeId, incarnation: &Incarnation| {
             target.voters.contains(id)
-                && !excluded.contains(&(*id, *incarnation))
+                && !target.excluded.contains(&(*id, *incarnation))
                 && self.is_ready_to_vote(*id, *incarnation)
         };
         let is_promotion_due = || config.learners.iter().any(|(id, it)| stays(id) && is_promoted(id, it));
@@ -107,7 +102,7 @@ impl Raft {
         let mut voters = config.voters.clone();
         voters.retain(|id, _| stays(id));
         voters.extend(next.learners.iter().filter(|(id, it)| is_promoted(id, it)));
-        if voters != config.voters && self.has_active_quorum(&voters, excluded) {
+        if voters != config.voters && self.has_active_quorum(&voters, &target.excluded) {
             next.learners.retain(|id, _| !voters.contains_key(id));
             next.outgoing = core::mem::replace(&mut next.voters, voters);
         }
@@ -121,9 +116,6 @@ impl Raft {
         voters: &BTreeMap<NodeId, Incarnation>,
         excluded: &BTreeSet<(NodeId, Incarnation)>,
     ) -> bool {
-        if mutant::is_on(Mutant::PromoteLaggingLearner) {
-            return true;
-        }
         let is_active = |progress: &Progress| progress.is_recently_active(self.now, &self.config);
         let config = Configuration { voters: voters.clone(), ..Configuration::default() };
         is_quorum(&config, |id, incarnation| {
@@ -135,9 +127,6 @@ impl Raft {
     /// Whether the learner `id` can vote without delaying commits: its incarnation is the configured one and in state
     /// Normal, it was heard lately, and it keeps up.
     fn is_ready_to_vote(&self, id: NodeId, incarnation: Incarnation) -> bool {
-        if mutant::is_on(Mutant::PromoteLaggingLearner) {
-            return true;
-        }
         self.counted(id, incarnation).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
                 && progress.catch_up_index.is_some_and(|index| progress.matched >= index)

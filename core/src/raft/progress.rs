@@ -4,7 +4,6 @@
 use alloc::collections::{BTreeSet, VecDeque};
 
 use super::Config;
-use crate::mutant::{self, Mutant};
 use crate::{FeatureLevel, Incarnation, Instant, LogIndex};
 
 /// How the leader sends entries to a follower. (etcd: StateProbe, StateReplicate, StateSnapshot)
@@ -136,7 +135,6 @@ impl Progress {
         next: LogIndex,
         now: Instant,
     ) -> bool {
-        let incarnation = if mutant::is_on(Mutant::KeepMatchOfLostDisk) { self.incarnation } else { incarnation };
         if incarnation != self.incarnation {
             if self.ended.contains(&incarnation) {
                 reach!(OldIncarnationHeard);
@@ -194,7 +192,6 @@ impl Progress {
     /// `last`.
     pub(super) fn append_accepted(&mut self, index: LogIndex, start: LogIndex, last: LogIndex) {
         let is_news = index > self.matched;
-        self.matched = if mutant::is_on(Mutant::LowerMatchIndex) { index } else { self.matched };
         if is_news {
             self.matched = index;
             while self.inflight.front().is_some_and(|(last, _)| *last <= index) {
@@ -244,15 +241,14 @@ impl Progress {
     /// not. If appends that were sent before that heartbeat are missing, they are sent again.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
         if let ProgressState::Probe { waiting } = &mut self.state {
-            *waiting &= mutant::is_on(Mutant::WaitForLostProbe);
+            *waiting = false;
         }
         let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round) else { return };
         self.mark = None;
-        if self.state == ProgressState::Replicate && received < sent && !mutant::is_on(Mutant::LeaveLostAppends) {
+        if self.state == ProgressState::Replicate && received < sent {
             reach!(AppendsLost);
             // All that was sent after `received` and before the heartbeat is lost, or so late that it does not matter.
             let agreed = received.max(self.matched);
-            let agreed = if mutant::is_on(Mutant::LowerNextBelowMatch) { received } else { agreed };
             while self.inflight.back().is_some_and(|(last, _)| *last > agreed) {
                 let (_, bytes) = self.inflight.pop_back().expect("just seen");
                 self.inflight_bytes -= bytes;
@@ -276,7 +272,7 @@ impl Progress {
 
     /// Sending a snapshot has ended. The follower has installed it up to `index`, or not at all.
     pub(super) fn snapshot_ended(&mut self, index: Option<LogIndex>) {
-        self.is_sending_snapshot &= index.is_none() && mutant::is_on(Mutant::KeepSendingFailedSnapshot);
+        self.is_sending_snapshot = false;
         reach!(SnapshotFailed if index.is_none());
         if index.is_none() {
             self.kept_after = None;
@@ -308,9 +304,8 @@ impl Progress {
 
     /// Whether no more may be in flight. One append always may.
     pub(super) fn is_full(&self, messages_max: u64, bytes_max: u64) -> bool {
-        let is_idle = self.inflight.is_empty();
-        let is_idle = is_idle && !mutant::is_on(Mutant::LeakInflightBytes);
-        self.inflight.len() as u64 >= messages_max.max(1) || (self.inflight_bytes >= bytes_max && !is_idle)
+        self.inflight.len() as u64 >= messages_max.max(1)
+            || (self.inflight_bytes >= bytes_max && !self.inflight.is_empty())
     }
 
     fn become_replicate(&mut self, matched: LogIndex) {
@@ -328,9 +323,6 @@ impl Progress {
     fn clear_inflight(&mut self) {
         self.mark = None;
         self.inflight.clear();
-        if mutant::is_on(Mutant::LeakInflightBytes) {
-            return;
-        }
         self.inflight_bytes = 0;
     }
 

@@ -4,7 +4,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::entry::Configuration;
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, NodeId};
 
 /// The highest number that a quorum has reached, given each voter's.
@@ -13,9 +12,6 @@ use crate::{Incarnation, NodeId};
 /// to be in state Normal. 0 if there are no voters.
 pub(super) fn agreed(config: &Configuration, reached: impl Fn(NodeId, Incarnation) -> u64) -> u64 {
     let incoming = majority(&config.voters, &reached);
-    if mutant::is_on(Mutant::IgnoreOutgoingVoters) {
-        return incoming;
-    }
     if config.outgoing.is_empty() { incoming } else { incoming.min(majority(&config.outgoing, &reached)) }
 }
 
@@ -28,9 +24,6 @@ pub(super) fn is_quorum(config: &Configuration, holds: impl Fn(NodeId, Incarnati
 fn majority(voters: &BTreeMap<NodeId, Incarnation>, reached: &impl Fn(NodeId, Incarnation) -> u64) -> u64 {
     let mut numbers: Vec<u64> = voters.iter().map(|(id, incarnation)| reached(*id, *incarnation)).collect();
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    if mutant::is_on(Mutant::TakeHalfForMajority) && numbers.len().is_multiple_of(2) {
-        numbers.pop();
-    }
     // More than half have reached the one in the middle.
     numbers.get(numbers.len() / 2).copied().unwrap_or(0)
 }

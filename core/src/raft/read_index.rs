@@ -10,7 +10,6 @@ use super::progress::ProgressState;
 use super::quorum::{agreed, is_quorum};
 use super::{Body, Follower, Output, Raft, Round};
 use crate::entry::RecoveryState;
-use crate::mutant::{self, Mutant};
 
 impl Raft {
     /// [`super::Input::ReadIndex`]
@@ -26,14 +25,12 @@ impl Raft {
     /// The follower's question proves as much as its answer to a heartbeat that began after the read was asked. If the
     /// two are a quorum, no other leader can have been elected by then.
     pub(super) fn followers_read_index(&mut self, read: u64, follower: Follower, out: &mut Vec<Output>) {
-        let knows = self.leader.as_ref().is_some_and(|leader| self.commit >= leader.term_start);
-        let knows = knows || mutant::is_on(Mutant::ReadForFollowerBeforeCommit);
+        let has_committed_in_term = self.leader.as_ref().is_some_and(|leader| self.commit >= leader.term_start);
         let agrees = |id, incarnation| {
             let has_asked = (id, incarnation) == (follower.member, follower.incarnation);
-            let has_asked = has_asked || mutant::is_on(Mutant::ReadOnFollowersWord);
-            self.is_self(id, incarnation) || has_asked && self.counted(id, incarnation).is_some()
+            self.is_self(id, incarnation) || (has_asked && self.counted(id, incarnation).is_some())
         };
-        if knows && follower.term == self.term && is_quorum(self.log.config(), agrees) {
+        if has_committed_in_term && follower.term == self.term && is_quorum(self.log.config(), agrees) {
             reach!(ReadConfirmedByFollower);
             out.push(Output::ReadReady { read, index: self.commit });
         } else {
@@ -45,9 +42,7 @@ impl Raft {
     pub(super) fn start_waiting_reads(&mut self, out: &mut Vec<Output>) {
         let Some(leader) = &self.leader else { return };
         // Before an entry of its own term is committed a leader does not know what is. (thesis §6.4, step 1)
-        let knows = self.commit >= leader.term_start;
-        let knows = knows || mutant::is_on(Mutant::ReadBeforeOwnTermCommit);
-        if leader.rounds.is_empty() && !leader.reads.is_empty() && knows {
+        if leader.rounds.is_empty() && !leader.reads.is_empty() && self.commit >= leader.term_start {
             self.start_round(out);
         }
     }
@@ -58,10 +53,9 @@ impl Raft {
         let Some(leader) = self.leader.as_mut() else { return };
         leader.round += 1;
         let round = leader.round;
-        let knows = self.commit >= leader.term_start;
-        let knows = knows || mutant::is_on(Mutant::ReadBeforeOwnTermCommit);
-        reach!(ReadWaitsForTerm if !knows && !leader.reads.is_empty());
-        if knows && !leader.reads.is_empty() {
+        let has_committed_in_term = self.commit >= leader.term_start;
+        reach!(ReadWaitsForTerm if !has_committed_in_term && !leader.reads.is_empty());
+        if has_committed_in_term && !leader.reads.is_empty() {
             let reads = core::mem::take(&mut leader.reads);
             leader.rounds.push_back(Round { round, index: self.commit, reads });
         }
@@ -88,13 +82,10 @@ impl Raft {
         }
         assert!(self.recovery_state() == RecoveryState::Normal, "a leader that is not in state Normal");
         let confirmed = agreed(self.log.config(), |id, incarnation| match self.counted(id, incarnation) {
-            _ if mutant::is_on(Mutant::ReadWithoutQuorum) => leader.round,
-            _ if mutant::is_on(Mutant::ReadByLeaderLease) && self.has_heard_quorum() => leader.round,
             Some(progress) => progress.round,
             None if self.is_self(id, incarnation) => leader.round,
             None => 0,
         });
-        let confirmed = confirmed + u64::from(mutant::is_on(Mutant::ConfirmByEarlierRound));
         let leader = self.leader.as_mut().expect("just seen");
         while leader.rounds.front().is_some_and(|round| round.round <= confirmed) {
             let Round { index, reads, .. } = leader.rounds.pop_front().expect("just seen");

@@ -145,7 +145,6 @@ use super::progress::Progress;
 use super::quorum::is_quorum;
 use super::{Body, Input, Message, Output, Raft};
 use crate::entry::{Configuration, Identity, Payload, RESTORED_LOG_START, Record, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
 /// A single initial member listens for others at least this long. Members that have joined try to reach it several
@@ -307,7 +306,6 @@ impl Raft {
         if !is_bootstrapping || to != self.incarnation() || !self.log.config().voters.contains_key(&from) {
             return;
         }
-        let is_bootstrap_peer = is_bootstrap_peer || mutant::is_on(Mutant::TrustEmptyDisk);
         let incarnation = message.incarnation;
         match recovery_state {
             RecoveryState::Bootstrapping => _ = self.bootstrap.answers.insert(from, (incarnation, true)),
@@ -395,8 +393,7 @@ impl Raft {
         {
             return;
         }
-        let at = if mutant::is_on(Mutant::CountBeforeReadmissionCommits) { self.log.last() } else { self.commit };
-        let (index, config) = self.log.config_at(at);
+        let (index, config) = self.log.config_at(self.commit);
         let is_named = config.members().any(|member| member == (self.id(), self.incarnation()));
         // The configuration that it started with does not count: only its own settings say so.
         let is_initial =
@@ -421,11 +418,6 @@ impl Raft {
         let incarnation = progress.incarnation;
         let sets = [&config.voters, &config.learners];
         if sets.iter().all(|set| set.get(&id).is_none_or(|configured| *configured == incarnation)) {
-            return;
-        }
-        if mutant::is_on(Mutant::ReadmitLearnerOnce)
-            && config.learners.get(&id).is_some_and(|it| *it != super::UNKNOWN_INCARNATION)
-        {
             return;
         }
         let is_caught_up = progress.catch_up_index.is_some_and(|index| progress.matched >= index);

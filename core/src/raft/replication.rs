@@ -5,8 +5,7 @@ use alloc::vec::Vec;
 use super::progress::{Progress, ProgressState};
 use super::quorum::agreed;
 use super::{Body, Message, Output, Raft, Role};
-use crate::entry::{Configuration, Entry, Payload, Record, RecoveryState};
-use crate::mutant::{self, Mutant};
+use crate::entry::{Entry, Payload, Record, RecoveryState};
 use crate::{Blob, Incarnation, LogIndex, NodeId, Term};
 
 impl Raft {
@@ -59,10 +58,6 @@ impl Raft {
                 }
                 let prev_index = LogIndex(progress.next.0 - 1);
                 let Some(prev_term) = self.log.term(prev_index) else {
-                    if mutant::is_on(Mutant::MatchUnknownEntries) {
-                        let (prev_term, entries) = (Term(0), Vec::new());
-                        out.push(send(Body::Append { prev_index, prev_term, entries, commit: self.commit }));
-                    }
                     // Not to a follower that may be gone: log entries would be kept for it in vain, and no other
                     // snapshot could be started.
                     let is_wanted = progress.is_recently_active(self.now, config) && !leader.removed.contains_key(to);
@@ -108,14 +103,8 @@ impl Raft {
         }
         let (prev_index, prev_term) = prev;
         let last_new = LogIndex(prev_index.0 + entries.len() as u64);
-        if mutant::is_on(Mutant::TruncateOnCompactedAppend) && prev_index < self.log.start() {
-            self.log.truncate(self.commit.next());
-            self.received = self.commit;
-        }
-        let own_term = self.log.term(prev_index);
-        let own_term = own_term.or(mutant::is_on(Mutant::MatchUnknownEntries).then_some(Term(0)));
         // Entries that are compacted here are committed, so the leader has them, too.
-        if prev_index >= self.log.start() && own_term != Some(prev_term) {
+        if prev_index >= self.log.start() && self.log.term(prev_index) != Some(prev_term) {
             if prev_index <= self.commit {
                 return; // Cannot be: committed entries never differ.
             }
@@ -130,21 +119,13 @@ impl Raft {
         }
         self.received = self.received.max(last_new);
         self.commit = self.commit.max(commit.min(self.received));
-        if mutant::is_on(Mutant::CommitBeyondAppend) {
-            self.commit = self.commit.max(commit.min(self.log.last()));
-        }
-        let last_new = if mutant::is_on(Mutant::AckWholeLog) { self.log.last() } else { last_new };
         self.acknowledge(from, last_new.max(self.commit.min(self.log.durable())), out);
     }
 
     /// Appends `entries` from the first one that is missing or differs here. False if they cannot come from a leader.
     fn merge(&mut self, entries: Vec<Entry>) -> bool {
-        let is_known = |entry: &Entry| {
-            if mutant::is_on(Mutant::TruncateOnStaleAppend) {
-                return entry.index <= self.commit;
-            }
-            entry.index <= self.log.start() || self.log.term(entry.index).is_some_and(|term| term == entry.term)
-        };
+        let is_known =
+            |entry: &Entry| entry.index <= self.log.start() || self.log.term(entry.index) == Some(entry.term);
         let known = entries.iter().take_while(|entry| is_known(entry)).count();
         reach!(AppendRepeated if known > 0 && known == entries.len());
         let Some(first) = entries.get(known) else { return true };
@@ -166,7 +147,6 @@ impl Raft {
     /// Tells the leader that our log equals its own up to `index`, once that is durable.
     pub(super) fn acknowledge(&mut self, leader: NodeId, index: LogIndex, out: &mut Vec<Output>) {
         let write = self.log.write_of(index).map_or(self.vote_write, |write| write.max(self.vote_write));
-        let write = if mutant::is_on(Mutant::AckBeforeDurable) { self.vote_write } else { write };
         self.send_after(write, leader, Body::Accepted { matched: index }, out);
     }
 
@@ -176,11 +156,9 @@ impl Raft {
             return;
         }
         self.check_own_rollback(commit);
-        let shared = if mutant::is_on(Mutant::CommitUnmatchedEntries) { self.log.last() } else { self.received };
-        self.commit = self.commit.max(commit.min(shared));
+        self.commit = self.commit.max(commit.min(self.received));
         let received = self.received;
         let matched = received.min(self.log.durable());
-        let matched = if mutant::is_on(Mutant::ReportReceivedAsDurable) { received } else { matched };
         let level = self.config.feature_level_max;
         if self.is_state_damaged {
             self.send_after_vote(from, Body::Damaged { round }, out);
@@ -218,9 +196,6 @@ impl Raft {
         match message.body {
             Body::Accepted { matched } => progress.append_accepted(matched, start, last),
             Body::Refused { prev_index, hint_index, hint_term } => {
-                if mutant::is_on(Mutant::CountRefusalAsAck) {
-                    progress.append_accepted(prev_index.min(last), start, last);
-                }
                 progress.append_refused(prev_index, self.log.find_by_term(hint_index, hint_term));
             }
             Body::HeartbeatReply { round, received, matched, level } => {
@@ -245,27 +220,17 @@ impl Raft {
         if self.role != Role::Leader {
             return;
         }
-        let config = self.log.config();
-        let own = self.log.durable();
-        let own = if mutant::is_on(Mutant::CountOwnUnsyncedEntries) { self.log.last() } else { own };
-        let own =
-            if mutant::is_on(Mutant::SingleVoterSkipsSync) && self.has_single_voter() { self.log.last() } else { own };
         let matched = |id, incarnation| match self.counted(id, incarnation) {
             Some(progress) => progress.matched.0,
-            None if self.is_self(id, incarnation) => own.0,
+            None if self.is_self(id, incarnation) => self.log.durable().0,
             None => 0,
         };
-        let mut index = LogIndex(agreed(config, matched));
-        if mutant::is_on(Mutant::CountLearners) {
-            let voters = config.members().collect();
-            index = index.max(LogIndex(agreed(&Configuration { voters, ..config.clone() }, matched)));
-        }
+        let index = LogIndex(agreed(self.log.config(), matched));
         if index <= self.commit {
             return;
         }
         let is_own_term = self.log.term(index) == Some(self.term);
         reach!(EarlierTermWaits if !is_own_term);
-        let is_own_term = is_own_term || mutant::is_on(Mutant::CommitOlderTermByCount);
         if is_own_term {
             self.commit = index;
         }
@@ -288,7 +253,6 @@ impl Raft {
 fn is_well_formed(term: Term, prev: (LogIndex, Term), entries: &[Entry]) -> bool {
     let (mut index, mut before) = prev;
     let is_position = (index == LogIndex(0)) == (before == Term(0));
-    let is_position = is_position || mutant::is_on(Mutant::MatchUnknownEntries);
     if !is_position || before > term {
         return false;
     }

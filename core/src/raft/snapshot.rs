@@ -6,7 +6,6 @@ use super::message::{is_plausible_index, is_plausible_term};
 use super::progress::Progress;
 use super::{Output, Raft, Role};
 use crate::entry::{Configuration, Record, RecoveryState};
-use crate::mutant::{self, Mutant};
 use crate::{Generation, LogIndex, NodeId, Term};
 
 /// For a follower that catches up through a snapshot, at most this many times [`super::Config::catchup_bytes`] are kept...
@@ -40,7 +39,6 @@ impl Raft {
         let bytes_max = |it: &Progress| catchups.saturating_add(it.snapshot_bytes.saturating_mul(KEPT_SNAPSHOTS_MAX));
         let peers = self.leader.iter().flat_map(|leader| leader.peers.values());
         let served = peers.filter(|it| is_active(it) && self.log.applied_bytes() <= bytes_max(it));
-        let durable = if mutant::is_on(Mutant::CompactBeyondDurableState) { index } else { durable };
         let limit = served.filter_map(|progress| progress.kept_after).fold(durable, LogIndex::min);
         reach!(LogKeptForSnapshot if limit < durable);
         let Some(point) = self.log.compaction_point(config.catchup_entries, config.catchup_bytes, limit) else {
@@ -49,7 +47,6 @@ impl Raft {
         self.log.compact(point);
         let term = self.log.term(point).expect("the compaction point's term is kept");
         let config = self.log.config_at(point).1.clone();
-        let config = if mutant::is_on(Mutant::CompactWithLatestConfig) { self.log.config().clone() } else { config };
         self.records.push(Record::Compact { index: point, term, config });
     }
 
@@ -57,7 +54,7 @@ impl Raft {
     pub(super) fn install(
         &mut self,
         (index, term): (LogIndex, Term),
-        mut config: Configuration,
+        config: Configuration,
         generation: Generation,
         out: &mut Vec<Output>,
     ) {
@@ -67,12 +64,9 @@ impl Raft {
             && is_plausible_index(index)
             && !config.voters.is_empty();
         let is_bootstrapping = self.recovery_state() == RecoveryState::Bootstrapping;
-        let has_entry = self.log.term(index) == Some(term);
-        let has_entry = has_entry && !mutant::is_on(Mutant::ReplaceLogThatHasSnapshot);
-        let has_entry = has_entry || (mutant::is_on(Mutant::SkipSnapshotByLength) && self.log.last() >= index);
         if !is_valid || is_bootstrapping || self.role == Role::Leader || index <= self.commit {
             out.push(Output::DiscardSnapshot { generation });
-        } else if has_entry {
+        } else if self.log.term(index) == Some(term) {
             reach!(SnapshotAfterLog);
             // The log arrived first. It stays, because entries after the snapshot may have been acknowledged.
             if self.role != Role::Follower {
@@ -86,18 +80,13 @@ impl Raft {
             reach!(SnapshotReplacesLog if self.log.last() > self.log.start());
             // A candidate gives up: by the snapshot's configuration it may have no vote.
             self.become_follower(term.max(self.term), None, out);
-            config.learners.retain(|_, _| !mutant::is_on(Mutant::ForgetSnapshotLearners));
             // Each entry that is dropped is committed and in the snapshot, or it differs from a committed one and will
             // never be committed.
             self.log.restore(index, term, config.clone(), self.next_write);
             self.records.push(Record::Snapshot { index, term, config, generation });
             (self.commit, self.emitted) = (index, index);
             self.received = self.received.max(index);
-            if mutant::is_on(Mutant::RestoreBeforeDurable) {
-                out.push(Output::Restore { index, generation });
-            } else {
-                self.hold(self.next_write, Output::Restore { index, generation });
-            }
+            self.hold(self.next_write, Output::Restore { index, generation });
         }
         if let Some(leader) = self.leader_id.filter(|id| *id != self.id()) {
             self.acknowledge(leader, self.commit, out); // The leader has every committed entry.

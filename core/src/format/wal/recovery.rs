@@ -9,7 +9,6 @@ use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, INDEX_END, Layout, MAGIC
 use crate::LogIndex;
 use crate::entry::{Configuration, Entry, Identity, Payload, Record, Recovered};
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 
 /// Why a log cannot be used. Each variant names the segment and, where there is one, the byte offset in it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -155,14 +154,10 @@ impl Recovery {
             at += FRAME_BYTES + payload.len().next_multiple_of(8);
         }
         state.end = offset(at);
-        let has_tail = || end_of_data(&bytes[at..]) > 0;
-        reach!(TornTail if newest && has_tail());
+        reach!(TornTail if newest && end_of_data(&bytes[at..]) > 0);
         // Only for the newest segment: it looks at every offset after the end. The next segment's header covers the
         // others.
-        let is_damaged = newest && frames.prove_synced(at);
-        let is_damaged = is_damaged && !mutant::is_on(Mutant::EndLogAtDamage);
-        let is_damaged = is_damaged || (mutant::is_on(Mutant::ReportTornTailAsDamage) && newest && has_tail());
-        if is_damaged {
+        if newest && frames.prove_synced(at) {
             reach!(LogDamaged);
             return Err(Damage::Record { segment: sequence, offset: state.end });
         }
@@ -300,9 +295,7 @@ fn recovered(checkpoint: &Checkpoint, entries: Vec<Entry>) -> Recovered {
 impl State {
     fn apply(&mut self, record: Record) -> Result<(), &'static str> {
         self.checkpoint.apply(&record)?;
-        if !mutant::is_on(Mutant::ForgetSegmentEntriesOnOpen) {
-            self.layout.note(&record);
-        }
+        self.layout.note(&record);
         match record {
             Record::Entry(entry) => {
                 if entry.index < self.first {
@@ -379,9 +372,7 @@ impl<'a> Frames<'a> {
         let frame = self.header(at, 0)?;
         let len = frame.len as usize;
         let payload = self.bytes.get(at + FRAME_BYTES..)?.get(..len.next_multiple_of(8))?.get(..len)?;
-        let is_intact = CRC.checksum(payload) == frame.payload_crc;
-        let is_intact = is_intact || mutant::is_on(Mutant::SkipPayloadChecksum);
-        is_intact.then_some((payload, frame.synced))
+        (CRC.checksum(payload) == frame.payload_crc).then_some((payload, frame.synced))
     }
 
     /// Whether a frame after `bad` says that `bad` had been synced.

@@ -6,7 +6,6 @@ use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, MAGIC, VERSION, offset, 
 use crate::LogIndex;
 use crate::entry::Record;
 use crate::format::codec;
-use crate::mutant::{self, Mutant};
 
 /// The segment that is being written: where its next frame goes, and what that frame must contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,9 +114,6 @@ impl Frame {
         for (i, part) in [header_crc, at, self.len, self.synced, self.payload_crc].into_iter().enumerate() {
             covered[8 + 4 * i..12 + 4 * i].copy_from_slice(&part.to_le_bytes());
         }
-        if mutant::is_on(Mutant::LeavePositionOutOfChecksum) {
-            covered[..16].fill(0);
-        }
         CRC.checksum(&covered)
     }
 }
@@ -162,8 +158,6 @@ impl Layout {
     /// Removes and returns, in ascending order, the segments that are no longer needed once the log starts after
     /// `start_index`: the oldest ones without a later entry. The newest one stays.
     pub fn release(&mut self, start_index: LogIndex) -> Vec<u64> {
-        let start_index =
-            if mutant::is_on(Mutant::ReleaseSegmentOfFirstEntry) { start_index.next() } else { start_index };
         let older = &self.segments[..self.segments.len().saturating_sub(1)];
         let free = older.iter().take_while(|(_, high)| *high <= start_index).count();
         self.segments.drain(..free).map(|(sequence, _)| sequence).collect()
