@@ -1,4 +1,5 @@
-//! Every byte format that is stored or sent between members.
+//! Binary formats. [`codec`] encodes the values that members store and exchange, and [`wal`] defines the files of the
+//! write-ahead log.
 
 pub mod codec;
 pub mod wal;

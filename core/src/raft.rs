@@ -1,23 +1,31 @@
-//! Consensus: one member's part in agreeing on the log. (Raft, Ongaro & Ousterhout 2014; thesis, Ongaro 2014)
+//! The Raft consensus algorithm for one member. References such as "Raft §5.2" are to the paper by Ongaro and
+//! Ousterhout (2014), and "Raft thesis" is Ongaro's dissertation (2014).
 //!
-//! A pure machine: [`Raft::step`] takes one input at a time and appends what must be done about it to `out`. It holds
-//! back every output that depends on a write until that write is [`Input::Persisted`], so a driver cannot lose data by
-//! acting in the wrong order.
+//! [`Raft`] is a deterministic state machine without I/O. [`Raft::step`] takes one [`Input`] and appends the resulting
+//! [`Output`]s to a buffer, and the caller (the *driver*) carries them out. An output that depends on a write is held
+//! back until the driver reports the write with [`Input::Persisted`]. The driver therefore has no ordering rules to
+//! follow between sending and syncing, unlike with etcd's `Ready`.
 //!
-//! This file has the inputs, the outputs and everything about durability: `record_vote` puts a vote into the step's
-//! write, and `send_after_vote` holds the reply back until `persisted` hears that the write is durable. The rest is
-//! under `raft/`:
+//! This implementation extends Raft to survive the loss of a disk. An *incarnation* ([`Incarnation`]) is a random ID
+//! that a member draws whenever it starts without a usable log. A configuration lists one incarnation for each member.
+//! A vote or an acknowledgement counts towards a quorum only if it comes from the listed incarnation, and only if that
+//! incarnation is in state [`RecoveryState::Normal`].
 //!
-//! | File | Concern |
+//! This file defines the inputs and outputs, and enforces durability. For example, `record_vote` adds a vote to the
+//! current step's write, `send_after_vote` holds the reply, and `persisted` releases the reply once the write is
+//! durable. The rest of the algorithm is in `raft/`:
+//!
+//! | File | Contents |
 //! |---|---|
-//! | `election.rs` | pre-vote, votes, leadership and its transfer |
-//! | `replication.rs`, `progress.rs` | appends, heartbeats, commit; what the leader knows of each follower |
-//! | `log.rs`, `snapshot.rs` | the log in memory, its compaction, followers behind its start |
+//! | `message.rs` | messages between members |
+//! | `election.rs` | pre-vote, elections, check quorum and leadership transfer |
+//! | `replication.rs`, `progress.rs` | appends, heartbeats, the commit rule and the leader's view of each follower |
+//! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
 //! | `read_index.rs` | linearizable reads |
-//! | `membership.rs`, `quorum.rs` | changes of the configuration; majorities |
-//! | `recovery.rs` | members with an empty disk: a new cluster, or a lost disk |
-//! | `rollback.rs` | followers that were put back to an older copy of their disk |
-//! | `former_cluster.rs` | members with the data of a cluster that was replaced by another one |
+//! | `membership.rs`, `quorum.rs` | configuration changes and quorum calculation |
+//! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
+//! | `rollback.rs` | detection of followers whose disk was reverted to an older copy |
+//! | `former_cluster.rs` | detection of members whose data belongs to an earlier cluster with the same IDs |
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -28,222 +36,235 @@ use crate::entry::{Configuration, Entry, HardState, Identity, RESTORED_LOG_START
 use crate::rng::Rng;
 use crate::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
-/// What does not change while a member runs.
+/// Settings of a [`Raft`] instance. They do not change while the member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The leader's interval between heartbeats.
+    /// The interval at which the leader sends heartbeats.
     pub heartbeat: Duration,
-    /// A voter that has not heard a leader for this long, up to twice as long, campaigns.
+    /// The minimum time without contact from a leader before a voter campaigns. The actual timeout is drawn at random
+    /// between this value and twice this value.
     pub election_timeout: Duration,
-    /// The seed of all randomness in this machine.
+    /// The seed for all random choices, such as election timeouts.
     pub seed: u64,
-    /// Entry bytes one append message may carry; one entry always fits.
+    /// The maximum size of the entries in one append message, in bytes. A single larger entry is still sent.
     pub append_bytes_max: u64,
-    /// The most append messages that may be sent to one follower and not answered yet.
+    /// The maximum number of unacknowledged append messages per follower. (etcd: MaxInflightMsgs)
     pub inflight_messages_max: u64,
-    /// The most entry bytes that may be sent to one follower and not answered yet.
+    /// The leader pauses appends to a follower while this many bytes of entries are unacknowledged.
+    /// (etcd: MaxInflightBytes)
     pub inflight_bytes_max: u64,
-    /// Entries kept behind the applied index for followers that lag, before they need a snapshot.
+    /// The number of applied entries that compaction keeps, so that a slow follower can catch up without a snapshot.
     pub catchup_entries: u64,
-    /// Bytes of entries kept in memory behind the applied index. Two kinds of entries are kept beyond that: those that
-    /// are not durable in the applied state yet, and those that a follower needs after the snapshot it is receiving.
+    /// The target limit on applied entries kept in memory, in bytes. Two kinds of entries are kept even beyond the
+    /// limit: entries whose effects on the applied state are not durable yet, and entries that a follower will need
+    /// after the snapshot that it is receiving.
     pub catchup_bytes: u64,
-    /// The highest feature level that this member supports. Consensus only reports it to the leader.
+    /// The highest feature level that this member supports. Raft reports it to the leader but does not depend on it.
     pub feature_level_max: FeatureLevel,
 }
 
-/// A member that followed this one when it sent its message.
+/// The sender of a read index request, which was following this member when it sent the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// Who.
+    /// The follower's member ID.
     pub member: NodeId,
-    /// The incarnation of its disk, in state Normal.
+    /// The incarnation of the follower's disk. It must be in state [`RecoveryState::Normal`].
     pub incarnation: Incarnation,
-    /// Its term at that time.
+    /// The follower's term when it sent the request.
     pub term: Term,
 }
 
-/// Everything that can happen to consensus.
+/// An event that the driver passes to [`Raft::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// `message` arrived from a peer: late, twice or out of order, but never altered.
+    /// A message arrived from a peer. Messages may be delayed, duplicated or reordered, but must not be altered.
     Receive {
         /// The sender.
         from: NodeId,
-        /// What it sent.
+        /// The message.
         message: Message,
     },
-    /// A peer opened a stream to this member. Only a member that is bootstrapping uses it: a peer that it does not know
-    /// shows that the cluster is not new.
+    /// A peer opened a stream to this member. This matters only during bootstrap, when contact from a peer that is not
+    /// an initial member shows that the cluster already exists.
     PeerConnected {
         /// The peer.
         from: NodeId,
     },
-    /// Replicate these commands, in order. Answered by [`Output::Rejected`] unless this member is a leader that takes
-    /// proposals.
+    /// Appends commands to the log, in order. The result is [`Output::Rejected`] if this member is not the leader or is
+    /// transferring its leadership.
     Propose {
         /// Encoded [`crate::command::Envelope`]s.
         commands: Vec<Blob>,
     },
-    /// Confirm that this member still leads; answered by [`Output::ReadReady`] or [`Output::ReadLost`].
+    /// Requests the index for a linearizable read. The result is [`Output::ReadReady`] or [`Output::ReadLost`].
     ReadIndex {
-        /// The caller's number for the request.
+        /// An ID chosen by the caller, which is returned with the result.
         read: u64,
     },
-    /// The same for a follower that has just asked.
+    /// Requests the index for a linearizable read on behalf of a follower. If the leader and that follower form a
+    /// quorum, no heartbeat round is needed. The result is [`Output::ReadReady`] or [`Output::ReadLost`].
     FollowersReadIndex {
-        /// The caller's number for the request.
+        /// An ID chosen by the caller, which is returned with the result.
         read: u64,
-        /// Who asked.
+        /// The follower that sent the request.
         follower: Follower,
     },
-    /// Change the configuration to this one, step by step, as long as this member leads. Ignored unless it does.
+    /// Sets the desired membership. The leader works towards it one configuration change at a time, and forgets it when
+    /// it steps down. Other members ignore this input.
     SetMembership(TargetMembership),
-    /// Transfer leadership to `to`, or to the most up-to-date voter if that is `None`. Ignored unless this member
-    /// leads. (Raft thesis §3.10)
+    /// Starts a leadership transfer. It is ignored unless this member is the leader and the target is another voter
+    /// that is recently active. (Raft thesis §3.10)
     Transfer {
-        /// The next leader.
+        /// The transfer target, or `None` for the active voter with the highest match index.
         to: Option<NodeId>,
     },
     /// All writes up to and including `write` are on stable storage.
     Persisted {
-        /// The latest of them.
+        /// The latest write that is durable.
         write: WriteId,
     },
-    /// Everything up to `index` was applied. With [`Config::catchup_entries`] it bounds how much log is kept.
+    /// The state machine has applied all entries up to `index`. This may trigger log compaction, within the limits of
+    /// [`Config::catchup_entries`] and [`Config::catchup_bytes`].
     Applied {
         /// The applied index.
         index: LogIndex,
-        /// The applied index that would survive a crash now: the log is never cut above it.
+        /// The applied index that would survive a crash now. Entries after it are never compacted.
         durable: LogIndex,
     },
-    /// A snapshot from the leader is complete and durable in folder `generation`: replace the log with it.
+    /// A snapshot from the leader has been received completely and is durable. The result is [`Output::Restore`] if the
+    /// snapshot replaces the log, and [`Output::DiscardSnapshot`] otherwise.
     Install {
-        /// The last index it contains.
+        /// The index of the last entry that the snapshot covers.
         index: LogIndex,
-        /// Its term.
+        /// The term of the entry at `index`.
         term: Term,
         /// The configuration at `index`.
         config: Configuration,
-        /// Where the rows are.
+        /// The directory that contains the snapshot's data.
         generation: Generation,
     },
-    /// The follower `to` has stored `bytes` more of the snapshot that it is being sent.
+    /// A follower has stored another part of the snapshot that the leader is sending to it.
     SnapshotProgress {
         /// The follower.
         to: NodeId,
-        /// Bytes of rows.
+        /// The size of the rows stored since the previous report, in bytes.
         bytes: u64,
     },
-    /// Sending a snapshot to `to` has ended: the follower has installed it, or it failed if `index` is `None`.
+    /// A snapshot transfer to a follower has succeeded or failed. (etcd: ReportSnapshot)
     SnapshotSent {
         /// The follower.
         to: NodeId,
-        /// The last index of the snapshot that the follower has durably installed.
+        /// The last index of the snapshot that the follower has durably installed, or `None` if the transfer failed.
         index: Option<LogIndex>,
     },
-    /// Nothing but time: `now` has reached [`Raft::deadline`].
+    /// The time has reached [`Raft::deadline`]. This input only runs the timers.
     Wake,
 }
 
-/// Everything consensus can ask of the world.
+/// An action or a notification that [`Raft::step`] returns to the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send, at most once, whenever convenient.
+    /// Send a message to a peer, at most once. The message may be delayed or dropped.
     Send {
         /// The receiver.
         to: NodeId,
-        /// What to send.
+        /// The message.
         message: Message,
     },
-    /// Store durably, in the order of `write`; then answer with [`Input::Persisted`].
+    /// Append records to the write-ahead log, and report [`Input::Persisted`] once they are durable. Writes must be
+    /// stored in the order of their IDs.
     Persist {
-        /// The write's number, ascending.
+        /// The ID of this write. Each write has a higher ID than the previous one.
         write: WriteId,
-        /// What to append to the log file.
+        /// The records to append.
         records: Vec<Record>,
     },
-    /// These entries are committed and durable here; apply them in order. Each index comes once, without gaps.
+    /// Apply these entries in order. They are committed, and durable on this member. Each index is emitted once, and
+    /// the only gaps are those that an [`Output::Restore`] covers.
     Commit {
-        /// What to apply.
+        /// The entries to apply.
         entries: Vec<Entry>,
     },
-    /// [`Record::Snapshot`] is durable: from now on the applied state is the one in folder `generation`.
+    /// Replace the applied state with a received snapshot. The snapshot's [`Record::Snapshot`] is already durable.
     Restore {
         /// The snapshot's last index.
         index: LogIndex,
-        /// Where the rows are.
+        /// The directory that contains the snapshot's data.
         generation: Generation,
     },
-    /// The snapshot of an [`Input::Install`] is not needed: folder `generation` can be deleted.
+    /// The snapshot passed to [`Input::Install`] is not needed, so its directory can be deleted.
     DiscardSnapshot {
-        /// The folder.
+        /// The directory that contains the snapshot's data.
         generation: Generation,
     },
-    /// This member was confirmed as the leader after `read` was asked: a read at `index` or later is linearizable.
+    /// A quorum confirmed this member's leadership after the read was requested. The read is linearizable if it is
+    /// served from a state that has applied `index`.
     ReadReady {
-        /// As given in [`Input::ReadIndex`].
+        /// The ID from [`Input::ReadIndex`] or [`Input::FollowersReadIndex`].
         read: u64,
-        /// What must be applied before the read.
+        /// The index that must be applied before the read is served.
         index: LogIndex,
     },
-    /// This member does not lead, or not any more: ask the leader again.
+    /// The read cannot be confirmed because this member is not the leader, or has stepped down. Retry it on the current
+    /// leader.
     ReadLost {
-        /// As given in [`Input::ReadIndex`].
+        /// The ID from [`Input::ReadIndex`] or [`Input::FollowersReadIndex`].
         read: u64,
     },
-    /// These proposals were not appended: they will never take effect.
+    /// These proposals were not appended to the log, so they will never take effect.
     Rejected {
-        /// As given in [`Input::Propose`].
+        /// The commands from [`Input::Propose`].
         commands: Vec<Blob>,
     },
-    /// `to` needs entries that the log no longer has: start sending it a snapshot.
+    /// Start sending a snapshot to a follower, because it needs entries that have been compacted. Report the result
+    /// with [`Input::SnapshotSent`].
     NeedsSnapshot {
         /// The follower.
         to: NodeId,
     },
     /// The role, the term, the known leader, the recovery state or the configuration changed.
     Changed(Status),
-    /// The cluster of this restored member has begun without it, or its log lacks entries that it had acknowledged. Start
-    /// the member again as if its disk had been lost.
+    /// This member was restored from a snapshot file, but the restored cluster has already started without it. Restart
+    /// the member as if it had lost its disk.
     StartOver,
-    /// The other members belong to another cluster than this member's log, although the IDs are the same: they were
-    /// restored from a backup, or this member's disk has been replaced since. It must stop.
+    /// This member must stop, because its log does not belong to the cluster that the other members form, although the
+    /// IDs match. Either the others were restored from a backup, or the cluster has replaced this disk with a newer
+    /// incarnation.
     OtherCluster {
-        /// Who leads them.
+        /// The leader of the other members.
         leader: NodeId,
     },
 }
 
-/// What a member does in its term. (Raft §5.1)
+/// A member's role in its current term. (Raft §5.1)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows. Learners and recovering members do, too.
+    /// Accepts entries from the leader. Learners and recovering members also have this role.
     Follower,
-    /// Asks whether an election could be won, without disturbing anyone. (Raft thesis §9.6)
+    /// Checks whether it could win an election, without increasing any member's term. (Raft thesis §9.6)
     PreCandidate,
-    /// Asks for votes.
+    /// Requests votes to become the leader.
     Candidate,
-    /// Replicates.
+    /// Accepts proposals and replicates them to the other members.
     Leader,
 }
 
-/// What others may know of a member's consensus state.
+/// The externally visible part of a member's Raft state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Current term.
+    /// The current term.
     pub term: Term,
-    /// Role in it.
+    /// This member's role in the current term.
     pub role: Role,
-    /// Its leader, once known.
+    /// The leader of the current term, if it is known.
     pub leader: Option<NodeId>,
-    /// Whether this member votes and counts.
+    /// The recovery state. A member votes and counts towards quorums only in state [`RecoveryState::Normal`].
     pub recovery_state: RecoveryState,
-    /// Highest committed index known.
+    /// The highest index that this member knows to be committed.
     pub commit: LogIndex,
-    /// Last index of the log, durable or not.
+    /// The index of the last log entry, which may not be durable yet.
     pub last: LogIndex,
-    /// The active configuration: the latest in the log.
+    /// The active configuration, which is the latest one in the log even if it is not committed.
     pub config: Configuration,
 }
 
@@ -270,116 +291,124 @@ use progress::Progress;
 use recovery::{Bootstrap, StateChange};
 use rollback::Rollbacks;
 
-/// One member's consensus state.
+/// The Raft state machine of one member. Drive it with [`Raft::step`].
 #[derive(Clone, Debug)]
 pub struct Raft {
     config: Config,
     identity: Identity,
     now: Instant,
     rng: Rng,
-    /// The first step has been taken.
+    /// Whether [`Raft::step`] has been called.
     is_started: bool,
-    /// As in the last [`Output::Changed`], but with current indexes.
+    /// The status from the last [`Output::Changed`], with its indexes updated after every step.
     status: Status,
 
-    // Persistent state (Raft figure 2); in memory it may be ahead of the disk.
-    /// Never falls.
+    // Persistent state (Raft figure 2). These fields may be ahead of their copies on disk.
+    /// The current term. It never decreases.
     term: Term,
-    /// Set once per term.
+    /// The candidate that this member voted for in `term`. It is set at most once per term.
     vote: Option<NodeId>,
     log: Log,
 
     // Volatile state.
     role: Role,
-    /// `applied <= emitted <= commit <= last`; never falls.
+    /// The commit index. It never decreases. `applied <= emitted <= commit <= last`
     commit: LogIndex,
-    /// The last index in an [`Output::Commit`]. `emitted <= durable`, unless a restore is under way.
+    /// The last index handed to the state machine, in an [`Output::Commit`] or a snapshot. `emitted <= durable`, except
+    /// while a snapshot's record is being written.
     emitted: LogIndex,
-    /// The log is known to equal that of this term's leader up to here. `commit <= received <= last`
+    /// The highest index up to which this log is known to match the current leader's log. The entries may not be
+    /// durable yet. On a follower, `commit <= received <= last`.
     received: LogIndex,
     /// The leader of `term`, if known.
     leader_id: Option<NodeId>,
-    /// When the leader was last heard.
+    /// When this member last heard from the leader.
     leader_heard: Option<Instant>,
+    /// The time at which this member starts a pre-vote unless it hears from a leader.
     election_deadline: Instant,
-    /// Replies to our (pre-)candidacy: the voter, the incarnation of its disk, and whether it granted its vote.
+    /// The replies in the current election or pre-vote. Each voter maps to its incarnation and whether it granted its
+    /// vote.
     votes: BTreeMap<NodeId, (Incarnation, bool)>,
-    /// Present exactly while `role` is Leader.
+    /// The leader's state. It is `Some` if and only if `role` is [`Role::Leader`].
     leader: Option<Box<Leader>>,
-    /// What a bootstrapping member knows; not used afterwards.
+    /// The progress of the bootstrap. It is used only in state [`RecoveryState::Bootstrapping`].
     bootstrap: Bootstrap,
-    /// The incarnations of the members with which this one has bootstrapped.
+    /// The incarnations of the members that this member bootstrapped the cluster with.
     bootstrap_peers: BTreeMap<NodeId, Incarnation>,
-    /// A change of the recovery state that is being written.
+    /// A change of the recovery state that is not durable yet.
     state_change: Option<StateChange>,
-    /// Leaders that the log does not name.
+    /// The state of the check that the leader belongs to this member's cluster.
     leader_check: LeaderCheck,
-    /// What is known of members that have lost acknowledged entries.
+    /// Detected rollbacks, in which a member lost entries that it had acknowledged.
     rollbacks: Rollbacks,
-    /// The applied state is damaged or lost: leaders are told.
+    /// Whether the applied state is damaged or lost. If so, each heartbeat reply is preceded by [`Body::Damaged`].
     is_state_damaged: bool,
-    /// See [`Raft::heartbeats_answered`].
+    /// The number of heartbeats answered since this member started.
     heartbeats_answered: u64,
 
-    // Writes.
-    /// What this step adds to the log file, as write `next_write`.
+    // Pending writes.
+    /// The records produced by the current step. They are emitted at its end as write `next_write`.
     records: Vec<Record>,
+    /// The ID of the next write to be emitted.
     next_write: WriteId,
-    /// Writes up to this one are durable.
+    /// The latest write that is durable. All earlier writes are durable too.
     persisted: WriteId,
-    /// `term` or `vote` changed in this step.
+    /// Whether `term` or `vote` changed in the current step.
     is_vote_new: bool,
-    /// The write that makes `term` and `vote` durable.
+    /// The write that contains the current `term` and `vote`.
     vote_write: WriteId,
-    /// The commit index that was last written.
+    /// The commit index in the most recently written hard state.
     written_commit: LogIndex,
-    /// Outputs that wait for a write to be durable.
+    /// Outputs that are held back, each with the write that must be durable before it is released.
     held: Vec<(WriteId, Output)>,
 }
 
-/// What only a leader has.
+/// The state that a member has only while it is the leader.
 #[derive(Clone, Debug)]
 struct Leader {
-    /// Every other member of the latest configuration, and those that were removed lately.
+    /// The replication progress of every other member of the latest configuration, and of recently removed members.
     peers: BTreeMap<NodeId, Progress>,
-    /// Those of `peers` that were removed. Each is sent entries until the given time, so that it learns of its removal.
+    /// The removed members in `peers`. Each one receives entries until the given time, so that it learns of its
+    /// removal.
     removed: BTreeMap<NodeId, Instant>,
-    /// The membership to bring about, until that is reached.
+    /// The desired membership. It is cleared once the configuration matches it.
     target: Option<TargetMembership>,
-    /// The first entry of this leadership.
+    /// The index of the first entry that this leader appended in its term.
     term_start: LogIndex,
+    /// The time at which the next periodic heartbeat is due.
     heartbeat_deadline: Instant,
-    /// From then on the leader steps down unless it has heard a quorum within an election timeout.
+    /// The time at which check quorum starts. From then on, the leader steps down at a heartbeat if it has not heard
+    /// from a quorum within the last election timeout.
     quorum_deadline: Instant,
-    /// The last heartbeat round.
+    /// The number of the latest heartbeat round.
     round: u64,
-    /// Rounds that reads wait for, ascending.
+    /// The heartbeat rounds that have unconfirmed reads, oldest first.
     rounds: VecDeque<Round>,
-    /// Reads that wait for the next round to begin.
+    /// The IDs of reads that wait for the next heartbeat round to start.
     reads: Vec<u64>,
     transfer: Option<Transfer>,
 }
 
-/// Reads that wait for one heartbeat round (or a later one) to be answered by a quorum.
+/// A batch of reads that are confirmed once a quorum answers heartbeat round `round` or a later one.
 #[derive(Clone, Debug)]
 struct Round {
     round: u64,
-    /// The commit index when it began.
+    /// The read index, which is the commit index at the start of the round.
     index: LogIndex,
     reads: Vec<u64>,
 }
 
-/// A leadership transfer under way; no proposals are taken meanwhile. (Raft thesis §3.10)
+/// A leadership transfer in progress. The leader rejects proposals during a transfer. (Raft thesis §3.10)
 #[derive(Clone, Debug)]
 struct Transfer {
     to: NodeId,
-    /// When it is given up.
+    /// The time at which the transfer is aborted.
     deadline: Instant,
-    /// [`Body::TimeoutNow`] was sent to it.
+    /// Whether [`Body::TimeoutNow`] has been sent to the target since the last heartbeat round started.
     is_timeout_now_sent: bool,
 }
 
-/// What every message of this member says about its sender.
+/// The fields that describe the sender in every [`Message`].
 #[derive(Clone, Copy, Debug)]
 struct Header {
     term: Term,
@@ -394,27 +423,29 @@ impl Header {
     }
 }
 
-/// How much of the leader's log a follower has, as far as the leader knows. (Raft figure 2, matchIndex)
+/// The leader's match index for one follower. (Raft figure 2, matchIndex)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MatchIndex {
     /// The follower.
     pub member: NodeId,
-    /// The incarnation of its disk.
+    /// The incarnation of the follower's disk that `index` applies to.
     pub incarnation: Incarnation,
-    /// How often this leader has started over with match index 0, for another incarnation or after a rollback.
+    /// How many times this leader has reset the match index to 0, because the follower had a new incarnation or was
+    /// rolled back.
     pub resets: u64,
-    /// The follower's log is durable and equal to the leader's up to here.
+    /// The highest index up to which the follower's log is known to be durable and to match the leader's log.
     pub index: LogIndex,
 }
 
 impl Raft {
-    /// A member as it starts, from what its log holds. Nothing is sent before the first [`Raft::step`].
+    /// Creates a follower from the state recovered from its write-ahead log. It sends nothing before the first call to
+    /// [`Raft::step`].
     ///
-    /// `applied` is the applied index of its backend: entries up to it are not emitted again.
+    /// `applied` is the applied index of the member's backend. Entries up to that index are not emitted again.
     ///
     /// # Panics
-    /// If `recovered` has gaps, or `applied` is outside of it: the log never ends before the applied index (a member
-    /// that lost its log must empty its backend, too), and never starts after it.
+    /// Panics if the recovered entries have gaps, or if `applied` is before the start or after the end of the log. A
+    /// member that has lost its log must therefore clear its backend too.
     #[must_use]
     pub fn new(config: Config, recovered: Recovered, applied: LogIndex, now: Instant) -> Self {
         let Recovered { identity, hard_state, start_index, start_term, config: initial, entries, .. } = recovered;
@@ -426,8 +457,9 @@ impl Raft {
         let HardState { term, vote, commit: written_commit } = hard_state;
         let (term, vote) = if log.last_term() > term { (log.last_term(), None) } else { (term, vote) };
         let commit = written_commit.min(log.last()).max(applied);
-        // The leader of this term created the last entry, so its log has that entry and all before it. (Raft §5.3) It
-        // sends nothing again that this member has acknowledged, and the commit index counts only up to `received`.
+        // If the last entry is from the current term, the current leader created it, so the whole log matches the
+        // leader's (Raft §5.3). This must be restored here, because the leader does not resend acknowledged entries and
+        // the commit index cannot advance past `received`.
         let received = if log.last_term() == term { log.last() } else { commit };
         let is_first = start_index == LogIndex(0) || (start_index, start_term) == RESTORED_LOG_START;
         let knows_bootstrap = identity.recovery_state == RecoveryState::Normal && is_first;
@@ -479,23 +511,25 @@ impl Raft {
         };
         raft.reset_election_deadline();
         if raft.has_single_voter() {
-            raft.election_deadline = now; // There is no leader to wait for.
+            raft.election_deadline = now; // A single voter has no other leader to wait for.
         }
         raft
     }
 
-    /// Takes one input at time `now` and appends what must be done about it to `out`.
+    /// Processes one input at time `now` and appends the resulting outputs to `out`.
     ///
-    /// Every output may be carried out at once: one that depends on a write is held back until that write is
-    /// [`Input::Persisted`].
+    /// The driver may carry out every output immediately. An output that depends on a write is held back until the
+    /// driver reports that write with [`Input::Persisted`].
     ///
     /// # Panics
-    /// If `now` runs backwards, or an invariant of consensus is broken.
+    /// Panics if `now` is earlier than in the previous call, or if a Raft invariant is violated.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
         self.is_started = true;
-        self.note_peer_contact(&input); // Before `tick`: the input may have waited while this member was suspended.
+        // This must precede `tick`, which could finish the bootstrap although the input has been waiting while the
+        // process was suspended.
+        self.note_peer_contact(&input);
         self.tick(out);
         match input {
             Input::Receive { from, message } => self.receive(from, message, out),
@@ -522,7 +556,7 @@ impl Raft {
         self.check();
     }
 
-    /// When [`Input::Wake`] is due at the latest.
+    /// Returns the time of the next timer. If no other input arrives by then, the driver must pass [`Input::Wake`].
     #[must_use]
     pub fn deadline(&self) -> Instant {
         match &self.leader {
@@ -537,42 +571,45 @@ impl Raft {
         }
     }
 
-    /// Role, term, leader, recovery state and indexes.
+    /// Returns the status as of the last step.
     #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// Makes later random choices, such as election timeouts, depend on `number`, too. For simulations.
+    /// Mixes `number` into the random number generator, which changes later choices such as election timeouts. The
+    /// simulator uses this to explore different continuations of one run.
     pub fn reseed(&mut self, number: u64) {
         self.rng = self.rng.split(number);
     }
 
-    /// Who this member is.
+    /// Returns this member's cluster ID, member ID, incarnation and recovery state.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The last index on stable storage.
+    /// Returns the index of the last log entry that is on stable storage.
     #[must_use]
     pub fn durable(&self) -> LogIndex {
         self.log.durable()
     }
 
-    /// Whether this member is a learner, according to its log.
+    /// Returns whether the latest configuration in the log lists this member as a learner.
     #[must_use]
     pub fn is_learner(&self) -> bool {
         self.log.config().learners.contains_key(&self.id())
     }
 
-    /// How many heartbeats this member has answered since it started: each answer says what it has stored.
+    /// Returns how many heartbeats this member has answered since it started. Each reply tells the leader how much of
+    /// the log this member has stored.
     #[must_use]
     pub fn heartbeats_answered(&self) -> u64 {
         self.heartbeats_answered
     }
 
-    /// The match index of each follower, for checkers. Nothing unless this member leads.
+    /// Returns the match index of each follower, for invariant checks. The result is empty unless this member is the
+    /// leader.
     pub fn match_indexes(&self) -> impl Iterator<Item = MatchIndex> {
         let peers = self.leader.iter().flat_map(|leader| &leader.peers);
         peers.map(|(id, progress)| MatchIndex {
@@ -583,26 +620,27 @@ impl Raft {
         })
     }
 
-    /// The log starts after this index. A follower that lacks entries up to it needs a snapshot.
+    /// Returns the index just before the first entry in the log. A follower that lacks entries up to this index needs a
+    /// snapshot.
     #[must_use]
     pub fn log_start(&self) -> LogIndex {
         self.log.start()
     }
 
-    /// The entry at `index`, if it is still in memory.
+    /// Returns the entry at `index`, or `None` if it has been compacted or is beyond the end of the log.
     #[must_use]
     pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
         self.log.get(index)
     }
 
-    /// The index of the latest configuration in the log.
+    /// Returns the index of the latest configuration in the log.
     #[must_use]
     pub fn config_index(&self) -> LogIndex {
         self.log.config_index()
     }
 
-    /// The configuration that is active at `index`, as a snapshot up to `index` needs it. `None` if `index` is
-    /// compacted or not committed.
+    /// Returns the configuration that is active at `index`, for use in a snapshot at that index. Returns `None` if
+    /// `index` is before [`Raft::log_start`] or is not committed.
     #[must_use]
     pub fn config_at(&self, index: LogIndex) -> Option<Configuration> {
         let is_known = self.log.start() <= index && index <= self.commit;
@@ -625,7 +663,7 @@ impl Raft {
         self.log.config().voters.len() == 1
     }
 
-    /// Compares a message's term with ours and passes it on. (Raft §5.1)
+    /// Validates a message, steps down if it has a higher term, and dispatches it to its handler. (Raft §5.1)
     fn receive(&mut self, from: NodeId, message: Message, out: &mut Vec<Output>) {
         if from == self.id() || !message.is_plausible() {
             return;
@@ -634,11 +672,11 @@ impl Raft {
             Body::BootstrapQuery => return self.on_bootstrap_query(from, message.incarnation, out),
             Body::BootstrapReply { .. } => return self.on_bootstrap_reply(from, &message, out),
             _ if self.recovery_state() == RecoveryState::Bootstrapping => return,
-            // A pre-vote changes no terms: a member that cannot win disturbs nobody.
+            // A pre-vote does not change our term, so a member that cannot win does not disrupt the cluster.
             Body::PreVote { last_index, last_term } if message.is_normal => {
                 return self.on_pre_vote(from, message.term, last_index, last_term, out);
             }
-            // Only members in state Normal may ask for votes, grant them, or lead.
+            // Only members in state Normal may request votes, grant votes or act as the leader.
             Body::PreVote { .. }
             | Body::PreVoteReply { .. }
             | Body::Vote { .. }
@@ -690,7 +728,7 @@ impl Raft {
         }
     }
 
-    /// Enters a later term. The term is durable with the write in `vote_write`.
+    /// Moves to a higher term and clears the vote. The new term is durable once `vote_write` is.
     fn set_term(&mut self, term: Term) {
         assert!(term > self.term, "term {term} after {}", self.term);
         self.term = term;
@@ -700,8 +738,8 @@ impl Raft {
         self.vote_write = self.next_write;
     }
 
-    /// Records our vote of this term. It is durable with the write in `vote_write`; until then
-    /// [`Self::send_after_vote`] holds back what depends on it.
+    /// Records this member's vote in the current term. The vote is durable once `vote_write` is, and
+    /// [`Self::send_after_vote`] holds back dependent messages until then.
     fn record_vote(&mut self, candidate: NodeId) {
         assert!(self.vote.is_none(), "second vote in term {}", self.term);
         self.vote = Some(candidate);
@@ -709,9 +747,10 @@ impl Raft {
         self.vote_write = self.next_write;
     }
 
-    /// Hands this step's records to the driver as one write. The commit index is added to it, but never causes a write.
+    /// Emits the current step's records as one write. A new commit index is added to a write, but never causes one.
     fn persist_records(&mut self, out: &mut Vec<Output>) {
-        // Only of what is durable by now: a crash may tear off the entries behind it in this very write.
+        // The stored commit index must cover only entries that are already durable, because a crash could persist the
+        // hard state of this write and lose the entries that follow it.
         let commit = self.commit.min(self.log.durable()).max(self.written_commit);
         let is_commit_new = !self.records.is_empty() && commit > self.written_commit;
         if self.is_vote_new || is_commit_new {
@@ -726,8 +765,8 @@ impl Raft {
         }
     }
 
-    /// [`Input::Persisted`]: votes, acknowledgements and entries up to `write` are durable. What waited for them is
-    /// sent.
+    /// Handles [`Input::Persisted`]. Releases the outputs that were held for `write` or an earlier write, and counts
+    /// this member's own vote and entries now that they are durable.
     fn persisted(&mut self, write: WriteId, out: &mut Vec<Output>) {
         assert!(write < self.next_write, "write {write} persisted, but {} was not issued", self.next_write);
         if write <= self.persisted {
@@ -737,7 +776,7 @@ impl Raft {
         self.log.persisted(write);
         for (after, output) in core::mem::take(&mut self.held) {
             if after <= write {
-                // A request for votes is dropped if its candidacy has ended: it describes a log that may be gone.
+                // Drop a vote request if its election is over, because the log that it describes may have changed.
                 let is_void = matches!(&output, Output::Send { message: Message { term, body: Body::Vote { .. }, .. }, .. }
                     if self.role != Role::Candidate || *term != self.term);
                 reach!(CandidacyEndedEarly if is_void);
@@ -758,24 +797,24 @@ impl Raft {
         Header { term: self.term, incarnation: self.incarnation(), is_normal }
     }
 
-    /// As the leader: sends appends to followers, and tells a transfer target that has all entries to campaign.
+    /// On the leader, sends pending appends, and sends [`Body::TimeoutNow`] to a transfer target that has caught up.
     fn send_ready_messages(&mut self, out: &mut Vec<Output>) {
         self.send_appends(out);
         self.send_timeout_now(out);
     }
 
-    /// Sends a message that promises nothing, at once.
+    /// Sends a message immediately. Use this only for messages that do not depend on a pending write.
     fn send(&self, to: NodeId, body: Body, out: &mut Vec<Output>) {
         out.push(Output::Send { to, message: self.header().with(body) });
     }
 
-    /// Sends a message that depends on our term and vote, once these are durable.
+    /// Sends a message once the current term and vote are durable.
     fn send_after_vote(&mut self, to: NodeId, body: Body, out: &mut Vec<Output>) {
         self.send_after(self.vote_write, to, body, out);
     }
 
-    /// Sends a message once `write` is durable. An acknowledgement replaces an earlier one that waits for the same
-    /// write.
+    /// Sends a message once `write` is durable. Consecutive acknowledgements that wait for the same write are merged
+    /// into one.
     fn send_after(&mut self, write: WriteId, to: NodeId, body: Body, out: &mut Vec<Output>) {
         let message = self.header().with(body);
         if write <= self.persisted {
@@ -796,11 +835,12 @@ impl Raft {
         self.hold(write, Output::Send { to, message });
     }
 
+    /// Holds `output` back until `write` is durable.
     fn hold(&mut self, write: WriteId, output: Output) {
         self.held.push((write, output));
     }
 
-    /// Emits the entries that are committed, and durable here.
+    /// Emits the entries that are committed, durable on this member and not emitted yet.
     fn emit_committed(&mut self, out: &mut Vec<Output>) {
         let to = self.commit.min(self.log.durable());
         if to > self.emitted {
@@ -809,7 +849,7 @@ impl Raft {
         }
     }
 
-    /// Updates the status, and emits it if more than its indexes changed.
+    /// Updates the status, and emits [`Output::Changed`] if anything other than its indexes has changed.
     fn emit_status_change(&mut self, out: &mut Vec<Output>) {
         let status = &mut self.status;
         (status.commit, status.last) = (self.commit, self.log.last());
@@ -823,7 +863,7 @@ impl Raft {
         out.push(Output::Changed(status.clone()));
     }
 
-    /// What must be true between steps. O(1).
+    /// Asserts the invariants that hold between steps and can be checked in O(1) time.
     fn check(&self) {
         let last = self.log.last();
         assert!(self.emitted <= self.commit, "emitted {} > commit {}", self.emitted, self.commit);
@@ -840,10 +880,11 @@ impl Raft {
         assert!(self.records.is_empty(), "{} records not written", self.records.len());
     }
 
-    /// What must be true between steps, O(n): for tests and sampled simulation.
+    /// Asserts all invariants that hold between steps. This takes O(n) time in the length of the log, so it is meant
+    /// for tests and for sampled steps of a simulation.
     ///
     /// # Panics
-    /// If it is not.
+    /// Panics if an invariant is violated.
     pub fn check_deep(&self) {
         self.check();
         self.log.check_deep();

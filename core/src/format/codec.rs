@@ -1,9 +1,9 @@
-//! bincode, bounded and versioned: the only place that knows it, so the only place to change should it be replaced.
+//! Versioned encoding of values with bincode, with limits on size and memory use.
 //!
 //! An encoded value is one version byte followed by bincode 2's standard layout: little endian; integers of more than
 //! one byte as varints (signed ones zigzag first); enums by their variant's position; sequences and maps as a count
 //! followed by their elements; options as 0 or 1 and the value. Values are canonical: equal values have equal bytes.
-//! The layout of every stored type is frozen by the golden bytes in this file's tests.
+//! Tests with golden bytes, such as those in this file, freeze the layout of the stored types.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -18,43 +18,46 @@ use bytes::Bytes;
 use crate::Blob;
 use crate::blob::Source;
 
-/// The first byte of everything encoded here. A build that must change the layout raises it and reads both.
+/// The format version, which is the first byte of every encoded value. A build that changes the layout must increase it
+/// and still read the previous version.
 pub const VERSION: u8 = 1;
 
-/// The longest encoded value: the largest request (256 MiB of protobuf) takes up to two and a half times its bytes, and
-/// something travels with it.
+/// The maximum length of an encoded value, in bytes. The largest request is 256 MiB of protobuf, which can take up to
+/// 2.5 times as much space in this encoding. The remainder leaves room for the enclosing message.
 pub const MESSAGE_BYTES_MAX: usize = 768 << 20;
 
-/// Why bytes are not an encoded value. Bytes that a peer sent are refused; bytes of our own disk are damaged.
+/// An error from decoding a value. If the bytes came from a peer, they are rejected. If they came from the local disk,
+/// the stored data is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Not even a version byte.
+    /// The input is empty, so it has no version byte.
     #[error("no bytes to decode")]
     Empty,
-    /// Written by a newer build (or no encoded value at all).
+    /// The version byte is unknown. Either a newer build wrote the value, or the input is not an encoded value.
     #[error("encoding version {0} is not known to this build")]
     Version(u8),
-    /// Longer than [`MESSAGE_BYTES_MAX`], or claims to contain more than its length could hold.
+    /// The input is longer than [`MESSAGE_BYTES_MAX`], or it declares more content than its length could hold.
     #[error("encoded value is too large")]
     TooLarge,
-    /// Some element is not what it should be, or the bytes end within it.
+    /// An element is invalid, or the input ends in the middle of an element.
     #[error("malformed encoding: {0}")]
     Malformed(alloc::string::String),
-    /// The value ended this many bytes before the input did.
+    /// This many bytes remain in the input after the end of the value.
     #[error("{0} bytes follow the encoded value")]
     Trailing(usize),
 }
 
 const LAYOUT: Configuration<LittleEndian, Varint> = config::standard();
 
-/// The encoding of `value`.
+/// Encodes `value` into a new buffer.
 ///
 /// # Panics
-/// If it is longer than [`MESSAGE_BYTES_MAX`]: requests are validated, entries and chunks bounded, long before.
+/// Panics if the result is longer than [`MESSAGE_BYTES_MAX`]. The size limits on requests, entries and snapshot chunks
+/// prevent that.
 pub fn encode<T: Encode>(value: &T) -> Blob {
     let mut size = EncoderImpl::new(SizeWriter::default(), LAYOUT);
     value.encode(&mut size).expect("memory takes any bytes");
-    // Not one too many: it may be kept for long.
+    // Allocate the exact size, because the buffer may stay in memory for a long time.
     let mut bytes = Vec::with_capacity(1 + size.into_writer().bytes_written);
     encode_into(value, &mut bytes);
     Blob::from(bytes)
@@ -63,7 +66,7 @@ pub fn encode<T: Encode>(value: &T) -> Blob {
 /// Appends the encoding of `value` to `buffer`.
 ///
 /// # Panics
-/// Like [`encode`].
+/// Panics if the encoding is longer than [`MESSAGE_BYTES_MAX`].
 pub fn encode_into<T: Encode>(value: &T, buffer: &mut Vec<u8>) {
     let start = buffer.len();
     buffer.push(VERSION);
@@ -81,20 +84,21 @@ impl Writer for Append<'_> {
     }
 }
 
-/// The value encoded in exactly `bytes`. Its blobs are slices that keep `bytes` alive.
+/// Decodes a value that occupies all of `bytes`. Blobs in the value are slices of `bytes` and keep it allocated.
 ///
 /// # Errors
-/// See [`CodecError`]. Whatever the bytes say, decoding reserves no more memory than a fixed multiple of their
-/// length, and touches only what elements that are really there need.
+/// Returns a [`CodecError`] if `bytes` is not exactly one valid value. For any input, decoding reserves at most a fixed
+/// multiple of the input's length, and touches only the memory needed for elements that are actually present.
 pub fn decode<T: Decode<Source>>(bytes: Bytes) -> Result<T, CodecError> {
     let source = Source::sharing(bytes.clone());
     decode_from(&bytes, source)
 }
 
-/// Like [`decode`], but the value owns copies of its blobs: for small parts of buffers that should be freed.
+/// Decodes a value that occupies all of `bytes`, and copies its blobs. Use this instead of [`decode`] if `bytes` is a
+/// small part of a buffer that should be freed.
 ///
 /// # Errors
-/// See [`CodecError`].
+/// Returns a [`CodecError`] if `bytes` is not exactly one valid value.
 pub fn decode_copying<T: Decode<Source>>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_from(bytes, Source::copying())
 }
@@ -104,10 +108,11 @@ fn decode_from<T: Decode<Source>>(bytes: &[u8], source: Source) -> Result<T, Cod
     if *version != VERSION {
         return Err(CodecError::Version(*version));
     }
-    // bincode counts what it reads in the sizes of Rust's types, and reserves a whole list's memory before its first
-    // element: up to the limit, which is a constant. No honest value of ours counts for more than 72 times its
-    // encoded length (see the test), so a limit of some hundred times the length is right up to 72 MiB. Nobody has
-    // memory for longer values that are as dense, so these are not proposed. (`replica/feature_level.rs`)
+    // bincode measures decoded data by the sizes of the Rust types, and reserves the memory for a whole list before it
+    // reads the first element. Only its limit, a compile-time constant, bounds that reservation. No valid value
+    // measures more than 72 times its encoded length (see the tests), so a limit of about a hundred times the length
+    // works for inputs up to 72 MiB. Longer values of that density would not fit in memory, so they are never proposed
+    // (see `replica/feature_level.rs`).
     match body.len() {
         0..=0x2000 => decode_body::<T, { 1 << 20 }>(body, source),
         0x2001..=0x8_0000 => decode_body::<T, { 64 << 20 }>(body, source),
@@ -145,13 +150,13 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// `value` has always been, and must stay, these bytes.
+    /// Asserts that `value` is encoded as the hexadecimal `bytes`, which must never change.
     fn golden<T: Encode + Decode<Source> + PartialEq + core::fmt::Debug>(value: &T, bytes: &str) {
         let encoded = encode(value);
         assert_eq!(hex(&encoded), bytes.replace(' ', ""), "{value:?}");
         assert_eq!(&decode::<T>(encoded.0.clone()).unwrap(), value);
         assert_eq!(&decode_copying::<T>(&encoded).unwrap(), value);
-        // Every proper prefix is refused, and so is anything longer.
+        // Decoding must reject every proper prefix, and any input with trailing bytes.
         for len in 0..encoded.len() {
             assert!(decode::<T>(encoded.0.slice(..len)).is_err(), "{len} bytes of {value:?}");
         }
@@ -393,7 +398,7 @@ mod tests {
         assert!(decode::<TxnRequest>(encode(&txn).0).is_err());
     }
 
-    /// What a member proposed, every member must be able to decode: the bound on memory never refuses honest values.
+    /// Every member must be able to decode any proposal, so the memory limit must never reject a valid value.
     #[test]
     fn the_densest_values_decode_at_every_length() {
         for count in [1, 100, 2_000, 2_100, 130_000, 140_000, 1_000_000] {

@@ -1,4 +1,4 @@
-//! The write-ahead log's bytes. `node::wal` moves them between memory and files.
+//! The file format of the write-ahead log. This module encodes and decodes bytes, and the caller does the file I/O.
 //!
 //! The log is a chain of segment files numbered without gaps. Integers are little endian, CRCs are CRC-32C.
 //!
@@ -13,28 +13,29 @@
 //!
 //! Padding (zeros) makes checkpoints and payloads end at a multiple of 8. Since `frame_crc` covers the segment and the
 //! frame's offset in it, a block that was written to the wrong place, or belonged to a file recycled as this segment,
-//! is no frame.
+//! is not a valid frame.
 //!
 //! # A torn tail or a damaged log?
 //!
-//! After a power cut any subset of the unsynced pages survives, so good frames may follow a bad one. Reading then must
+//! After a power cut any subset of the unsynced pages survives, so good frames may follow a bad one. Reading must then
 //! stop at the bad frame and drop the rest. But if the bad frame had been synced, the log is damaged: other members or
 //! clients rely on that frame. `synced` tells the two cases apart. It is the offset up to which the segment was known
 //! to be on stable storage *when the frame was written*. So for the first bad frame, at offset B:
 //!
 //! - A good frame header anywhere after B with `synced > B` proves that B had been synced: the log is damaged.
 //! - A next segment whose `previous_end > B` proves it too, since a segment is only begun when the one before is synced
-//!   up to `previous_end`. What follows `previous_end` is no part of the log, and a good frame right there is damage:
-//!   a tail is cut where a bad one begins.
+//!   up to `previous_end`. The bytes after `previous_end` are not part of the log. A good frame exactly at
+//!   `previous_end` indicates damage, because a tail is only ever cut at the start of a bad frame.
 //! - Otherwise it is a torn tail: the log ends at B.
 //!
-//! **Guaranteed:** a log without damage is never called damaged, and a synced record is never lost from it. A damaged
-//! record that had been synced is found, if anything was written after that sync and reached the disk: a later frame,
-//! or the *mark* a member writes when it is idle and when it stops. What remains is damage to the last synced batch
-//! together with a power cut before a mark was written back: this looks like a torn tail, on any log.
+//! **Guaranteed:** a log without damage is never reported as damaged, and a synced record is never lost from it. Damage
+//! to a synced record is detected if anything was written after that sync and reached the disk: a later frame, or the
+//! *mark* a member writes when it is idle and when it stops. The remaining case is damage to the last synced batch,
+//! combined with a power cut before a mark reached the disk. In any log format, this looks like a torn tail.
 //!
 //! A tail is cut by beginning the next segment with that `previous_end`, so good frames after the cut are never read
-//! again. A segment is written under another name, synced, and only then renamed: one with a bad header is damaged.
+//! again. A segment is written under another name, synced, and only then renamed, so a bad header always indicates
+//! damage.
 
 mod recovery;
 mod segment;
@@ -50,16 +51,17 @@ use bincode::{Decode, Encode};
 use crate::entry::{Configuration, HardState, Identity, Record};
 use crate::{Generation, LogIndex, Term};
 
-/// The version in a segment's header. A build that must change the format raises it and reads both.
+/// The format version in a segment's header. A build that changes the format must increase it and still read the
+/// previous version.
 pub const VERSION: u32 = 1;
 
-/// The name of the file that holds segment `sequence`.
+/// Returns the file name of segment `sequence`.
 #[must_use]
 pub fn file_name(sequence: u64) -> String {
     format!("{sequence:016x}.wal")
 }
 
-/// The segment that file `name` holds, if it is such a file's name.
+/// Returns the sequence number of the segment file `name`, or `None` if `name` is not the name of a segment file.
 #[must_use]
 pub fn sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
@@ -68,35 +70,36 @@ pub fn sequence(name: &str) -> Option<u64> {
 }
 
 const MAGIC: [u8; 8] = *b"QuorWAL\n";
-/// No log gets this far, so every index in a log has a next one.
+/// An index that no log may reach, so that the successor of every valid index exists.
 const INDEX_END: LogIndex = LogIndex(u64::MAX);
 const HEADER_BYTES: usize = 32;
 const FRAME_BYTES: usize = 16;
 
 const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
-/// Everything that the log says up to the beginning of a segment, except its entries. Older segments are only needed
-/// for these.
+/// The state of the log at the start of a segment, without the entries. Because each segment starts with a checkpoint,
+/// older segments are needed only for their entries.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Checkpoint {
-    /// The last identity.
+    /// The most recently written identity.
     pub identity: Identity,
-    /// The last hard state.
+    /// The most recently written hard state.
     pub hard_state: HardState,
-    /// The log starts after this index...
+    /// The compaction point, which is the index just before the first entry.
     pub start_index: LogIndex,
-    /// ...whose entry had this term.
+    /// The term of the entry at `start_index`.
     pub start_term: Term,
     /// The configuration at `start_index`.
     pub config: Configuration,
-    /// The folder that holds the applied state.
+    /// The directory that holds the applied state.
     pub generation: Generation,
-    /// `start_index <= last_index`: the last entry's index, or `start_index` if there is none.
+    /// The index of the last entry, or `start_index` if there are no entries. `start_index <= last_index`
     pub last_index: LogIndex,
 }
 
 impl Checkpoint {
-    /// The checkpoint of a log without records. Its applied state begins in a generation of its own.
+    /// Creates the checkpoint of an empty log. The first generation of the applied state is derived from the
+    /// incarnation.
     #[must_use]
     pub fn new(identity: Identity, hard_state: HardState, config: Configuration) -> Self {
         Self {
@@ -110,10 +113,11 @@ impl Checkpoint {
         }
     }
 
-    /// Updates the checkpoint by `record`.
+    /// Updates the checkpoint with the effect of `record`.
     ///
     /// # Errors
-    /// The record cannot follow: no member writes it in this state.
+    /// Returns the reason if `record` is invalid in the current state, for example an entry that would leave a gap. A
+    /// correct member never writes such a record.
     pub fn apply(&mut self, record: &Record) -> Result<(), &'static str> {
         match record {
             Record::Identity(identity) => {

@@ -1,5 +1,5 @@
-//! Elections: pre-vote, votes, check quorum, leadership transfer; no election while a leader is heard. (Raft §5.2,
-//! §5.4.1; thesis §3.10, §4.2.3, §6.2, §9.6)
+//! Leader election, including pre-vote, check quorum and leadership transfer. A member that has recently heard from a
+//! leader ignores vote requests. (Raft §5.2, §5.4.1; Raft thesis §3.10, §4.2.3, §6.2, §9.6)
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -11,7 +11,7 @@ use crate::entry::{Configuration, Payload, RESTORED_LOG_START, RecoveryState};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term};
 
 impl Raft {
-    /// Does what is due at this time.
+    /// Runs the timers that have expired. This is called at the start of every step.
     pub(super) fn tick(&mut self, out: &mut Vec<Output>) {
         match self.role {
             _ if self.recovery_state() == RecoveryState::Bootstrapping => self.continue_bootstrap(out),
@@ -28,6 +28,7 @@ impl Raft {
         }
     }
 
+    /// Runs the leader's timers: the transfer timeout, check quorum and the heartbeat.
     fn tick_leader(&mut self, out: &mut Vec<Output>) {
         let leader = self.leader.as_mut().expect("a leader has its state");
         if leader.transfer.as_ref().is_some_and(|transfer| self.now >= transfer.deadline) {
@@ -42,13 +43,15 @@ impl Raft {
         self.drop_removed_peers();
         if must_have_quorum && !self.has_heard_quorum() {
             reach!(CheckQuorum);
-            // Check quorum: a leader that few can hear must not keep clients waiting. (thesis §6.2)
+            // A leader that has lost contact with a quorum steps down, so that its clients do not wait forever.
+            // (Raft thesis §6.2)
             self.become_follower(self.term, None, out);
             return;
         }
         self.start_round(out);
     }
 
+    /// Returns whether the leader and the voters that it has heard from within the election timeout form a quorum.
     fn has_heard_quorum(&self) -> bool {
         is_quorum(self.log.config(), |id, incarnation| {
             self.is_self(id, incarnation)
@@ -56,9 +59,11 @@ impl Raft {
         })
     }
 
-    /// Whether this member may lead: it is a voter in the latest configuration, or in the committed one if the latest
-    /// is not known to be committed. (A member that alone holds the entry which removes it must still replicate that
-    /// entry, because nobody with a shorter log can win. Thesis §4.2.2)
+    /// Returns whether this member may become the leader. It must be in state Normal, and it must be a voter in the
+    /// latest configuration or, while that is uncommitted, in the committed configuration.
+    ///
+    /// The second case is needed when only this member has the entry that removes it. Members with shorter logs cannot
+    /// win its vote, so it must be elected and replicate that entry itself. (Raft thesis §4.2.2)
     pub(super) fn is_promotable(&self) -> bool {
         let names_us = |config: &Configuration| {
             let sets = [&config.voters, &config.outgoing];
@@ -70,14 +75,14 @@ impl Raft {
         is_voter && self.recovery_state() == RecoveryState::Normal
     }
 
-    /// Asks whether an election could be won. (thesis §9.6)
+    /// Starts a pre-vote, which checks whether this member could win an election. (Raft thesis §9.6)
     fn pre_campaign(&mut self, out: &mut Vec<Output>) {
         self.role = Role::PreCandidate;
         self.leader_id = None;
         self.leader_heard = None;
         self.votes.clear();
         self.votes.insert(self.id(), (self.incarnation(), true));
-        // A pre-vote disturbs nobody, so the next attempt may follow soon.
+        // A pre-vote does not disrupt other members, so it can be retried sooner than an election.
         let half = u64::try_from(self.config.election_timeout.as_nanos() / 2).unwrap_or(u64::MAX).max(1);
         self.election_deadline = Instant((self.now + self.config.heartbeat).0.saturating_add(self.rng.below(half)));
         let body = Body::PreVote { last_index: self.log.last(), last_term: self.log.last_term() };
@@ -85,7 +90,7 @@ impl Raft {
         self.tally_votes(out);
     }
 
-    /// Stands for election in the next term. (Raft §5.2)
+    /// Starts an election in the next term. `transfer` is true if the leader requested the election. (Raft §5.2)
     fn campaign(&mut self, transfer: bool, out: &mut Vec<Output>) {
         assert!(self.is_promotable(), "member {} campaigns but may not lead", self.id());
         self.set_term(self.term.next());
@@ -95,12 +100,13 @@ impl Raft {
         self.leader_heard = None;
         self.votes.clear();
         self.reset_election_deadline();
-        // Sent only once our own vote is durable: a candidate that forgets it could vote for another one.
+        // The requests are held until our own vote is durable. Otherwise this member could restart and vote for another
+        // candidate in the same term.
         let body = Body::Vote { last_index: self.log.last(), last_term: self.log.last_term(), transfer };
         self.request_votes(&body, out);
     }
 
-    /// Sends a request for votes or pre-votes to all other voters.
+    /// Sends a vote or pre-vote request to all other voters, including the outgoing voters of a joint configuration.
     fn request_votes(&mut self, body: &Body, out: &mut Vec<Output>) {
         let config = self.log.config();
         let mut ids: Vec<NodeId> = config.voters.keys().chain(config.outgoing.keys()).copied().collect();
@@ -112,7 +118,8 @@ impl Raft {
         }
     }
 
-    /// Campaigns, or becomes leader, if a quorum has granted its (pre-)votes.
+    /// Starts an election if a quorum has granted pre-votes, or becomes the leader if a quorum has granted votes. A
+    /// candidate's own vote counts only once it is durable.
     pub(super) fn tally_votes(&mut self, out: &mut Vec<Output>) {
         if self.role == Role::Candidate && self.vote_write <= self.persisted {
             self.votes.insert(self.id(), (self.incarnation(), true));
@@ -128,7 +135,8 @@ impl Raft {
         }
     }
 
-    /// Becomes the leader of the current term. Its first entry lets it commit those of its predecessors. (Raft §8)
+    /// Becomes the leader of the current term and appends a first entry. Committing that entry also commits the entries
+    /// of earlier terms. (Raft §8)
     fn become_leader(&mut self, out: &mut Vec<Output>) {
         assert!(self.leader.is_none(), "elected twice in term {}", self.term);
         self.role = Role::Leader;
@@ -147,8 +155,8 @@ impl Raft {
             transfer: None,
         }));
         self.sync_peers();
-        // Members may have bootstrapped with different incarnations in their configurations. The very first entry makes
-        // this leader's configuration the one that is replicated.
+        // Members may have bootstrapped with different incarnations in their configurations. The first entry of a
+        // cluster's log is therefore the leader's configuration, which all members adopt.
         let is_restored = (self.log.start(), self.log.last()) == (RESTORED_LOG_START.0, RESTORED_LOG_START.0);
         let is_first_entry = self.log.config_index() == LogIndex(0) || is_restored;
         reach!(BootstrapConfig if is_first_entry);
@@ -157,24 +165,25 @@ impl Raft {
         self.start_round(out);
     }
 
-    /// Whether a leader was heard less than an election timeout ago, or this member leads. Then no votes are granted.
-    /// (thesis §4.2.3)
+    /// Returns whether this member is the leader or has heard from one within the election timeout. If so, it grants no
+    /// pre-votes and ignores elections other than leadership transfers. (Raft thesis §4.2.3)
     fn has_leader(&self) -> bool {
         self.role == Role::Leader || self.leader_heard.is_some_and(|at| self.now < at + self.config.election_timeout)
     }
 
-    /// Whether a candidate's log is "at least as up-to-date as" ours. (Raft §5.4.1)
+    /// Returns whether a candidate's log is at least as up-to-date as this member's log (Raft §5.4.1). If this member
+    /// was rolled back, the candidate's log must also reach the committed index that this member lost.
     fn is_up_to_date(&self, last_index: LogIndex, last_term: Term) -> bool {
         (last_term, last_index) >= (self.log.last_term(), self.log.last()) && self.rollbacks.allows_leader(last_index)
     }
 
-    /// Whether this member grants votes. It need not be a voter in its own log: it may not have the entry yet that
-    /// makes it one. (thesis §4.2.2)
+    /// Returns whether this member may grant votes. It does not have to be a voter in its own configuration, because it
+    /// may not have received the entry that promotes it yet. (Raft thesis §4.2.2)
     fn may_vote(&self) -> bool {
         self.recovery_state() == RecoveryState::Normal
     }
 
-    /// [`Body::PreVote`]
+    /// Handles [`Body::PreVote`]. `term` is the sender's current term, so the sender would campaign in `term + 1`.
     pub(super) fn on_pre_vote(
         &mut self,
         from: NodeId,
@@ -192,7 +201,7 @@ impl Raft {
         self.send_after_vote(from, Body::PreVoteReply { campaign, granted }, out);
     }
 
-    /// [`Body::PreVoteReply`]
+    /// Handles [`Body::PreVoteReply`].
     pub(super) fn on_pre_vote_reply(
         &mut self,
         from: NodeId,
@@ -207,12 +216,13 @@ impl Raft {
         }
     }
 
-    /// Whether a request for votes of a later term is ignored, so that it does not even raise our term.
+    /// Returns whether to ignore a vote request from a higher term. An ignored request does not update this member's
+    /// term.
     pub(super) fn is_election_refused(&self, transfer: bool) -> bool {
         self.recovery_state() != RecoveryState::Normal || (self.has_leader() && !transfer)
     }
 
-    /// [`Body::Vote`]; our term is at least that of the message by now.
+    /// Handles [`Body::Vote`]. The caller has already moved to the message's term if that was higher.
     pub(super) fn on_vote(
         &mut self,
         from: NodeId,
@@ -239,12 +249,12 @@ impl Raft {
             }
             self.reset_election_deadline();
         }
-        // If a crash could make us forget a vote, two leaders could share a term: the reply waits until the vote is
-        // durable.
+        // Hold the reply until the vote is durable. Otherwise this member could crash, forget the vote and help to
+        // elect a second leader in the same term.
         self.send_after_vote(from, Body::VoteReply { to: message.incarnation, granted }, out);
     }
 
-    /// [`Body::VoteReply`] of the current term.
+    /// Handles a [`Body::VoteReply`] from the current term.
     pub(super) fn on_vote_reply(
         &mut self,
         from: NodeId,
@@ -259,7 +269,7 @@ impl Raft {
         }
     }
 
-    /// [`super::Input::Transfer`]
+    /// Handles [`super::Input::Transfer`]. The transfer is aborted if it takes longer than an election timeout.
     pub(super) fn start_transfer(&mut self, to: Option<NodeId>) {
         let Some(leader) = &self.leader else { return };
         let config = self.log.config();
@@ -276,7 +286,7 @@ impl Raft {
         }
     }
 
-    /// Tells the transfer target to campaign, once its log is complete. (thesis §3.10)
+    /// Tells the transfer target to campaign once it has all of the leader's entries. (Raft thesis §3.10)
     pub(super) fn send_timeout_now(&mut self, out: &mut Vec<Output>) {
         let last = self.log.last();
         let Some(leader) = self.leader.as_mut() else { return };
@@ -293,7 +303,7 @@ impl Raft {
         self.send(to, Body::TimeoutNow, out);
     }
 
-    /// [`Body::TimeoutNow`] of the current term.
+    /// Handles a [`Body::TimeoutNow`] from the current term by starting an election without a pre-vote.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, out: &mut Vec<Output>) {
         let may_lead = self.is_promotable() && self.rollbacks.allows_leader(self.log.last());
         if self.role != Role::Leader && self.leader_id.is_none_or(|id| id == from) && may_lead {
@@ -302,7 +312,8 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower in `term`, which is not lower than the current one, of `leader_id` if that is known.
+    /// Becomes a follower in `term`, which must not be lower than the current term. `leader_id` is the leader of that
+    /// term, if it is known. A leader that steps down fails its pending reads.
     pub(super) fn become_follower(&mut self, term: Term, leader_id: Option<NodeId>, out: &mut Vec<Output>) {
         if term > self.term {
             self.set_term(term);
@@ -316,7 +327,7 @@ impl Raft {
                 out.push(Output::ReadLost { read });
             }
             self.leader_id = None;
-            self.received = self.commit; // Entries that this member created were received from nobody.
+            self.received = self.commit; // Only committed entries are known to match the next leader's log.
         }
         if self.role != Role::Follower {
             self.role = Role::Follower;
@@ -331,7 +342,8 @@ impl Raft {
         }
     }
 
-    /// Brings the first election of a new cluster forward: there is no leader yet that it could disturb.
+    /// Moves the first election of a new cluster forward by one election timeout, because there is no leader to disrupt
+    /// yet. A single voter campaigns immediately.
     pub(super) fn shorten_first_election(&mut self) {
         let timeout = self.config.election_timeout;
         self.election_deadline = match self.log.config().voters.len() {
@@ -340,7 +352,7 @@ impl Raft {
         };
     }
 
-    /// Draws the next election deadline from `[T, 2T)` from now, T being the election timeout. (Raft §5.2)
+    /// Restarts the election timer with a random duration in `[T, 2T)`, where T is the election timeout. (Raft §5.2)
     pub(super) fn reset_election_deadline(&mut self) {
         let timeout = u64::try_from(self.config.election_timeout.as_nanos()).unwrap_or(u64::MAX).max(1);
         let jitter = self.rng.below(timeout);

@@ -1,26 +1,32 @@
-//! A member that belongs to a former cluster, and finds another one under the same IDs.
+//! Detects a member whose data belongs to an earlier cluster with the same IDs.
 //!
-//! A cluster that is restored from a backup has the same cluster ID and member IDs as before, if it is given the same
-//! names, URLs and token. So has a new cluster that began without a member that holds data. If a member comes back with
-//! the data that it had before, nothing in its log is in the others': entries with the same index and term differ. It
-//! cannot win an election, because it counts other incarnations than there are. But it must not follow either: it would
-//! append entries of one cluster to those of the other, and take a read index of the others for one of its own log.
+//! A cluster that is restored from a backup keeps its cluster ID and member IDs if it is given the same names, URLs and
+//! token. So does a new cluster that started without a member that still has data. If a member returns with its old
+//! data, its log is unrelated to the logs of the others, and entries with the same index and term differ. It cannot win
+//! an election, because its configuration lists incarnations that no longer exist. But it must not follow the leader
+//! either. It would append the entries of one cluster to those of another, and it would interpret the leader's read
+//! index as a position in its own log.
 //!
-//! Incarnations tell such clusters apart, since they are random. A member in state Normal follows a leader only if its
-//! log names the leader's incarnation, or if the leader's log names its own. If the former is not so, it asks
-//! ([`Body::BootstrapQuery`]), and follows nobody before it has the answer.
+//! Incarnations distinguish such clusters because they are random. A member in state Normal follows a leader only if
+//! its own log lists the leader's incarnation, or if the leader's log lists the member's incarnation. If the first
+//! condition is false, the member asks the leader with [`Body::BootstrapQuery`], and does not follow it until it has
+//! the answer.
 //!
-//! **Why a leader of its own cluster names it.** Let the member's log name another incarnation of the leader, or none.
-//! The leader counts, so a committed configuration names it. If that is not in the member's log, all of the member's
-//! committed entries are before it, and the leader has them. One of them names the member, because it is Normal. If a
-//! later one names another incarnation in its place, its disk has been replaced, and another one has come back.
+//! **Why a leader of the same cluster lists the member.** Suppose that the member's log lists a different incarnation
+//! of the leader, or none. The leader counts towards quorums, so a committed configuration lists it. There are two
+//! cases.
 //!
-//! If it is in the member's log, the leader has been replaced or removed since. An incarnation that was replaced answers
-//! no more. A removed one may, without ever having heard of the member. But then it lacks an entry that the member knows
-//! to be committed, so its term is lower than the member's. Such a leader is not followed, and its answer proves nothing.
+//! If that configuration is not in the member's log, all of the member's committed entries precede it, and the leader
+//! has them. One of those entries lists the member, because the member is Normal. If a later entry lists another
+//! incarnation in its place, then the member's disk has been replaced, and an older disk has come back.
 //!
-//! Members that have bootstrapped without hearing each other have no such entries. They give each other the same name,
-//! one that no disk has, and nothing is committed yet.
+//! If that configuration is in the member's log, the leader has since been replaced or removed. A replaced incarnation
+//! no longer answers. A removed one may answer without ever having heard of the member. But then it lacks an entry that
+//! the member knows to be committed, so its term is lower than the member's. The member does not follow such a leader,
+//! and draws no conclusion from its answer.
+//!
+//! Members that bootstrapped without hearing from each other have no such entries. They recognize each other because
+//! each lists the other with the same placeholder incarnation, which no disk has, and nothing is committed yet.
 
 use alloc::vec::Vec;
 
@@ -28,26 +34,29 @@ use super::{Body, Message, Output, Raft};
 use crate::entry::{RESTORED_LOG_START, RecoveryState};
 use crate::{Incarnation, NodeId, Term};
 
-/// Builds that do not say how they name a member say their term instead, which is lower than this. No name is but the one
-/// that stands for an unknown incarnation.
+/// The threshold that distinguishes an encoded incarnation from a real term in a [`Body::BootstrapReply`]. Older builds
+/// send their term, which is below this value. An encoded incarnation is a random 62-bit number, so in practice it is
+/// below this value only if it is 0, which means unknown.
 const NAMES_MIN: Term = Term(1 << 32);
 
-/// What is known of leaders that the log does not name.
+/// The state of the check that a leader belongs to the same cluster as this member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderCheck {
-    /// The last leader that is of this member's cluster.
+    /// The incarnation of the last leader that passed the check.
     known: Option<Incarnation>,
-    /// The leader that was asked.
+    /// The incarnation of the leader whose [`Body::BootstrapReply`] this member is waiting for.
     asked: Option<Incarnation>,
-    /// That leader is no member according to the log, and its term is over.
+    /// Whether the queried leader may be a removed member, because it has a stale term and is not in this member's
+    /// configuration.
     may_be_removed: bool,
 }
 
 impl Raft {
-    /// Whether the leader `from`, who sent `message`, is known to be of this member's cluster. If not, it is asked.
+    /// Returns whether the leader that sent `message` is known to belong to this member's cluster. If not, sends it a
+    /// [`Body::BootstrapQuery`] to find out.
     pub(super) fn knows_leader(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) -> bool {
         let incarnation = message.incarnation;
-        // Any other member has promised nothing yet, and takes what log it is given.
+        // A member that is not in state Normal has made no promises yet, so it can accept any leader's log.
         if self.leader_check.known == Some(incarnation) || self.recovery_state() != RecoveryState::Normal {
             return true;
         }
@@ -62,7 +71,8 @@ impl Raft {
         false
     }
 
-    /// The leader that was asked says how it names this member.
+    /// Handles the leader's [`Body::BootstrapReply`], which reports the incarnation that the leader lists for this
+    /// member. Either accepts the leader or emits [`Output::OtherCluster`], unless the reply is inconclusive.
     pub(super) fn on_leader_answer(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) {
         let Body::BootstrapReply { to, recovery_state: RecoveryState::Normal, .. } = message.body else { return };
         if to != self.incarnation() || self.leader_check.asked != Some(message.incarnation) {
@@ -82,13 +92,15 @@ impl Raft {
         }
     }
 
-    /// How this member's configuration names `id`, as a [`Body::BootstrapReply`] says it instead of a term.
+    /// Returns the incarnation that this member's configuration lists for `id`, encoded for the term field of a
+    /// [`Body::BootstrapReply`]. Returns 0 if `id` is not a member.
     pub(super) fn named_incarnation(&self, id: NodeId) -> Term {
         self.log.config().members().find(|(member, _)| *member == id).map_or(Term(0), |(_, named)| name(named))
     }
 }
 
-/// Terms that are not plausible would be refused, so two bits are missing.
+/// Encodes an incarnation as a term. The two lowest bits are dropped, because receivers ignore messages whose term is
+/// implausibly large.
 fn name(incarnation: Incarnation) -> Term {
     Term(incarnation.0 >> 2)
 }

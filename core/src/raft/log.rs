@@ -1,4 +1,4 @@
-//! The log in memory: entries since the compaction point, durable and not yet.
+//! The in-memory Raft log. It holds all entries after the compaction point and tracks which of them are durable.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use crate::entry::{Configuration, Entry, Payload};
 use crate::{LogIndex, Term, WriteId};
 
-/// What an entry costs beyond its command, in bytes: for budgets only.
+/// The fixed number of bytes that [`cost`] adds to the payload of each entry.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
-/// What `entry` costs in messages and memory, in bytes: for budgets only.
+/// Returns the approximate size of `entry` in bytes. It is used to enforce limits on messages and memory.
 pub(super) fn cost(entry: &Entry) -> u64 {
     let payload = match &entry.payload {
         Payload::Empty => 0,
@@ -19,31 +19,33 @@ pub(super) fn cost(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + payload as u64
 }
 
-/// The log since `start`. Terms never fall along it; entries are contiguous.
+/// The entries after the compaction point. Their indexes are contiguous and their terms never decrease.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
-    /// The compaction point: the last index that is gone...
+    /// The compaction point, which is the index just before the first entry.
     start: LogIndex,
-    /// ...and its term.
+    /// The term of the entry at `start`.
     start_term: Term,
-    /// Entries `start + 1 ..= last`.
+    /// The entries `start + 1 ..= last`.
     entries: VecDeque<Entry>,
-    /// Each term in `entries` with its first index there, ascending.
+    /// Each term that occurs in `entries`, with the index of its first entry there, in ascending order.
     runs: VecDeque<(Term, LogIndex)>,
-    /// Configurations with the index from which each is active, ascending. The first is that at `start`; never empty.
+    /// The configurations, each with the index at which it becomes active, in ascending order. The first one is the
+    /// configuration that is active at `start`, so the list is never empty.
     configs: VecDeque<(LogIndex, Configuration)>,
-    /// This log, up to here, is on stable storage. `durable <= last`; below `start` only until a restore is durable.
+    /// The highest index up to which this log is on stable storage. `durable <= last`. It is below `start` only while a
+    /// snapshot's record is being written.
     durable: LogIndex,
-    /// For each write under way, what will be durable with it; both ascend.
+    /// Each pending write, with the index up to which the log is durable once that write completes. Both values ascend.
     unpersisted: VecDeque<(WriteId, LogIndex)>,
-    /// `start <= applied <= durable` while no restore is under way.
+    /// The applied index. `start <= applied <= durable`, except while a snapshot's record is being written.
     applied: LogIndex,
-    /// The cost of the entries in `start + 1 ..= applied`, in bytes.
+    /// The total [`cost`] of the entries `start + 1 ..= applied`.
     applied_bytes: u64,
 }
 
 impl Log {
-    /// A recovered log: all of it is durable.
+    /// Creates a log from entries recovered from disk, which are all durable.
     pub(super) fn new(start: LogIndex, start_term: Term, config: Configuration, entries: Vec<Entry>) -> Self {
         let mut log = Self {
             start,
@@ -63,59 +65,62 @@ impl Log {
         log
     }
 
-    /// The last index that is gone.
+    /// Returns the compaction point, which is the index just before the first entry.
     pub(super) fn start(&self) -> LogIndex {
         self.start
     }
 
-    /// The last index.
+    /// Returns the index of the last entry, or the compaction point if there are no entries.
     pub(super) fn last(&self) -> LogIndex {
         LogIndex(self.start.0 + self.entries.len() as u64)
     }
 
-    /// The last entry's term.
+    /// Returns the term of the last entry, or of the compaction point if there are no entries.
     pub(super) fn last_term(&self) -> Term {
         self.entries.back().map_or(self.start_term, |entry| entry.term)
     }
 
-    /// The last index that is on stable storage.
+    /// Returns the highest index up to which the log is on stable storage.
     pub(super) fn durable(&self) -> LogIndex {
         self.durable
     }
 
-    /// The last index that was applied.
+    /// Returns the applied index.
     pub(super) fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// The cost of what is kept in memory behind the applied index, in bytes.
+    /// Returns the total [`cost`] of the applied entries that are still in memory.
     pub(super) fn applied_bytes(&self) -> u64 {
         self.applied_bytes
     }
 
-    /// The latest configuration, committed or not. (Raft §6: "uses the latest configuration in its log")
+    /// Returns the latest configuration. A configuration is active as soon as it is appended, even before it is
+    /// committed. (Raft §6)
     pub(super) fn config(&self) -> &Configuration {
         &self.configs.back().expect("there is always the configuration at the start").1
     }
 
-    /// The index of the latest configuration; 0 if it is not from the log.
+    /// Returns the index of the latest configuration. If the log was created or restored with that configuration, this
+    /// is the index at which the log then started, which is 0 in a new cluster.
     pub(super) fn config_index(&self) -> LogIndex {
         self.configs.back().expect("there is always the configuration at the start").0
     }
 
-    /// The configuration that is active at `index`, which is not below the start, and its own index.
+    /// Returns the configuration that is active at `index`, and the index at which it became active. `index` must not
+    /// be before the compaction point.
     pub(super) fn config_at(&self, index: LogIndex) -> &(LogIndex, Configuration) {
         let found = self.configs.iter().rev().find(|(from, _)| *from <= index);
         found.expect("the first configuration is active from the start")
     }
 
-    /// Replaces the configuration that a log which is still empty starts with.
+    /// Replaces the initial configuration. The log must have no entries.
     pub(super) fn set_initial(&mut self, config: Configuration) {
         assert!(self.last() == self.start, "bootstrapped at index {}", self.last());
         self.configs = VecDeque::from([(self.start, config)]);
     }
 
-    /// The term at `index`, unless that is compacted or beyond the end.
+    /// Returns the term at `index`, or `None` if `index` is before the compaction point or after the last entry.
     pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
         if index == self.start {
             return Some(self.start_term);
@@ -123,26 +128,31 @@ impl Log {
         self.get(index).map(|entry| entry.term)
     }
 
-    /// The entry at `index`.
+    /// Returns the entry at `index`, or `None` if it has been compacted or is after the last entry.
     pub(super) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let offset = index.0.checked_sub(self.start.0)?.checked_sub(1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The largest index up to `index` whose term is at most `term`; the start if there is none above it, and `index`
-    /// itself if that is at or below the start. Whole terms are skipped at once. (Raft §5.3, end)
+    /// Returns the highest index that is at most `index` and whose term is at most `term`. This lets a leader and a
+    /// follower skip whole terms when they look for the point where their logs match. (Raft §5.3; etcd:
+    /// findConflictByTerm)
+    ///
+    /// Returns the compaction point if no entry qualifies, and `index` itself if it is at or before the compaction
+    /// point.
     pub(super) fn find_by_term(&self, index: LogIndex, term: Term) -> LogIndex {
         let index = index.min(self.last());
         if index <= self.start {
             return index;
         }
         let later = self.runs.partition_point(|(run, _)| *run <= term);
-        // The first entry with a term beyond `term` ends the search.
+        // The result must precede the first entry whose term is higher than `term`.
         let end = self.runs.get(later).map_or(self.last(), |(_, first)| LogIndex(first.0 - 1));
         index.min(end)
     }
 
-    /// Copies (by reference) entries from `from` on, until they cost `bytes_max`; but at least one, if there is one.
+    /// Returns entries starting at `from` with a total [`cost`] of at most `bytes_max`, and that total. The first entry
+    /// is included even if it exceeds the limit. Commands are shared, not copied.
     pub(super) fn slice(&self, from: LogIndex, bytes_max: u64) -> (Vec<Entry>, u64) {
         assert!(from > self.start, "entry {from} is compacted, the log starts after {}", self.start);
         let skip = usize::try_from(from.0 - self.start.0 - 1).expect("an index in memory fits");
@@ -158,7 +168,7 @@ impl Log {
         (entries, bytes)
     }
 
-    /// Copies (by reference) the entries `from ..= to`.
+    /// Returns the entries `from ..= to`. Commands are shared, not copied.
     pub(super) fn range(&self, from: LogIndex, to: LogIndex) -> Vec<Entry> {
         assert!(from > self.start, "entry {from} is compacted, the log starts after {}", self.start);
         assert!(to <= self.last(), "entry {to} is beyond the last, {}", self.last());
@@ -167,7 +177,7 @@ impl Log {
         self.entries.iter().skip(skip).take(take).cloned().collect()
     }
 
-    /// Appends `entry`, which `write` will make durable.
+    /// Appends `entry`, which becomes durable when `write` completes.
     pub(super) fn append(&mut self, entry: Entry, write: WriteId) {
         assert!(entry.index == self.last().next(), "entry {} appended after {}", entry.index, self.last());
         assert!(entry.term >= self.last_term(), "term {} appended after {}", entry.term, self.last_term());
@@ -184,7 +194,8 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Removes the entries from `from` on; configurations among them are void.
+    /// Removes the entry at `from` and all later entries. Configurations among them stop being active, and pending
+    /// writes no longer make the removed indexes durable.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         assert!(from > self.applied, "truncated at {from}, but {} is applied", self.applied);
         let keep = LogIndex(from.0 - 1);
@@ -201,7 +212,7 @@ impl Log {
         }
     }
 
-    /// All writes up to `write` are durable.
+    /// Records that all writes up to and including `write` are durable.
     pub(super) fn persisted(&mut self, write: WriteId) {
         while self.unpersisted.front().is_some_and(|(first, _)| *first <= write) {
             let (_, to) = self.unpersisted.pop_front().expect("just seen");
@@ -209,7 +220,7 @@ impl Log {
         }
     }
 
-    /// The write that makes `index` durable; `None` if it is.
+    /// Returns the pending write that makes `index` durable, or `None` if `index` is already durable.
     pub(super) fn write_of(&self, index: LogIndex) -> Option<WriteId> {
         if index <= self.durable {
             return None;
@@ -218,7 +229,8 @@ impl Log {
         Some(found.expect("what is not durable is being written").0)
     }
 
-    /// Replaces the whole log by a snapshot that ends with `index`; it is durable with `write`.
+    /// Replaces the whole log with a snapshot whose last entry is at `index`. The log counts as durable only once
+    /// `write` completes.
     pub(super) fn restore(&mut self, index: LogIndex, term: Term, config: Configuration, write: WriteId) {
         *self = Self::new(index, term, config, Vec::new());
         self.applied = index;
@@ -226,7 +238,7 @@ impl Log {
         self.unpersisted.push_back((write, index));
     }
 
-    /// Notes that everything up to `index` was applied.
+    /// Records that all entries up to `index` have been applied.
     pub(super) fn set_applied(&mut self, index: LogIndex) {
         assert!(index <= self.durable, "applied {index}, but only {} is durable", self.durable);
         while self.applied < index {
@@ -236,8 +248,10 @@ impl Log {
         }
     }
 
-    /// Where the log can start so that `entries` and `bytes` at most stay behind the applied index, no later than
-    /// `limit`; `None` if that is not worth a compaction yet. One is worth it for a tenth of what is kept.
+    /// Returns the index to compact to in order to keep at most `entries` applied entries and at most `bytes` bytes of
+    /// them. The result is never after `limit`.
+    ///
+    /// Returns `None` until one of the two limits is exceeded by about 10%, so that entries are compacted in batches.
     pub(super) fn compaction_point(&self, entries: u64, bytes: u64, limit: LogIndex) -> Option<LogIndex> {
         let limit = limit.min(self.applied);
         let mut point = LogIndex(self.applied.0.saturating_sub(entries)).min(limit);
@@ -254,7 +268,7 @@ impl Log {
         ((too_many || too_big) && point > self.start).then_some(point)
     }
 
-    /// Drops the entries up to `index`, which are applied.
+    /// Discards the entries up to and including `index`, which must have been applied.
     pub(super) fn compact(&mut self, index: LogIndex) {
         assert!(index > self.start, "compacted at {index}, but the log starts after {}", self.start);
         assert!(index <= self.applied, "compacted at {index}, but only {} is applied", self.applied);
@@ -278,7 +292,8 @@ impl Log {
         }
     }
 
-    /// What `restore`, `compact` and `truncate` must keep true. O(n).
+    /// Asserts that the entries are contiguous and that the fields derived from them are consistent. This takes O(n)
+    /// time.
     pub(super) fn check_deep(&self) {
         let mut last = (self.start_term, self.start);
         let mut runs = Vec::new();

@@ -1,24 +1,24 @@
-//! Changes of membership: one change of the configuration at a time, and of voters by joint consensus. (Raft §6; thesis
-//! §4)
+//! Membership changes. The leader makes one configuration change at a time, and changes voters by joint consensus.
+//! (Raft §6; Raft thesis §4)
 //!
-//! The replica says who *should* be a member ([`TargetMembership`], from the replicated records). The leader changes
-//! the configuration accordingly, step by step. Each step is one entry. It is appended only when the entry of the step
-//! before is committed, and so is an entry of the leader's own term:
+//! The replica derives the desired membership ([`TargetMembership`]) from the replicated member records, and the leader
+//! moves the configuration towards it in steps. Each step is one log entry. The leader appends it only after it has
+//! committed both the previous step and an entry of its own term.
 //!
-//! 1. A new member becomes a learner whose incarnation is not known yet ([`UNKNOWN_INCARNATION`]). Nothing it says
-//!    counts.
-//! 2. Once the learner was heard and has caught up, a readmission names its incarnation ([`super::recovery`]).
-//! 3. Once the learner keeps up, a joint configuration gives it its vote. The same configuration takes the votes of
-//!    members that are to be removed.
-//! 4. When the joint configuration is committed, the leader leaves it, whichever leader that is.
+//! 1. A new member is added as a learner with [`UNKNOWN_INCARNATION`]. Its replies do not count towards any quorum.
+//! 2. Once the learner has replied and caught up, a readmission records its incarnation (see [`super::recovery`]).
+//! 3. Once the learner keeps up with the leader, a joint configuration makes it a voter. The same configuration drops
+//!    the voters that are being removed.
+//! 4. When the joint configuration is committed, the current leader leaves it, even if another leader entered it.
 //!
-//! A joint configuration is entered only if the leader hears a quorum of its new voters that counts. An incarnation
-//! that is about to be excluded ([`TargetMembership::excluded`]) does not count there: if its exclusion were applied
-//! first, nothing would be committed any more.
+//! The leader enters a joint configuration only if a quorum of the new voters is active and counts towards quorums.
+//! This check ignores incarnations that are about to be excluded ([`TargetMembership::excluded`]). Otherwise the
+//! cluster could be unable to commit anything once the exclusion is applied.
 //!
-//! So a voter that was added and never started does not weaken a quorum, and one joint change can replace a dead
-//! member. A leader that is removed leads until the configuration without it is committed. A removed member is sent
-//! entries for a while, so that it learns of its removal, but it counts for nothing.
+//! As a result, adding a member that never starts does not reduce fault tolerance, and a single joint change can
+//! replace a dead member. A leader that is being removed continues to lead until the configuration without it is
+//! committed. A removed member receives entries for a while so that it learns of its removal, but it does not count
+//! towards quorums.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -30,35 +30,36 @@ use super::{Body, Output, Raft, Role};
 use crate::entry::{Configuration, Payload, RecoveryState};
 use crate::{FeatureLevel, Incarnation, NodeId};
 
-/// The incarnation of a member that was added and has not been heard yet. No disk has it.
+/// The placeholder incarnation of a member that has been added but not yet admitted with its real incarnation. No disk
+/// has this incarnation.
 pub const UNKNOWN_INCARNATION: Incarnation = Incarnation(0);
 
-/// A removed member is sent entries for this many election timeouts.
+/// The number of election timeouts for which the leader continues to replicate to a removed member.
 const REMOVED_PEER_TIMEOUTS: u32 = 5;
 
-/// Who should be a member.
+/// The desired membership, which the leader reaches through a series of configuration changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TargetMembership {
-    /// Members that should vote. Those that are not members yet become members.
+    /// The members that should be voters. Any that are not in the configuration are first added as learners.
     pub voters: BTreeSet<NodeId>,
-    /// Members that should only receive the log. Those that are voters stay voters.
+    /// The members that should only receive the log. A member that is already a voter is not demoted.
     pub learners: BTreeSet<NodeId>,
-    /// Members that should be removed. A member in none of the three sets is left alone.
+    /// The members that should be removed. A member that is not in `voters`, `learners` or `removed` is left unchanged.
     pub removed: BTreeSet<NodeId>,
-    /// Incarnations that are excluded, or will be once this leader's log is applied. No configuration is entered that
-    /// needs one of them.
+    /// The incarnations that are excluded from the cluster, or will be once the leader's log is applied. The leader
+    /// does not enter a configuration whose quorum depends on one of them.
     pub excluded: BTreeSet<(NodeId, Incarnation)>,
 }
 
 impl Raft {
-    /// [`super::Input::SetMembership`]
+    /// Handles [`super::Input::SetMembership`].
     pub(super) fn set_target_membership(&mut self, target: TargetMembership) {
         if let Some(leader) = self.leader.as_mut() {
             leader.target = Some(target);
         }
     }
 
-    /// Appends the next configuration, if one is due.
+    /// On the leader, appends the next configuration change, if one is needed and the previous one is committed.
     pub(super) fn append_next_config(&mut self) {
         let Some(leader) = &self.leader else { return };
         let config = self.log.config();
@@ -75,14 +76,16 @@ impl Raft {
         if let Some(next) = self.next_config(target) {
             return self.append_new(Payload::Config(next));
         }
-        // A member that is to be removed stays as long as the remaining voters have no active quorum.
+        // The target may not be reached yet. For example, a removal waits until the remaining voters have an active
+        // quorum.
         let is_gone = |id: &NodeId| !config.voters.contains_key(id) && !config.learners.contains_key(id);
         if target.voters.iter().all(|id| config.voters.contains_key(id)) && target.removed.iter().all(is_gone) {
-            self.leader.as_mut().expect("just seen").target = None; // Reached.
+            self.leader.as_mut().expect("just seen").target = None; // The target is reached.
         }
     }
 
-    /// The configuration that follows the current one, which is not joint, on the way to `target`.
+    /// Returns the next configuration on the way to `target`, or `None` if no change is needed or possible now. The
+    /// current configuration must not be joint.
     fn next_config(&self, target: &TargetMembership) -> Option<Configuration> {
         let config = self.log.config();
         let stays = |id: &NodeId| !target.removed.contains(id);
@@ -110,7 +113,7 @@ impl Raft {
         (next != *config).then_some(next)
     }
 
-    /// Whether this leader hears a quorum of `voters` that counts, without `excluded`.
+    /// Returns whether a majority of `voters` is recently active, counts towards quorums and is not in `excluded`.
     fn has_active_quorum(
         &self,
         voters: &BTreeMap<NodeId, Incarnation>,
@@ -124,8 +127,8 @@ impl Raft {
         })
     }
 
-    /// Whether the learner `id` can vote without delaying commits: its incarnation is the configured one and in state
-    /// Normal, it was heard lately, and it keeps up.
+    /// Returns whether the learner `id` can become a voter without delaying commits. Its configured incarnation must be
+    /// in state Normal, be recently active and keep up with the leader.
     fn is_ready_to_vote(&self, id: NodeId, incarnation: Incarnation) -> bool {
         self.counted(id, incarnation).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
@@ -135,14 +138,15 @@ impl Raft {
         })
     }
 
-    /// Whether a follower has at least nine tenths of what is committed. (etcd: readyPercentThreshold, of the leader's
-    /// log)
+    /// Returns whether a follower's match index is at least 90% of the commit index. (etcd: readyPercentThreshold,
+    /// which compares with the leader's log instead)
     fn has_nearly_all(&self, progress: &Progress) -> bool {
         u128::from(progress.matched.0) * 10 >= u128::from(self.commit.0) * 9
     }
 
-    /// Whether the learner `id` is in sync with this leader, so that its promotion may begin. (etcd: MemberPromote) It gets
-    /// its vote a little later if no configuration names its incarnation yet.
+    /// Returns whether the learner `id` is close enough to the leader's log to be promoted. If the configuration does
+    /// not list its incarnation yet, the promotion takes effect after its readmission. Returns false unless this member
+    /// is the leader. (etcd: MemberPromote)
     #[must_use]
     pub fn is_in_sync(&self, id: NodeId) -> bool {
         let is_learner = self.log.config().learners.contains_key(&id);
@@ -150,7 +154,8 @@ impl Raft {
         progress.is_some_and(|progress| progress.is_heard && self.has_nearly_all(progress))
     }
 
-    /// The members that this leader has heard within an election timeout, and itself. Empty unless this member leads.
+    /// Returns the leader and the members that it has heard from within the election timeout. The result is empty
+    /// unless this member is the leader.
     #[must_use]
     pub fn recently_active_members(&self) -> BTreeSet<NodeId> {
         let Some(leader) = &self.leader else { return BTreeSet::new() };
@@ -159,9 +164,11 @@ impl Raft {
         others.chain([self.id()]).collect()
     }
 
-    /// The highest feature level that every member of the latest configuration supports, learners included, according
-    /// to what each of them said last in this leadership and within an election timeout. `None` if that is not known of
-    /// all of them, or if this member does not lead.
+    /// Returns the highest feature level that all members of the latest configuration support, including learners. It
+    /// uses the level that each member last reported to this leader.
+    ///
+    /// Returns `None` if a member has not reported a level in this term or has been silent for an election timeout, or
+    /// if this member is not the leader.
     #[must_use]
     pub fn feature_level_supported_by_all(&self) -> Option<FeatureLevel> {
         let config = self.log.config();
@@ -180,14 +187,15 @@ impl Raft {
         Some(least)
     }
 
-    /// Whether the latest configuration is committed and not joint.
+    /// Returns whether the latest configuration is committed and is not joint.
     #[must_use]
     pub fn is_config_settled(&self) -> bool {
         self.log.config_index() <= self.commit && self.log.config().outgoing.is_empty()
     }
 
-    /// Whether this member's vote counts in every quorum of the committed configuration. It does not while the member is
-    /// recovering, or while the joint configuration that promotes it is in effect.
+    /// Returns whether this member counts as a voter in the committed configuration, and in both halves of it if it is
+    /// joint. This is false while the member is recovering, and while the joint configuration that promotes it is the
+    /// committed one.
     #[must_use]
     pub fn is_settled_voter(&self) -> bool {
         let identity = self.identity();
@@ -198,8 +206,8 @@ impl Raft {
         identity.recovery_state == RecoveryState::Normal && self.config_at(self.commit).is_some_and(counts)
     }
 
-    /// Keeps one [`Progress`] for every other member of the latest configuration, and for those that were removed
-    /// lately.
+    /// Creates a [`Progress`] for each new member of the latest configuration, and schedules the progress of removed
+    /// members to be dropped.
     pub(super) fn sync_peers(&mut self) {
         let own = self.id();
         let until = self.now + saturating_mul(self.config.election_timeout, REMOVED_PEER_TIMEOUTS);
@@ -217,7 +225,7 @@ impl Raft {
         }
     }
 
-    /// Stops sending to members that were removed long enough ago.
+    /// Stops replicating to members that were removed at least [`REMOVED_PEER_TIMEOUTS`] election timeouts ago.
     pub(super) fn drop_removed_peers(&mut self) {
         let now = self.now;
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.removed.is_empty()) else { return };
@@ -231,8 +239,8 @@ impl Raft {
         });
     }
 
-    /// Steps down once a configuration without this leader is committed. The most up-to-date voter campaigns at once.
-    /// (Raft §6; thesis §4.2.2)
+    /// Steps down once a configuration without this leader is committed, and tells the most up-to-date voter to
+    /// campaign immediately. (Raft §6; Raft thesis §4.2.2)
     pub(super) fn step_down_if_removed(&mut self, out: &mut Vec<Output>) {
         let config = self.log.config();
         if self.role != Role::Leader || !self.is_config_settled() || config.voters.contains_key(&self.id()) {

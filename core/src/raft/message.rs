@@ -1,4 +1,4 @@
-//! The messages of consensus.
+//! The Raft messages that members exchange.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,134 +9,146 @@ use crate::blob::Source;
 use crate::entry::{Entry, RecoveryState};
 use crate::{FeatureLevel, Incarnation, LogIndex, Term};
 
-/// One message of consensus between two members.
+/// A Raft message from one member to another.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct Message {
-    /// The sender's term.
+    /// The sender's term. [`Body::BootstrapReply`] uses this field for a different purpose.
     pub term: Term,
     /// The incarnation of the sender's disk.
     pub incarnation: Incarnation,
-    /// The sender is in state [`RecoveryState::Normal`]: its votes and acknowledgements count.
+    /// Whether the sender is in state [`RecoveryState::Normal`]. If not, its votes and acknowledgements do not count
+    /// towards quorums.
     pub is_normal: bool,
-    /// What it says.
+    /// The message type and its fields.
     pub body: Body,
 }
 
-/// What a message says. It holds for the sender's term only, unless stated otherwise.
+/// The type-specific part of a [`Message`]. Unless a variant says otherwise, it is valid only in the sender's term.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Body {
-    /// A member with an empty disk asks whether the cluster is new; or a member asks a leader that its log does not name
-    /// how that names it. The term has no meaning.
+    /// Asks for the receiver's recovery state and for the incarnation that it lists for the sender. The message's term
+    /// is ignored.
+    ///
+    /// A member with an empty disk sends this to find out whether the cluster is new. A member also sends it to a
+    /// leader that is not in its configuration, to check that both belong to the same cluster.
     BootstrapQuery,
-    /// Answers [`Body::BootstrapQuery`]. Instead of a term the message says how the sender's configuration names the asker
-    /// (its incarnation without the last two bits).
+    /// The reply to [`Body::BootstrapQuery`]. The message's term field does not hold a term. It holds the incarnation
+    /// that the sender's configuration lists for the receiver, without the two lowest bits.
     BootstrapReply {
-        /// The incarnation that asked.
+        /// The incarnation that sent the query.
         to: Incarnation,
         /// The sender's recovery state.
         recovery_state: RecoveryState,
-        /// The sender was bootstrapping, too, when it first heard of the incarnation `to`. So whatever it has done
-        /// since, it has not done it together with an earlier incarnation of the asker.
+        /// Whether the sender was itself bootstrapping when it first heard of incarnation `to`. If so, the sender has
+        /// never formed a quorum with an earlier incarnation of the receiver.
         is_bootstrap_peer: bool,
     },
-    /// Would you vote for me in the term after this one? (Raft thesis §9.6)
+    /// Asks whether the receiver would vote for the sender in the term after the message's term. (Raft thesis §9.6;
+    /// etcd: MsgPreVote)
     PreVote {
-        /// The sender's last index.
+        /// The index of the sender's last log entry.
         last_index: LogIndex,
-        /// Its term.
+        /// The term of the sender's last log entry.
         last_term: Term,
     },
-    /// Answers [`Body::PreVote`]; the sender's term may be lower than the candidate's.
+    /// The reply to [`Body::PreVote`]. The sender's term may be lower than the pre-candidate's.
     PreVoteReply {
-        /// The term that was asked about.
+        /// The term in which the pre-candidate would campaign.
         campaign: Term,
-        /// Yes, I would.
+        /// Whether the sender would grant its vote.
         granted: bool,
     },
-    /// Vote for me. (Raft §5.2)
+    /// Requests the receiver's vote. (Raft §5.2; etcd: MsgVote)
     Vote {
-        /// The sender's last index.
+        /// The index of the candidate's last log entry.
         last_index: LogIndex,
-        /// Its term.
+        /// The term of the candidate's last log entry.
         last_term: Term,
-        /// The leader has asked for this election. So voters do not refuse it because they hear a leader.
+        /// Whether the election is part of a leadership transfer. If so, voters consider the request even if they have
+        /// recently heard from the leader.
         transfer: bool,
     },
-    /// Answers [`Body::Vote`].
+    /// The reply to [`Body::Vote`].
     VoteReply {
-        /// The incarnation of the candidate that asked. A later one must not count the vote, because it has another
-        /// log.
+        /// The incarnation of the candidate that requested the vote. A later incarnation must not count the vote,
+        /// because it has a different log.
         to: Incarnation,
-        /// The vote.
+        /// Whether the vote is granted.
         granted: bool,
     },
-    /// Append `entries` after the entry at `prev_index`, which had `prev_term`. (Raft §5.3)
+    /// Asks a follower to append entries, provided that its log has `prev_term` at `prev_index`. (Raft §5.3; etcd:
+    /// MsgApp)
     Append {
-        /// The index before the first entry.
+        /// The index just before the first entry in `entries`.
         prev_index: LogIndex,
-        /// Its term.
+        /// The term of the entry at `prev_index`.
         prev_term: Term,
-        /// Contiguous from `prev_index + 1`.
+        /// Contiguous entries starting at `prev_index + 1`. A probe may have none.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: LogIndex,
     },
-    /// The sender's log is durable and equal to the leader's up to here.
+    /// Acknowledges an append or a snapshot. (etcd: MsgAppResp)
     Accepted {
-        /// The last such index.
+        /// The index up to which the sender's log is durable and matches the leader's log.
         matched: LogIndex,
     },
-    /// Refuses an append: the sender's log has another entry, or none, at the append's `prev_index`.
+    /// Rejects an append, because the sender's log has no entry or a conflicting entry at `prev_index`.
+    /// (etcd: MsgAppResp with Reject)
     Refused {
-        /// That `prev_index`.
+        /// The `prev_index` of the rejected append.
         prev_index: LogIndex,
-        /// The last index at which both logs may agree...
+        /// The highest index at which the two logs may still match.
         hint_index: LogIndex,
-        /// ...where the sender's has this term.
+        /// The term of the sender's entry at `hint_index`.
         hint_term: Term,
     },
-    /// The leader still leads; followers answer. Every round has a number of its own. (Raft §5.2, §8)
+    /// Maintains the sender's leadership. Replies also confirm reads. (Raft §5.2, §8; etcd: MsgHeartbeat)
     Heartbeat {
-        /// The round, ascending within a term.
+        /// The number of this heartbeat round. It increases with each round in a term.
         round: u64,
-        /// An index that is committed and that the receiver is known to have.
+        /// The leader's commit index, limited to the receiver's match index.
         commit: LogIndex,
     },
-    /// Answers [`Body::Heartbeat`].
+    /// The reply to [`Body::Heartbeat`].
     HeartbeatReply {
-        /// The round that is answered.
+        /// The round of the heartbeat being answered.
         round: u64,
-        /// The last index at which the sender's log, durable or not, is known to equal the leader's.
+        /// The index up to which the sender's log is known to match the leader's log, including entries that are not
+        /// durable yet.
         received: LogIndex,
-        /// As in [`Body::Accepted`].
+        /// The index up to which the sender's log is durable and matches the leader's log.
         matched: LogIndex,
-        /// The highest feature level that the sender supports. It is part of this message because every follower and
-        /// every learner answers heartbeats as long as it runs, whoever leads. The round shows how old the answer is:
-        /// the sender may have been replaced by an older build since.
+        /// The highest feature level that the sender supports. It is sent here because every running follower and
+        /// learner answers heartbeats, whichever member is the leader. The leader uses `round` to ignore outdated
+        /// reports, because the sender may have been replaced by an older build since.
         level: FeatureLevel,
     },
-    /// The leader's commit index rose. It is not answered; the next heartbeat repeats it.
+    /// Announces a new commit index. There is no reply. If the message is lost, a later heartbeat carries the commit
+    /// index.
     Commit {
         /// The leader's commit index.
         commit: LogIndex,
     },
-    /// Campaign at once. (Raft thesis §3.10)
+    /// Tells the receiver to start an election immediately, to take over the leadership. (Raft thesis §3.10; etcd:
+    /// MsgTimeoutNow)
     TimeoutNow,
-    /// Answers a leader of an earlier term: its term is over.
+    /// The reply to an append or a heartbeat from an earlier term. Its higher term makes the stale leader step down.
     Stale,
-    /// The sender's applied state is damaged or lost. It is sent before each [`Body::HeartbeatReply`]. The leader is to
-    /// exclude this incarnation once the others are a quorum without it. The round shows how old the message is: it may
-    /// not be true any more. (Builds that do not know this message drop it and log that.)
+    /// Reports that the sender's applied state is damaged or lost. It precedes each [`Body::HeartbeatReply`] while that
+    /// is the case. The leader excludes the sender's incarnation once the other members form a quorum without it.
+    /// Builds that do not know this message log it and drop it.
     Damaged {
-        /// The round that is answered.
+        /// The round of the heartbeat being answered. It lets the leader recognize an outdated report.
         round: u64,
     },
 }
 
 impl Message {
-    /// Whether its numbers are of a size that a live system can reach; beyond it, arithmetic could overflow.
+    /// Returns whether the terms and indexes that the receiver computes with are small enough to occur in a real
+    /// cluster. Larger values could cause arithmetic overflow.
     pub(super) fn is_plausible(&self) -> bool {
         let is_index = is_plausible_index;
         is_plausible_term(self.term)
@@ -152,18 +164,19 @@ impl Message {
     }
 }
 
-/// Whether a live system can reach `term`.
+/// Returns whether `term` is small enough to occur in a real cluster.
 pub(super) fn is_plausible_term(term: Term) -> bool {
     term.0 <= u64::MAX / 4
 }
 
-/// Whether a live system can reach `index`.
+/// Returns whether `index` is small enough to occur in a real cluster.
 pub(super) fn is_plausible_index(index: LogIndex) -> bool {
     index.0 <= u64::MAX / 4
 }
 
 impl fmt::Display for Message {
-    /// One line, as in scenarios and logs: `Append term=2 prev=3@1 entries=[4@2 a] commit=3`.
+    /// Formats the message on one line for logs and scenario tests, for example `Commit term=2 commit=3 i7`, where `i7`
+    /// is the sender's incarnation.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let term = self.term;
         match &self.body {

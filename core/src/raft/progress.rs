@@ -1,5 +1,5 @@
-//! What the leader knows of a follower. (Raft figure 2, nextIndex and matchIndex; thesis §10.2.1; etcd: package
-//! tracker)
+//! The leader's view of each follower's log, and flow control for appends. (Raft figure 2, nextIndex and matchIndex;
+//! Raft thesis §10.2.1; etcd: package tracker)
 
 use alloc::collections::{BTreeSet, VecDeque};
 
@@ -9,82 +9,96 @@ use crate::{FeatureLevel, Incarnation, Instant, LogIndex};
 /// How the leader sends entries to a follower. (etcd: StateProbe, StateReplicate, StateSnapshot)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProgressState {
-    /// It is not known where the logs agree. One append is sent at a time, and none while `waiting` for its answer.
+    /// The leader does not know where the logs match. It sends one append at a time and waits for the reply.
     Probe {
-        /// An append is under way. The answer to a heartbeat ends the wait, too, because the append may be lost.
+        /// Whether an append is outstanding. A heartbeat reply also clears this flag, because the append may have been
+        /// lost.
         waiting: bool,
     },
-    /// The logs agree. Appends follow each other without waiting, within the limits of what may be in flight.
+    /// The logs match. The leader pipelines appends, up to the in-flight limits.
     Replicate,
-    /// The follower needs entries that the log no longer has. It is sent a snapshot, and no appends until that has
-    /// ended.
+    /// The follower needs entries that have been compacted. The leader sends a snapshot, and pauses appends until the
+    /// transfer ends or the follower acknowledges enough of the log.
     Snapshot,
 }
 
-/// What the leader knows of one follower; all of it concerns one incarnation of the follower's disk.
+/// The leader's replication state for one follower. It applies to one incarnation of the follower's disk, and is reset
+/// when a different incarnation replies.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// The incarnation that was heard last (before any was heard: the configured one).
+    /// The incarnation that replied most recently. Before the first reply, this is the incarnation in the
+    /// configuration.
     pub(super) incarnation: Incarnation,
-    /// That incarnation said that it is in state Normal: its votes and acknowledgements count. Once true it stays true.
+    /// Whether this incarnation has reported state Normal, which its replies need to count towards quorums. Once true,
+    /// it stays true for this incarnation.
     pub(super) is_normal: bool,
-    /// The log of this incarnation is durable and equal to the leader's up to here. Falls only with a reset.
+    /// The match index. The follower's log is durable and matches the leader's log up to this index. It decreases only
+    /// when the progress is reset.
     pub(super) matched: LogIndex,
-    /// The next entry to send. `matched < next`
+    /// The index of the next entry to send. `matched < next`
     pub(super) next: LogIndex,
-    /// How to send it.
+    /// The replication mode for this follower.
     pub(super) state: ProgressState,
-    /// Appends in flight: the last index of each and its bytes. Indexes ascend, within `matched + 1 .. next`.
+    /// The unacknowledged appends, each as its last index and its size in bytes. The indexes ascend and are within
+    /// `matched + 1 .. next`.
     inflight: VecDeque<(LogIndex, u64)>,
-    /// The sum of their bytes.
+    /// The total size of the appends in `inflight`, in bytes.
     inflight_bytes: u64,
-    /// The last heartbeat round that it has answered.
+    /// The latest heartbeat round that the follower has answered.
     pub(super) round: u64,
-    /// The last heartbeat round with which it said that its applied state is damaged.
+    /// The latest heartbeat round in which the follower reported damaged state or was known to be rolled back.
     pub(super) damaged_round: Option<u64>,
-    /// The highest feature level that it supports, as it said with the last round.
+    /// The highest feature level that the follower supports, as reported in its reply to `round`.
     pub(super) feature_level_max: Option<FeatureLevel>,
-    /// A heartbeat round, and the last index sent before it. If the follower has received less when it answers that
-    /// round, appends were lost.
+    /// A heartbeat round, and the last index sent before that round started. If the follower's reply to that round
+    /// reports a lower index, appends were lost.
     pub(super) mark: Option<(u64, LogIndex)>,
-    /// A heartbeat round, and `matched` when that round began. See [`super::rollback`].
+    /// A heartbeat round, and the value of `matched` when that round started. It is used to detect a rollback (see
+    /// [`super::rollback`]).
     pub(super) matched_before: Option<(u64, LogIndex)>,
-    /// This incarnation has lost entries that it had acknowledged: it does not count, and is to be excluded.
+    /// Whether this incarnation has lost entries that it had acknowledged. If so, it does not count towards quorums and
+    /// is due to be excluded.
     pub(super) is_rolled_back: bool,
-    /// The last commit index that it was sent.
+    /// The latest commit index sent to the follower.
     pub(super) sent_commit: LogIndex,
-    /// When it was last heard; before that, when this leadership (or its membership) began.
+    /// When the leader last heard from the follower. Before the first reply, this is when the progress was created.
     pub(super) heard: Instant,
-    /// It was heard in this leadership.
+    /// Whether the follower has replied in the leader's current term.
     pub(super) is_heard: bool,
-    /// A snapshot is being sent to it: no other one is started.
+    /// Whether a snapshot transfer to the follower is running. Only one runs at a time.
     pub(super) is_sending_snapshot: bool,
-    /// Log entries after this index are kept for it, from the start of a snapshot until it has caught up.
+    /// Compaction keeps the entries after this index for the follower. It is set from the start of a snapshot transfer
+    /// until the follower has caught up.
     pub(super) kept_after: Option<LogIndex>,
-    /// Bytes of the snapshot that it has stored so far.
+    /// The number of bytes of the snapshot that the follower has stored so far.
     pub(super) snapshot_bytes: u64,
-    /// No incarnation but the configured one was heard in this leadership.
+    /// Whether `incarnation` is still the one from the configuration, because no other incarnation has replied in this
+    /// term.
     is_configured: bool,
-    /// How often everything above started over, for another incarnation or after a rollback.
+    /// How many times the match index was reset, because of a new incarnation or a rollback.
     pub(super) resets: u64,
-    /// Incarnations that are known to have ended, see [`Progress::note_incarnation`].
+    /// The incarnations that are known to have been superseded. Their messages are ignored (see
+    /// [`Progress::note_incarnation`]).
     ended: BTreeSet<Incarnation>,
-    /// Other incarnations heard in this leadership. It is not known whether they came before the present one.
+    /// Other incarnations that replied in this term and may be older or newer than `incarnation`.
     unordered: BTreeSet<Incarnation>,
-    /// The first heartbeat round that began after this incarnation was first heard. If it answers that round, it is the
-    /// latest incarnation.
+    /// The first heartbeat round that started after `incarnation` first replied. An answer to this round or a later one
+    /// proves that it is the newest incarnation.
     pub(super) first_round: u64,
-    /// The commit index when this incarnation was known to be the latest. Once it has that entry, it has caught up.
+    /// The leader's commit index at the time when `incarnation` was proven to be the newest. The follower has caught up
+    /// once `matched` reaches this index.
     pub(super) catch_up_index: Option<LogIndex>,
 }
 
 impl Progress {
-    /// Whether it was heard within an election timeout. (etcd: RecentActive)
+    /// Returns whether the follower has replied within the election timeout. A new progress also counts as active for
+    /// that long. (etcd: RecentActive)
     pub(super) fn is_recently_active(&self, now: Instant, config: &Config) -> bool {
         now < self.heard + config.election_timeout
     }
 
-    /// A follower at the start of a leadership, or one that was just configured. `next` is the first index to try.
+    /// Creates the progress of a follower whose log is unknown, after an election or a configuration change. Probing
+    /// starts at index `next`.
     pub(super) fn new(incarnation: Incarnation, next: LogIndex, now: Instant) -> Self {
         Self {
             incarnation,
@@ -115,18 +129,21 @@ impl Progress {
         }
     }
 
-    /// Notes that `incarnation` of the follower's disk was heard. False if that incarnation is known to have ended. An
-    /// incarnation other than the last one starts with nothing. `round` is the latest heartbeat round, `next` the first
-    /// index to try.
+    /// Records a reply from `incarnation`. Returns false if the reply must be ignored because that incarnation has been
+    /// superseded.
     ///
-    /// Messages overtake each other, so an incarnation that is heard for the first time is not always a later one. Two
-    /// facts help:
-    /// - Every answer to this leadership comes from the configured incarnation or a later one, because the
-    ///   configuration was there first.
-    /// - An incarnation that answers a round which began after it was first heard is later than all that were heard
-    ///   before.
+    /// If the incarnation differs from the previous one, the progress is reset and probing restarts at `next`. `round`
+    /// is the leader's latest heartbeat round.
     ///
-    /// Until one of these decides, the leader believes what an incarnation says, but only for that incarnation.
+    /// Messages can be reordered, so an incarnation that replies for the first time is not necessarily newer. The
+    /// leader orders incarnations with two rules:
+    /// - Every reply in this term comes from the configured incarnation or a newer one, because the configuration
+    ///   predates the request.
+    /// - If an incarnation answers a round that started after its first reply, it is newer than all incarnations that
+    ///   replied before it.
+    ///
+    /// Until one of these rules applies, the leader accepts each incarnation's replies but credits them only to that
+    /// incarnation.
     pub(super) fn note_incarnation(
         &mut self,
         incarnation: Incarnation,
@@ -167,7 +184,8 @@ impl Progress {
         true
     }
 
-    /// Forgets what the follower has acknowledged, and probes its log again from `next`.
+    /// Resets the match index to 0 and probes the follower's log again from `next`. A running snapshot transfer
+    /// continues.
     pub(super) fn forget_match(&mut self, next: LogIndex) {
         (self.matched, self.mark, self.resets) = (LogIndex(0), None, self.resets + 1);
         if self.state != ProgressState::Snapshot {
@@ -175,8 +193,8 @@ impl Progress {
         }
     }
 
-    /// The follower answered heartbeat `round`, and supports feature levels up to `level`. `commit` is the leader's
-    /// commit index.
+    /// Records the follower's reply to heartbeat `round`, in which it reported support for feature levels up to
+    /// `level`. `commit` is the leader's commit index.
     pub(super) fn heartbeat_answered(&mut self, round: u64, level: FeatureLevel, commit: LogIndex) {
         if round >= self.round {
             self.feature_level_max = Some(level);
@@ -188,8 +206,8 @@ impl Progress {
         }
     }
 
-    /// The follower's log is durable and equal to ours up to `index`. Our log starts after `start` and ends with
-    /// `last`.
+    /// Records that the follower's log is durable and matches the leader's log up to `index`. `start` is the leader's
+    /// compaction point and `last` is its last index. (etcd: MaybeUpdate)
     pub(super) fn append_accepted(&mut self, index: LogIndex, start: LogIndex, last: LogIndex) {
         let is_news = index > self.matched;
         if is_news {
@@ -201,8 +219,8 @@ impl Progress {
         }
         self.next = self.next.max(self.matched.next());
         match self.state {
-            // A probe carries an entry if there is one, so an answer that says nothing new is an old one. If it counted
-            // as the probe's answer, every duplicate would cause all appends in flight to be sent again.
+            // A probe carries an entry if there is one to send, so a reply that does not advance the match index is
+            // stale. If it ended the probe, every duplicate reply would cause all in-flight appends to be resent.
             ProgressState::Probe { .. } if is_news || (index == self.matched && self.next > last) => {
                 self.become_replicate(self.matched);
             }
@@ -213,13 +231,15 @@ impl Progress {
         }
     }
 
-    /// The leader has applied the log up to `applied`. Stops keeping the entries that the follower has, and stops keeping
-    /// any once it has caught up. Until then it needs the entries that were written while its snapshot was sent.
+    /// Allows compaction of the entries that the follower has acknowledged. Once the follower reaches `applied`, the
+    /// leader's applied index, no entries are kept for it. Until then it needs the entries that were appended during
+    /// its snapshot transfer.
     pub(super) fn release_kept_entries(&mut self, applied: LogIndex) {
         self.kept_after = self.kept_after.filter(|_| self.matched < applied).map(|kept| kept.max(self.matched));
     }
 
-    /// The follower's log does not agree with ours at `prev`, but may agree at `hint`.
+    /// Handles the rejection of an append whose previous index was `prev`. `hint` is the highest index at which the
+    /// logs may match. (etcd: MaybeDecrTo)
     pub(super) fn append_refused(&mut self, prev: LogIndex, hint: LogIndex) {
         match self.state {
             ProgressState::Replicate if prev > self.matched => {
@@ -230,15 +250,17 @@ impl Progress {
                 reach!(ProbeGoesBack);
                 let next = LogIndex(prev.0.max(1)).min(hint.next()).max(self.matched.next());
                 self.become_probe(next);
-                // It had acknowledged that entry, and an old copy of its disk does not have it: it will refuse again.
+                // If the follower rejects an entry that it had acknowledged, its disk was rolled back. Wait for a
+                // heartbeat reply, because an immediate retry would be rejected again.
                 self.state = ProgressState::Probe { waiting: prev <= self.matched && prev > LogIndex(0) };
             }
-            _ => reach!(StaleRefusal), // It answers an append that something later has replaced.
+            _ => reach!(StaleRefusal), // The rejection is for an append that has been superseded.
         }
     }
 
-    /// With its answer to heartbeat `round` the follower said that its log equals ours up to `received`, durable or
-    /// not. If appends that were sent before that heartbeat are missing, they are sent again.
+    /// Uses the follower's reply to heartbeat `round` to detect lost appends. `received` is the index up to which the
+    /// follower's log matches, including entries that are not durable yet. If entries sent before that heartbeat are
+    /// missing, `next` is moved back so that they are resent. A paused probe is also resumed.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
         if let ProgressState::Probe { waiting } = &mut self.state {
             *waiting = false;
@@ -247,7 +269,7 @@ impl Progress {
         self.mark = None;
         if self.state == ProgressState::Replicate && received < sent {
             reach!(AppendsLost);
-            // All that was sent after `received` and before the heartbeat is lost, or so late that it does not matter.
+            // The entries after `received` were sent before the heartbeat, so they are lost or badly delayed.
             let agreed = received.max(self.matched);
             while self.inflight.back().is_some_and(|(last, _)| *last > agreed) {
                 let (_, bytes) = self.inflight.pop_back().expect("just seen");
@@ -257,8 +279,8 @@ impl Progress {
         }
     }
 
-    /// Sends nothing but a snapshot from now on. Entries after `applied` are kept meanwhile. True if sending a snapshot
-    /// has to be started for that.
+    /// Pauses appends until the follower has a snapshot, and keeps the entries after `applied` for it. Returns true if
+    /// the caller must start a snapshot transfer, and false if one is already running.
     pub(super) fn become_snapshot(&mut self, applied: LogIndex) -> bool {
         self.clear_inflight();
         self.state = ProgressState::Snapshot;
@@ -270,7 +292,8 @@ impl Progress {
         is_started
     }
 
-    /// Sending a snapshot has ended. The follower has installed it up to `index`, or not at all.
+    /// Records the end of a snapshot transfer. `index` is the last index of the installed snapshot, or `None` if the
+    /// transfer failed.
     pub(super) fn snapshot_ended(&mut self, index: Option<LogIndex>) {
         self.is_sending_snapshot = false;
         reach!(SnapshotFailed if index.is_none());
@@ -279,12 +302,12 @@ impl Progress {
         }
         if self.state == ProgressState::Snapshot {
             self.become_probe(index.unwrap_or_default().max(self.matched).next());
-            // After a failure the next attempt waits until the follower is heard.
+            // After a failure, wait for a heartbeat reply before trying again.
             self.state = ProgressState::Probe { waiting: index.is_none() };
         }
     }
 
-    /// Notes an append that was sent: entries up to `last`, `bytes` together.
+    /// Records that an append was sent. `last` is the index of its last entry, and `bytes` is the size of its entries.
     pub(super) fn append_sent(&mut self, last: LogIndex, bytes: u64) {
         match &mut self.state {
             ProgressState::Probe { waiting } => *waiting = true,
@@ -297,12 +320,12 @@ impl Progress {
         }
     }
 
-    /// The last index sent.
+    /// Returns the index just before `next`. In state `Replicate`, this is the last index sent.
     pub(super) fn last_sent(&self) -> LogIndex {
         LogIndex(self.next.0 - 1)
     }
 
-    /// Whether no more may be in flight. One append always may.
+    /// Returns whether the in-flight window is full. At least one append is always allowed, whatever the limits are.
     pub(super) fn is_full(&self, messages_max: u64, bytes_max: u64) -> bool {
         self.inflight.len() as u64 >= messages_max.max(1)
             || (self.inflight_bytes >= bytes_max && !self.inflight.is_empty())
@@ -326,7 +349,8 @@ impl Progress {
         self.inflight_bytes = 0;
     }
 
-    /// O(messages in flight).
+    /// Asserts the invariants of this progress, given the leader's last index. The time is linear in the number of
+    /// in-flight appends.
     pub(super) fn check_deep(&self, last: LogIndex) {
         assert!(self.matched < self.next, "matched {} >= next {}", self.matched, self.next);
         assert!(self.next <= last.next(), "next {} beyond last {last}", self.next);
@@ -346,8 +370,8 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_that_tells_nothing_new_does_not_end_a_probe() {
-        // A former bug: it did, and all appends in flight were sent again. On links that duplicate messages their
-        // refusals began the next probe, and so on for ever.
+        // If a stale acknowledgement ended the probe, all in-flight appends would be resent. On a link that duplicates
+        // messages, their rejections would start another probe, and the cycle would never end.
         let mut progress = Progress::new(Incarnation(1), LogIndex(6), Instant(0));
         progress.append_accepted(LogIndex(5), START, LAST);
         assert_eq!((progress.state, progress.next), (ProgressState::Replicate, LogIndex(6)));

@@ -1,4 +1,4 @@
-//! The arithmetic of majorities, simple and joint. (Raft §6)
+//! Quorum calculation for simple and joint configurations. (Raft §6; etcd: package quorum)
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -6,25 +6,26 @@ use alloc::vec::Vec;
 use crate::entry::Configuration;
 use crate::{Incarnation, NodeId};
 
-/// The highest number that a quorum has reached, given each voter's.
+/// Returns the highest value, such as a match index or a heartbeat round, that a quorum has reached. A joint
+/// configuration needs a majority of both the incoming and the outgoing voters. Returns 0 if there are no voters.
 ///
-/// `reached` is asked per *incarnation* of a voter's disk: it must answer 0 for any incarnation that it does not know
-/// to be in state Normal. 0 if there are no voters.
+/// `reached` returns the value for one voter and its configured incarnation. It must return 0 unless that incarnation
+/// is known to be in state Normal.
 pub(super) fn agreed(config: &Configuration, reached: impl Fn(NodeId, Incarnation) -> u64) -> u64 {
     let incoming = majority(&config.voters, &reached);
     if config.outgoing.is_empty() { incoming } else { incoming.min(majority(&config.outgoing, &reached)) }
 }
 
-/// Whether those for which `holds` is true are a quorum.
+/// Returns whether the voters for which `holds` returns true form a quorum.
 pub(super) fn is_quorum(config: &Configuration, holds: impl Fn(NodeId, Incarnation) -> bool) -> bool {
     agreed(config, |id, incarnation| u64::from(holds(id, incarnation))) == 1
 }
 
-/// The highest number that more than half of `voters` have reached.
+/// Returns the highest value that more than half of `voters` have reached.
 fn majority(voters: &BTreeMap<NodeId, Incarnation>, reached: &impl Fn(NodeId, Incarnation) -> u64) -> u64 {
     let mut numbers: Vec<u64> = voters.iter().map(|(id, incarnation)| reached(*id, *incarnation)).collect();
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    // More than half have reached the one in the middle.
+    // The values are in descending order, so more than half of them are at least as high as the middle one.
     numbers.get(numbers.len() / 2).copied().unwrap_or(0)
 }
 
@@ -36,7 +37,7 @@ mod tests {
         ids.iter().map(|id| (NodeId(*id), Incarnation(*id))).collect()
     }
 
-    /// Votes as a table from ID to number.
+    /// Calls [`agreed`] with a table of member IDs and the values that they have reached.
     fn agreed_of(config: &Configuration, table: &[(u64, u64)]) -> u64 {
         agreed(config, |id, _| table.iter().find(|(n, _)| *n == id.0).map_or(0, |(_, value)| *value))
     }

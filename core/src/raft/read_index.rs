@@ -1,8 +1,10 @@
-//! Linearizable reads: a leader proves, after a read was asked, that it still led. (Raft §8; thesis §6.4)
+//! Linearizable reads with the read index protocol. The leader confirms that it was still the leader at some point
+//! after the read was requested. (Raft §8; Raft thesis §6.4)
 //!
-//! A *round* is one heartbeat to everyone with a number never used before in the term. A read joins the next round to
-//! begin, together with the commit index of that moment, and is ready when a quorum answered that round or a later
-//! one. An answer to an earlier round proves nothing for it: it may have been sent before the read was asked.
+//! A *round* is one heartbeat to every follower, with a number that is unique within the term. A read joins the next
+//! round that starts, and its read index is the commit index at that time. The read is confirmed once a quorum has
+//! answered that round or a later one. Replies to earlier rounds do not count, because they may have been sent before
+//! the read was requested.
 
 use alloc::vec::Vec;
 
@@ -12,7 +14,7 @@ use super::{Body, Follower, Output, Raft, Round};
 use crate::entry::RecoveryState;
 
 impl Raft {
-    /// [`super::Input::ReadIndex`]
+    /// Handles [`super::Input::ReadIndex`] by queueing the read for the next heartbeat round.
     pub(super) fn read_index(&mut self, read: u64, out: &mut Vec<Output>) {
         match self.leader.as_mut() {
             Some(leader) => leader.reads.push(read),
@@ -20,10 +22,11 @@ impl Raft {
         }
     }
 
-    /// [`super::Input::FollowersReadIndex`]
+    /// Handles [`super::Input::FollowersReadIndex`].
     ///
-    /// The follower's question proves as much as its answer to a heartbeat that began after the read was asked. If the
-    /// two are a quorum, no other leader can have been elected by then.
+    /// The follower's request shows that the follower was still in this term after the read began, just as a heartbeat
+    /// reply would. If the leader and the follower form a quorum, no other leader can have been elected by then, so the
+    /// read is confirmed immediately. Otherwise it waits for a heartbeat round.
     pub(super) fn followers_read_index(&mut self, read: u64, follower: Follower, out: &mut Vec<Output>) {
         let has_committed_in_term = self.leader.as_ref().is_some_and(|leader| self.commit >= leader.term_start);
         let agrees = |id, incarnation| {
@@ -38,16 +41,18 @@ impl Raft {
         }
     }
 
-    /// Starts a round if reads wait for one and none is under way; more reads collect meanwhile.
+    /// Starts a heartbeat round for the queued reads, unless earlier reads are still waiting for their round. Reads
+    /// that arrive in the meantime are batched into the next round.
     pub(super) fn start_waiting_reads(&mut self, out: &mut Vec<Output>) {
         let Some(leader) = &self.leader else { return };
-        // Before an entry of its own term is committed a leader does not know what is. (thesis §6.4, step 1)
+        // A leader's commit index may be stale until it commits an entry of its own term. (Raft thesis §6.4, step 1)
         if leader.rounds.is_empty() && !leader.reads.is_empty() && self.commit >= leader.term_start {
             self.start_round(out);
         }
     }
 
-    /// Sends a heartbeat with a fresh round number to everyone.
+    /// Starts a new heartbeat round by sending a heartbeat to every follower. Queued reads join the round if the leader
+    /// has committed an entry of its own term.
     pub(super) fn start_round(&mut self, out: &mut Vec<Output>) {
         let header = self.header();
         let Some(leader) = self.leader.as_mut() else { return };
@@ -69,12 +74,12 @@ impl Raft {
             out.push(Output::Send { to: *to, message: header.with(Body::Heartbeat { round, commit }) });
         }
         if let Some(transfer) = leader.transfer.as_mut() {
-            transfer.is_timeout_now_sent = false; // It may have been lost: send it again.
+            transfer.is_timeout_now_sent = false; // Resend `TimeoutNow` in case it was lost.
         }
         self.confirm_reads(out);
     }
 
-    /// Emits the reads whose round a quorum has answered.
+    /// Emits [`Output::ReadReady`] for the reads of each round that a quorum has answered.
     pub(super) fn confirm_reads(&mut self, out: &mut Vec<Output>) {
         let Some(leader) = &self.leader else { return };
         if leader.rounds.is_empty() {

@@ -1,11 +1,12 @@
-//! What happens to a member with an empty disk: bootstrap of a new cluster, recovery after a lost disk, readmission;
-//! and why that is safe.
+//! Bootstrap of a new cluster, and recovery and readmission of a member that lost its disk, with their safety
+//! arguments.
 //!
 //! Raft assumes that a member never forgets a vote or an acknowledgement. A disk that was wiped, replaced or damaged
-//! does forget. So votes and acknowledgements do not count per member, but per *incarnation* of its disk, which a
-//! random [`Incarnation`] names. A configuration names one incarnation per voter. A vote, an acknowledgement or an
-//! answer to a heartbeat counts only if it comes from the incarnation that the latest configuration of the counting
-//! member names, *and* if that incarnation says that it is in state [`RecoveryState::Normal`].
+//! does forget. So votes and acknowledgements do not count per member, but per *incarnation* of its disk, which is
+//! identified by a random [`Incarnation`]. A configuration *names* (lists) one incarnation per voter. To *count* means
+//! to count towards a quorum. A vote, an acknowledgement or an answer to a heartbeat counts only if it comes from the
+//! incarnation that the latest configuration of the counting member names, *and* if that incarnation reports that it is
+//! in state [`RecoveryState::Normal`].
 //!
 //! A member that starts without a log goes through these states (as in Viewstamped Replication, a recovering member
 //! does not take part in decisions):
@@ -18,15 +19,16 @@
 //!
 //! # Bootstrap
 //!
-//! A member that finds no log cannot know whether the cluster is new or only its own disk is. So it does nothing but
-//! ask every other initial member ([`Body::BootstrapQuery`]). It decides when each of them has answered *this*
-//! incarnation:
+//! A member that finds no log cannot know whether the cluster is new or only its own disk is. So it only sends a
+//! [`Body::BootstrapQuery`] to every other initial member. This member, the *asker*, decides once each of them has
+//! answered its *current* incarnation. There are three kinds of answer:
 //!
 //! - The other member is Bootstrapping, too, or it was when it first heard of this incarnation (`is_bootstrap_peer`).
-//!   Whatever earlier incarnations of the asker did, they did it without that member.
-//! - The other member is Normal and cannot say that. Then an earlier incarnation of the asker has, or may have, taken
-//!   part in the cluster. The asker becomes Recovering.
-//! - The other member is Recovering. It knows nothing and is skipped. At most a minority may be skipped.
+//!   That member has therefore never acted together with an earlier incarnation of the asker.
+//! - The other member is Normal and is not a bootstrap peer. Then an earlier incarnation of the asker has, or may have,
+//!   taken part in the cluster. The asker becomes Recovering.
+//! - The other member is Recovering. It has no information about the past, so it is skipped. At most a minority may be
+//!   skipped.
 //!
 //! If no answer was of the second kind, the asker becomes Normal.
 //!
@@ -36,58 +38,61 @@
 //! that incarnation. It is neither Bootstrapping nor Recovering now. So its answer is of the second kind.
 //!
 //! Two members may leave their bootstrap with different incarnations for a third one, whose disk was wiped meanwhile.
-//! By the argument above these two incarnations never both count: either the earlier one never acted with anyone, or
-//! the later one is Recovering and counts nowhere. The first entry of every log is a configuration, so from then on the
-//! two members agree.
+//! By the argument above these two incarnations never both count: either the earlier one never acted with another
+//! member, or the later one is Recovering and does not count in any quorum. The first entry of every log is a
+//! configuration, so from then on the two members agree.
 //!
 //! **A restored cluster.** A cluster that was made from a snapshot file bootstraps on top of the one state that all its
-//! members were given ([`RESTORED_LOG_START`]). It begins with a majority, as below: these disks were made on purpose.
-//! Whoever made them has named the other members by an incarnation that no disk has, and that follows from the restored
-//! state. It stays in the configuration until the member joins. So a member that is late learns from any established one
-//! whether that runs on the same state. If it does, the late member starts over ([`Output::StartOver`]): its disk has
-//! promised nothing yet. If not, it was restored alone and the others have run before. Then it stays Bootstrapping:
-//! otherwise it would take the end of its state for a position in the log of the others.
+//! members were given ([`RESTORED_LOG_START`]). It begins with a majority, as described below, because these disks were
+//! created deliberately. The restore names the other members by a placeholder incarnation, which is derived from the
+//! restored state and which no disk has. The placeholder stays in the configuration until the member joins. So a member
+//! that starts late can learn from any established member whether the cluster runs on the same restored state. If it
+//! does, the late member starts over ([`Output::StartOver`]), which is safe because its disk has made no promises yet.
+//! If not, the late member was restored alone and the others have run before. Then it stays Bootstrapping, because it
+//! would otherwise mistake the last index of its state for a position in the log of the others.
 //!
-//! **Beginning with a majority** ([`Raft::begin_with_majority`]). The asker does not wait for those who are silent once a
-//! majority, itself included, has agreed for a while ([`MAJORITY_WAIT`]). It names them by an incarnation that no disk has,
-//! so they count nowhere until they are readmitted like any lost disk. Every quorum of what begins is a majority of members
-//! that were there, each with one incarnation, so any two quorums share one. But the argument above is lost: the only
-//! member that knows better may be among the silent ones. With three members of which one has never started, a single
-//! lost disk is enough: the two empty ones begin a new cluster, and what the third holds is given up.
+//! **Beginning with a majority** ([`Raft::begin_with_majority`]). The asker stops waiting for silent members once a
+//! majority, including itself, has agreed for [`MAJORITY_WAIT`] election timeouts. It names the silent members by an
+//! incarnation that no disk has, so they do not count until they are readmitted like a member with a lost disk. Every
+//! quorum of the new cluster is a majority made of members that were present, each with one incarnation, so any two
+//! quorums share one. But the argument above no longer holds, because the only member that knows of an earlier cluster
+//! may be silent. With three members of which one has never started, a single lost disk is enough: the two empty
+//! members begin a new cluster, and the data on the third is abandoned.
 //!
 //! **How long members remember.** A member knows the incarnations of its bootstrap as long as its log starts at index
 //! 0, or at [`RESTORED_LOG_START`]. The log of a restored cluster starts there; no member created the entry at that
 //! position. So does a log that was compacted up to its very first entry, which is a configuration in every log. In
 //! both cases the configuration at the start of the log names the incarnations that bootstrapped.
 //!
-//! **A single initial member** has nobody to ask. But others may have joined since, and its disk may be a new one. Then
-//! they are trying to reach it. So it listens for a while ([`LISTEN_MIN`]): whoever sends it a message, or opens a
-//! stream to it ([`super::Input::PeerConnected`]), shows that the cluster is not new. If the member was suspended
-//! meanwhile, such a message may still be waiting for it, so it starts to listen again. If it is cut off from all of
-//! them, it bootstraps a second cluster, because nothing on its disk or in its settings tells it not to. Whoever
-//! replaces its disk has to say that the cluster exists (`--initial-cluster-state existing`).
+//! **A single initial member** has nobody to ask. But other members may have joined since, and its disk may be a
+//! replacement. In that case the others are trying to reach it, so it listens for at least [`LISTEN_MIN`]. Any peer
+//! that sends it a message or opens a stream to it ([`super::Input::PeerConnected`]) shows that the cluster is not new.
+//! If the member was suspended meanwhile, such a message may still be waiting for it, so it starts to listen again. If
+//! it is cut off from all of them, it bootstraps a second cluster, because nothing on its disk or in its settings tells
+//! it not to. An operator who replaces its disk must therefore specify that the cluster exists
+//! (`--initial-cluster-state existing`).
 //!
 //! # Readmission
 //!
-//! A Recovering incarnation `b` of member `m` follows the leader and stores the log, and it counts for nothing. Once it
-//! has caught up, a leader appends an entry `r`, a configuration that names `b`. When `b` knows that `r` is committed,
-//! it becomes Normal, durably. Call `a` the incarnation (or incarnations) of `m` before `b`.
+//! A Recovering incarnation `b` of member `m` follows the leader and stores the log, but it does not count. Once it has
+//! caught up, a leader appends an entry `r`, a configuration that names `b`. When `b` knows that `r` is committed, it
+//! durably becomes Normal. Call `a` the incarnation (or incarnations) of `m` before `b`.
 //!
 //! **Claim**: no committed entry is ever lost, and no term ever has two leaders, although messages of `a` may arrive at
 //! any later time, and may count at members whose log lacks `r`.
 //!
-//! *The quorum of `r`, Q2, does not contain `m`.* The leader that counts has `r` in its log, so `a` does not count for
-//! it; and `b` is not Normal before `r` is committed. Let `r` be of term `t`.
+//! *The quorum of `r`, Q2, does not contain `m`.* The leader that counts this quorum has `r` in its log, so `a` does
+//! not count for it; and `b` is not Normal before `r` is committed. Let `r` be of term `t`.
 //!
 //! *A late vote.* Suppose that a vote of `a` helps candidate C in term `s`, in a quorum Q1 that contains `m`. Besides
-//! `m`, Q1 contains at least a majority less one. Q2 contains a majority, all of them voters other than `m`. Together
-//! these are more than there are voters other than `m`. So Q1 and Q2 share a member X other than `m`.
+//! `m`, Q1 contains at least a majority minus one. Q2 contains a majority, all of them voters other than `m`. The sum
+//! of these two numbers exceeds the number of voters other than `m`. So Q1 and Q2 share a member X other than `m`.
 //! - `s > t`: X acknowledged `r` in term `t` and voted later, in term `s`. So C's log is at least as up to date as X's,
 //!   and by Raft's leader completeness it contains `r`. (The induction over terms that proves leader completeness uses
 //!   only quorums that share such an X.) So C's configuration names `b`, and C does not count the vote of `a`.
 //! - `s = t`: C is the leader of `t` itself. It was elected before it wrote `r`, and `b` could vote for another
 //!   candidate in that same term. *Therefore `b` uses up its vote of the term in which it becomes Normal*: it votes for
-//!   itself without standing for election. In any later term the case above applies.
+//!   itself without campaigning. In any later term the case above applies.
 //! - `s < t`: the vote elects a leader of an earlier term, as any late message may. X has moved on to `t`, so this
 //!   leader commits nothing that the leader of `t` lacks.
 //!
@@ -115,9 +120,10 @@
 //!
 //! (See [`super::membership`].) Let `c1, c2, ...` be the configurations in the order of the log. Each is appended only
 //! when the one before is committed, by a leader that has committed an entry of its own term. Raft's induction (§6)
-//! needs one thing of any two neighbours: *a quorum of the one and a quorum of the other share an incarnation that has
-//! not forgotten anything*.
-//! - *Learners come, go or are named*: the voters and their incarnations stay the same, and any two quorums share one.
+//! requires one property of any two consecutive configurations: *a quorum of the one and a quorum of the other share an
+//! incarnation that has not forgotten anything*.
+//! - *A learner is added, removed or named*: the voters and their incarnations stay the same, and any two quorums share
+//!   one.
 //! - *`c` becomes joint*: its outgoing voters are those of `c` with the same incarnations, and a quorum of the joint
 //!   configuration contains a majority of them.
 //! - *The joint configuration is left*: the same holds for its incoming voters.
@@ -125,17 +131,18 @@
 //!   configurations have a single set of voters.
 //!
 //! An incarnation gets a vote in two places only. One is a readmission. The other is step 3 of a change of membership,
-//! which takes over the incarnation that a readmission has named for the learner. So an incarnation that nobody has
-//! named counts nowhere. As long as the learner's incarnation is [`super::UNKNOWN_INCARNATION`], no disk has it. If the
-//! learner's disk is lost after it was named and before it is promoted, the named incarnation is silent, and its
-//! successor is Recovering like any other.
+//! which takes over the incarnation that a readmission has named for the learner. So an incarnation that no
+//! configuration has named never counts. As long as the learner's incarnation is [`super::UNKNOWN_INCARNATION`], no
+//! disk has it. If the learner's disk is lost after it was named and before it is promoted, the named incarnation is
+//! silent, and its successor is Recovering like any other.
 //!
-//! A learner becomes Normal before it has a vote. That does no harm: whoever is named uses up its vote of that term, as
-//! above, and keeps what it promises later. A new member starts as Recovering, without a bootstrap, because the cluster
-//! is not new and the member has taken no part in it.
+//! A learner becomes Normal before it has a vote. That is safe, because a newly named incarnation uses up its vote of
+//! that term, as above, and remembers all its later promises. A new member starts as Recovering, without a bootstrap,
+//! because the cluster is not new and the member has taken no part in it.
 //!
 //! A member's ID is never used again. So a removed member appears in no later configuration, whatever it believes and
-//! however late its messages are. It does not disturb a leader, because it wins no pre-vote while a leader is heard.
+//! however late its messages are. It does not disrupt a leader, because it cannot win a pre-vote while the voters hear
+//! from that leader.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -147,50 +154,54 @@ use super::{Body, Input, Message, Output, Raft};
 use crate::entry::{Configuration, Identity, Payload, RESTORED_LOG_START, Record, RecoveryState};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
-/// A single initial member listens for others at least this long. Members that have joined try to reach it several
-/// times meanwhile.
+/// The minimum time for which a single initial member listens for peers before it bootstraps a cluster. Members of an
+/// existing cluster try to reach it several times within this period.
 const LISTEN_MIN: Duration = Duration::from_millis(600);
-/// Meanwhile it wakes up this often...
+/// The interval at which a single initial member wakes up while it listens for peers.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
-/// ...and if it wakes up later than planned by more than this, it was suspended.
+/// If a listening member wakes up more than this late, it assumes that it was suspended and restarts the listening
+/// period.
 const LISTEN_DELAY_MAX: Duration = Duration::from_millis(150);
 
-/// A majority begins without the others after this many election timeouts.
+/// The number of election timeouts that a majority of the initial members waits for the rest, when it is allowed to
+/// start without them.
 const MAJORITY_WAIT: u32 = 2;
 
-/// What a bootstrapping member knows of the others.
+/// The state of a member that is finding out whether its cluster is new.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bootstrap {
-    /// For each other member that has answered: its incarnation, and whether its answer allows this member to
-    /// bootstrap. If not, the other member is Recovering and knows nothing.
+    /// The initial members that have answered, each with its incarnation and whether it agrees that the cluster is new.
+    /// A member that does not agree is Recovering and has no information.
     answers: BTreeMap<NodeId, (Incarnation, bool)>,
-    /// When to ask the others again.
+    /// The time of the next bootstrap attempt, which resends the queries.
     pub(super) deadline: Instant,
-    /// A single initial member listens until then.
+    /// The end of the period in which a single initial member listens for peers.
     listen_until: Option<Instant>,
-    /// A majority of the initial members is enough.
+    /// Whether a majority of the initial members is enough to start the cluster. Otherwise all of them must answer.
     needs_majority: bool,
-    /// Since when a majority has agreed.
+    /// The time since which a majority has agreed that the cluster is new.
     majority_since: Option<Instant>,
 }
 
-/// A change of the recovery state that is being written.
+/// A change of the recovery state that takes effect once `write` is durable.
 #[derive(Clone, Debug)]
 pub(super) struct StateChange {
     write: WriteId,
     recovery_state: RecoveryState,
-    /// The first configuration, if the member bootstraps.
+    /// The cluster's first configuration, if this change completes a bootstrap.
     bootstrap_config: Option<Configuration>,
 }
 
 impl Raft {
-    /// Asks the initial members that have not answered yet, and decides if no answer is missing.
+    /// Runs the bootstrap timer. Queries the initial members that have not agreed yet, and completes the bootstrap if
+    /// enough of them have.
     pub(super) fn continue_bootstrap(&mut self, out: &mut Vec<Output>) {
         if self.state_change.is_some() || self.now < self.bootstrap.deadline {
             return;
         }
         if !self.log.config().voters.contains_key(&self.id()) {
-            self.change_recovery_state(RecoveryState::Recovering, None); // Not an initial member: it gets the log.
+            // A member that was added later has nothing to bootstrap. It receives the log from the leader.
+            self.change_recovery_state(RecoveryState::Recovering, None);
             return;
         }
         if self.has_single_voter() && !self.has_listened() {
@@ -207,7 +218,8 @@ impl Raft {
         self.decide_bootstrap();
     }
 
-    /// Whether a single initial member has listened long enough without being suspended. If not, it starts or goes on.
+    /// Returns whether a single initial member has listened for peers long enough without being suspended. If not,
+    /// starts or continues the listening period.
     fn has_listened(&mut self) -> bool {
         let was_suspended = self.now > self.bootstrap.deadline + LISTEN_DELAY_MAX;
         let until = match self.bootstrap.listen_until {
@@ -220,13 +232,16 @@ impl Raft {
         false
     }
 
-    /// A majority of the initial members is enough to begin a new cluster. It may give up what the others hold: see the
-    /// documentation of `raft/recovery.rs`.
+    /// Allows a new cluster to start once a majority of its initial members agree, instead of waiting for all of them.
+    ///
+    /// This can lose data. If a member that has not answered holds the log of an existing cluster, that log is
+    /// abandoned. The module documentation in `raft/recovery.rs` explains the risk.
     pub fn begin_with_majority(&mut self) {
         self.bootstrap.needs_majority = true;
     }
 
-    /// While this member is bootstrapping: the initial members that have not answered yet.
+    /// Returns the initial members that have not answered this member's bootstrap query. The result is empty unless
+    /// this member is bootstrapping.
     #[must_use]
     pub fn missing_initial_members(&self) -> Vec<NodeId> {
         if self.recovery_state() != RecoveryState::Bootstrapping {
@@ -236,25 +251,28 @@ impl Raft {
         self.log.config().voters.keys().copied().filter(is_missing).collect()
     }
 
-    /// Whether the configuration that `message` speaks of names this member as a restored one that has never joined.
+    /// Returns whether the sender of a [`Body::BootstrapReply`] was restored from the same snapshot file as this
+    /// member, and still lists this member with the placeholder incarnation from that restore.
     fn is_awaited(&self, message: &Message) -> bool {
-        // All other members have the same name in the configuration that was restored here.
+        // The restored configuration lists all other members with the same placeholder incarnation.
         let mut others = self.log.config().voters.keys().filter(|id| **id != self.id());
         others.next().is_some_and(|other| message.term > Term(0) && message.term == self.named_incarnation(*other))
     }
 
-    /// Whether this member was given its state from a snapshot file, and its cluster has not begun.
+    /// Returns whether this member was restored from a snapshot file and is still bootstrapping.
     #[must_use]
     pub fn waits_after_restore(&self) -> bool {
         self.recovery_state() == RecoveryState::Bootstrapping && self.is_restored()
     }
 
-    /// Whether this member was given its state from a snapshot file.
+    /// Returns whether the log starts at [`RESTORED_LOG_START`]. During bootstrap, this means that the member was
+    /// restored from a snapshot file.
     fn is_restored(&self) -> bool {
         self.log.start() == RESTORED_LOG_START.0
     }
 
-    /// A bootstrapping member learns that the cluster is not new, if a peer that is no initial member contacts it.
+    /// Stops the bootstrap if `input` comes from a peer that is not an initial member, because that shows that the
+    /// cluster already exists.
     pub(super) fn note_peer_contact(&mut self, input: &Input) {
         let from = match input {
             Input::PeerConnected { from } => *from,
@@ -265,26 +283,28 @@ impl Raft {
             _ => return,
         };
         let is_bootstrapping = self.recovery_state() == RecoveryState::Bootstrapping && self.state_change.is_none();
-        // A new cluster has no members but the initial ones.
+        // A new cluster consists only of its initial members, so contact from one of them proves nothing.
         if !is_bootstrapping || from == self.id() || self.log.config().voters.contains_key(&from) {
             return;
         }
         if !self.is_restored() {
             self.change_recovery_state(RecoveryState::Recovering, None);
         } else if self.has_single_voter() {
-            self.bootstrap.deadline = Instant::FAR; // It stays Bootstrapping, and has nobody to ask.
+            // Stay in state Bootstrapping. There is no other initial member to query.
+            self.bootstrap.deadline = Instant::FAR;
         }
     }
 
-    /// [`Body::BootstrapQuery`]
+    /// Handles [`Body::BootstrapQuery`].
     pub(super) fn on_bootstrap_query(&mut self, from: NodeId, incarnation: Incarnation, out: &mut Vec<Output>) {
         if self.recovery_state() == RecoveryState::Bootstrapping {
             if self.state_change.is_some() {
-                return; // The state is about to change: the other member asks again.
+                return; // The state is about to change. The sender will repeat its query.
             }
             if self.bootstrap.answers.get(&from).is_some_and(|(known, _)| *known != incarnation) {
                 reach!(OtherIncarnationAsks);
-                // Another incarnation has answered. Only a new answer shows which of the two is the present one.
+                // The recorded answer is from a different incarnation of the sender. Query it again, because only a
+                // fresh answer shows which incarnation is current.
                 self.bootstrap.answers.remove(&from);
                 self.bootstrap.deadline = self.now;
             }
@@ -296,7 +316,7 @@ impl Raft {
         out.push(Output::Send { to: from, message });
     }
 
-    /// [`Body::BootstrapReply`]
+    /// Handles [`Body::BootstrapReply`].
     pub(super) fn on_bootstrap_reply(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) {
         let Body::BootstrapReply { to, recovery_state, is_bootstrap_peer } = message.body else { return };
         if self.recovery_state() == RecoveryState::Normal {
@@ -316,14 +336,14 @@ impl Raft {
                 self.bootstrap.deadline = Instant::FAR;
                 return out.push(Output::StartOver);
             }
-            // The state of a restored member is no part of that cluster's log, so the member stays out. If its data
-            // directory is removed, only the restored state is lost, and the member comes back as Recovering.
+            // The restored state is not part of that cluster's log, so this member must not join. Removing its data
+            // directory loses only the restored state, and lets it rejoin as Recovering.
             RecoveryState::Normal if self.is_restored() => return,
             RecoveryState::Normal => {
                 reach!(LostDiskRecognized);
                 return self.change_recovery_state(RecoveryState::Recovering, None);
             }
-            // An answer from before it lost its disk still holds.
+            // Keep any answer that the sender gave before it lost its disk, because that answer is still valid.
             RecoveryState::Recovering => {
                 reach!(RecoveringSkipped);
                 self.bootstrap.answers.entry(from).or_insert((incarnation, false));
@@ -332,7 +352,8 @@ impl Raft {
         self.decide_bootstrap();
     }
 
-    /// Becomes Normal if a majority agrees and no answer is missing, or if a majority is enough and has waited.
+    /// Completes the bootstrap if a majority agrees that the cluster is new and all initial members have answered. If a
+    /// majority is enough, missing answers delay this only by [`MAJORITY_WAIT`] election timeouts.
     fn decide_bootstrap(&mut self) {
         let (own, is_restored) = (self.id(), self.is_restored());
         let config = self.log.config();
@@ -359,7 +380,8 @@ impl Raft {
         self.change_recovery_state(RecoveryState::Normal, Some(config));
     }
 
-    /// Writes the new recovery state; [`Self::apply_state_change`] adopts it once it is durable.
+    /// Writes a new recovery state to the log. [`Self::apply_state_change`] makes it effective once the write is
+    /// durable.
     fn change_recovery_state(&mut self, recovery_state: RecoveryState, bootstrap_config: Option<Configuration>) {
         assert!(self.state_change.is_none(), "two changes of the recovery state at once");
         assert!(self.recovery_state() != RecoveryState::Normal, "a running member does not leave state Normal");
@@ -373,7 +395,7 @@ impl Raft {
         self.state_change = Some(StateChange { write: self.next_write, recovery_state, bootstrap_config });
     }
 
-    /// Adopts a new recovery state that has become durable.
+    /// Makes a pending change of the recovery state effective if its write is durable.
     pub(super) fn apply_state_change(&mut self) {
         let Some(change) = self.state_change.take_if(|change| change.write <= self.persisted) else { return };
         self.identity.recovery_state = change.recovery_state;
@@ -385,7 +407,7 @@ impl Raft {
         }
     }
 
-    /// A recovering member becomes Normal once a configuration that names its present incarnation is committed.
+    /// Moves a recovering member to state Normal once a committed configuration lists its current incarnation.
     pub(super) fn finish_recovery(&mut self) {
         if self.recovery_state() != RecoveryState::Recovering
             || self.state_change.is_some()
@@ -395,22 +417,22 @@ impl Raft {
         }
         let (index, config) = self.log.config_at(self.commit);
         let is_named = config.members().any(|member| member == (self.id(), self.incarnation()));
-        // The configuration that it started with does not count: only its own settings say so.
+        // The initial configuration is not a readmission, because it comes from this member's own settings.
         let is_initial =
             *index == LogIndex(0) || (*index, self.log.start()) == (RESTORED_LOG_START.0, RESTORED_LOG_START.0);
         if is_initial || !is_named {
             return;
         }
         if self.vote.is_none() {
-            // A former incarnation may have voted in this very term.
+            // Use up this term's vote, because an earlier incarnation may already have voted in this term.
             reach!(VoteWithheld);
             self.record_vote(self.id());
         }
         self.change_recovery_state(RecoveryState::Normal, None);
     }
 
-    /// As the leader: readmits `id` with its present incarnation, if the configuration names another one and `id` has
-    /// caught up.
+    /// On the leader, readmits member `id` by appending a configuration with its current incarnation. Does nothing if
+    /// that incarnation is already listed or has not caught up, or if no configuration change is allowed now.
     pub(super) fn readmit_recovered_member(&mut self, id: NodeId) {
         let Some(leader) = &self.leader else { return };
         let Some(progress) = leader.peers.get(&id) else { return };
@@ -436,13 +458,15 @@ impl Raft {
         self.append_new(Payload::Config(config));
     }
 
-    /// Whether the applied state of this member is damaged or lost. Leaders are told.
+    /// Sets whether this member's applied state is damaged or lost. While it is, the member reports the damage to the
+    /// leader with each heartbeat reply.
     pub fn set_state_damaged(&mut self, is_damaged: bool) {
         self.is_state_damaged = is_damaged;
     }
 
-    /// The members of the latest configuration that were heard lately, and said with their last answer to a heartbeat
-    /// that their applied state is damaged: ID, incarnation, and the heartbeat round. Empty unless this member leads.
+    /// Returns the recently active members of the latest configuration that reported damaged state with their last
+    /// heartbeat reply, or that were rolled back. Each item is the member ID, its incarnation and the heartbeat round
+    /// of the report. The result is empty unless this member is the leader.
     pub fn members_with_damaged_state(&self) -> impl Iterator<Item = (NodeId, Incarnation, u64)> {
         let peers = self.leader.iter().flat_map(|leader| &leader.peers);
         peers.filter_map(|(id, progress)| {
@@ -453,14 +477,14 @@ impl Raft {
         })
     }
 
-    /// The number of the heartbeat round that begins next. It has a meaning only on a leader.
+    /// Returns the number of the next heartbeat round, or 0 if this member is not the leader.
     #[must_use]
     pub fn next_heartbeat_round(&self) -> u64 {
         self.leader.as_ref().map_or(0, |leader| leader.round + 1)
     }
 
-    /// Whether a quorum without `id` was heard lately and has answered heartbeat round `since` or a later one. False
-    /// unless this member leads.
+    /// Returns whether a quorum that does not include `id` is recently active and has answered heartbeat round `since`
+    /// or a later one. Returns false unless this member is the leader.
     #[must_use]
     pub fn has_quorum_without(&self, id: NodeId, since: u64) -> bool {
         self.leader.is_some()
@@ -473,7 +497,7 @@ impl Raft {
             })
     }
 
-    /// Whether the other voters are a quorum without `id`, if all of them are there.
+    /// Returns whether the voters other than `id` could form a quorum if all of them were available.
     #[must_use]
     pub fn is_quorum_possible_without(&self, id: NodeId) -> bool {
         is_quorum(self.log.config(), |other, _| other != id)

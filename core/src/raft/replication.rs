@@ -1,4 +1,4 @@
-//! Replication of the log: appends, heartbeats, commit. (Raft §5.3, §5.4.2; thesis §10.2)
+//! Log replication: appends, heartbeats and the commit rule. (Raft §5.3, §5.4.2; Raft thesis §10.2)
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use crate::entry::{Entry, Payload, Record, RecoveryState};
 use crate::{Blob, Incarnation, LogIndex, NodeId, Term};
 
 impl Raft {
-    /// [`super::Input::Propose`]
+    /// Handles [`super::Input::Propose`].
     pub(super) fn propose(&mut self, commands: Vec<Blob>, out: &mut Vec<Output>) {
         if self.leader.as_ref().is_none_or(|leader| leader.transfer.is_some()) {
             out.push(Output::Rejected { commands });
@@ -30,13 +30,14 @@ impl Raft {
         }
     }
 
-    /// Appends `entry` to the log, in memory and in this step's write. (Copying an entry copies a reference.)
+    /// Appends `entry` to the in-memory log and to the current step's write. The two copies share the command's bytes.
     fn append(&mut self, entry: Entry) {
         self.records.push(Record::Entry(entry.clone()));
         self.log.append(entry, self.next_write);
     }
 
-    /// Sends each follower the entries that it lacks, as far as its limits of what may be in flight allow.
+    /// On the leader, sends each follower its missing entries, up to the in-flight limits, and any new commit index.
+    /// Requests a snapshot for a follower whose next entry has been compacted.
     pub(super) fn send_appends(&mut self, out: &mut Vec<Output>) {
         let header = self.header();
         let Some(leader) = self.leader.as_mut() else { return };
@@ -58,8 +59,8 @@ impl Raft {
                 }
                 let prev_index = LogIndex(progress.next.0 - 1);
                 let Some(prev_term) = self.log.term(prev_index) else {
-                    // Not to a follower that may be gone: log entries would be kept for it in vain, and no other
-                    // snapshot could be started.
+                    // The follower needs a snapshot. Skip it if it is inactive or removed, because the transfer would
+                    // hold back log compaction and block other transfers for no benefit.
                     let is_wanted = progress.is_recently_active(self.now, config) && !leader.removed.contains_key(to);
                     reach!(SnapshotNeeded if is_wanted);
                     if is_wanted && progress.become_snapshot(self.log.applied()) {
@@ -79,17 +80,17 @@ impl Raft {
         }
     }
 
-    /// Follows the sender of a message that only the leader of the current term sends. False if it cannot be that
-    /// leader.
+    /// Accepts `from` as the leader of the current term and restarts the election timer. Returns false if the term
+    /// already has a different leader, in which case the message must be ignored.
     fn follow_leader(&mut self, from: NodeId, out: &mut Vec<Output>) -> bool {
         if self.role == Role::Leader || self.leader_id.is_some_and(|id| id != from) {
-            return false; // Cannot be: a term has one leader.
+            return false; // The message is invalid, because a term has at most one leader.
         }
         self.become_follower(self.term, Some(from), out);
         true
     }
 
-    /// [`Body::Append`] of the current term.
+    /// Handles a [`Body::Append`] from the current term.
     pub(super) fn on_append(
         &mut self,
         from: NodeId,
@@ -103,10 +104,10 @@ impl Raft {
         }
         let (prev_index, prev_term) = prev;
         let last_new = LogIndex(prev_index.0 + entries.len() as u64);
-        // Entries that are compacted here are committed, so the leader has them, too.
+        // Compacted entries need no consistency check. They are committed, so they match the leader's log.
         if prev_index >= self.log.start() && self.log.term(prev_index) != Some(prev_term) {
             if prev_index <= self.commit {
-                return; // Cannot be: committed entries never differ.
+                return; // The message is invalid, because committed entries never conflict.
             }
             reach!(AppendRefused);
             let hint_index = self.log.find_by_term(LogIndex(prev_index.0 - 1), prev_term);
@@ -122,7 +123,8 @@ impl Raft {
         self.acknowledge(from, last_new.max(self.commit.min(self.log.durable())), out);
     }
 
-    /// Appends `entries` from the first one that is missing or differs here. False if they cannot come from a leader.
+    /// Appends the entries that are not in the log yet, after truncating the log at the first conflict. Returns false,
+    /// without changing the log, if no valid leader could have sent them.
     fn merge(&mut self, entries: Vec<Entry>) -> bool {
         let is_known =
             |entry: &Entry| entry.index <= self.log.start() || self.log.term(entry.index) == Some(entry.term);
@@ -131,11 +133,12 @@ impl Raft {
         let Some(first) = entries.get(known) else { return true };
         let before = self.log.term(LogIndex(first.index.0 - 1));
         if first.index <= self.commit || before.is_none_or(|before| first.term < before) {
-            return false; // Cannot be: committed entries never differ, terms never fall.
+            return false; // Committed entries never conflict, and terms never decrease along a log.
         }
         if first.index <= self.log.last() {
             reach!(EntriesTruncated);
-            // Entries that match stay, whatever follows them: this message may be an old one. (Raft figure 2, step 3)
+            // Truncate only at a real conflict. A delayed append must not remove the matching entries that follow it.
+            // (Raft figure 2, AppendEntries step 3)
             self.log.truncate(first.index);
         }
         for entry in entries.into_iter().skip(known) {
@@ -144,13 +147,14 @@ impl Raft {
         true
     }
 
-    /// Tells the leader that our log equals its own up to `index`, once that is durable.
+    /// Tells the leader that this log matches up to `index`. The message is held until those entries and the current
+    /// term are durable.
     pub(super) fn acknowledge(&mut self, leader: NodeId, index: LogIndex, out: &mut Vec<Output>) {
         let write = self.log.write_of(index).map_or(self.vote_write, |write| write.max(self.vote_write));
         self.send_after(write, leader, Body::Accepted { matched: index }, out);
     }
 
-    /// [`Body::Heartbeat`] of the current term.
+    /// Handles a [`Body::Heartbeat`] from the current term.
     pub(super) fn on_heartbeat(&mut self, from: NodeId, round: u64, commit: LogIndex, out: &mut Vec<Output>) {
         if !self.follow_leader(from, out) {
             return;
@@ -167,14 +171,15 @@ impl Raft {
         self.heartbeats_answered += 1;
     }
 
-    /// [`Body::Commit`] of the current term.
+    /// Handles a [`Body::Commit`] from the current term.
     pub(super) fn on_commit(&mut self, from: NodeId, commit: LogIndex, out: &mut Vec<Output>) {
         if self.follow_leader(from, out) {
             self.commit = self.commit.max(commit.min(self.received));
         }
     }
 
-    /// A follower's answer to the leader, of the current term.
+    /// On the leader, handles a follower's reply from the current term. Ignores replies that refer to entries or
+    /// heartbeat rounds that do not exist yet.
     pub(super) fn on_follower_reply(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) {
         let (start, last, commit, next) = (self.log.start(), self.log.last(), self.commit, self.log.last().next());
         let Some(leader) = self.leader.as_mut() else { return };
@@ -214,8 +219,8 @@ impl Raft {
         self.readmit_recovered_member(from);
     }
 
-    /// Commits what a quorum has durably, if that is an entry of this term; entries of earlier terms are committed with
-    /// it. (Raft §5.4.2, figure 8)
+    /// On the leader, advances the commit index to the highest index that is durable on a quorum, if that entry is from
+    /// the current term. Entries from earlier terms are committed only indirectly. (Raft §5.4.2, figure 8)
     pub(super) fn advance_commit(&mut self) {
         if self.role != Role::Leader {
             return;
@@ -236,20 +241,22 @@ impl Raft {
         }
     }
 
-    /// What the leader knows of `id`, if `incarnation` was heard last, is in state Normal and was not rolled back: only
-    /// then it counts. `None` for this member itself, and unless this member leads.
+    /// Returns the progress of follower `id` if it counts towards quorums. That requires that `incarnation` is the one
+    /// that replied last, is in state Normal and has not been rolled back. Returns `None` for the leader itself, and on
+    /// a member that is not the leader.
     pub(super) fn counted(&self, id: NodeId, incarnation: Incarnation) -> Option<&Progress> {
         let progress = self.leader.as_ref()?.peers.get(&id)?;
         (progress.is_normal && !progress.is_rolled_back && progress.incarnation == incarnation).then_some(progress)
     }
 
-    /// Whether `id` with `incarnation` is this member, and in state Normal.
+    /// Returns whether `id` and `incarnation` identify this member, and this member is in state Normal.
     pub(super) fn is_self(&self, id: NodeId, incarnation: Incarnation) -> bool {
         id == self.id() && incarnation == self.incarnation() && self.recovery_state() == RecoveryState::Normal
     }
 }
 
-/// Whether a leader of `term` can have sent these entries after `prev`.
+/// Returns whether a correct leader of `term` could have sent `entries` after `prev`. Indexes must be contiguous, terms
+/// must not decrease or exceed `term`, and each configuration must have a voter.
 fn is_well_formed(term: Term, prev: (LogIndex, Term), entries: &[Entry]) -> bool {
     let (mut index, mut before) = prev;
     let is_position = (index == LogIndex(0)) == (before == Term(0));

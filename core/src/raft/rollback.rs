@@ -1,8 +1,8 @@
-//! A follower that was put back to an older copy of its disk, for example from a snapshot of its machine.
+//! Detects a *rollback*, in which a follower's disk is reverted to an older copy such as a virtual machine snapshot.
 //!
-//! The copy has the incarnation that the others know, but it has forgotten later acknowledgements and votes. Only a leader
-//! that received those acknowledgements can tell it from a follower that lags. That leader never sends the entries again,
-//! so without the checks below the follower would be stuck for the rest of the term.
+//! The copy has the incarnation that the others know, but it has forgotten later acknowledgements and votes. Only a
+//! leader that received those acknowledgements can distinguish it from a follower that lags. That leader never sends
+//! the entries again, so without the checks below the follower would be stuck for the rest of the term.
 //!
 //! **The leader** notes the follower's match index when a heartbeat round begins. The answer to that round, or to a later
 //! one, was sent after the acknowledgement, however messages are delayed or duplicated. If it reports less, the follower
@@ -13,8 +13,8 @@
 //! incarnation is excluded and rebuilt. It also probes the follower's log again, because the follower learns of its
 //! exclusion from the log. None of this needs a new kind of message, so it works for followers of any release.
 //!
-//! If no quorum is possible without the follower, as with two voters, it only catches up. That is safe, because the other
-//! voter is part of every quorum and has forgotten nothing.
+//! If no quorum is possible without the follower, as with two voters, the follower is not excluded and only catches up.
+//! That is safe, because the other voter is part of every quorum and has forgotten nothing.
 //!
 //! **The follower** notices a heartbeat whose commit index is beyond its log, because the leader limits that index to the
 //! match index. From then on it helps to elect only candidates that have that entry. It does not discard its log by
@@ -25,41 +25,44 @@ use super::Raft;
 use crate::entry::RecoveryState;
 use crate::{LogIndex, NodeId};
 
-/// A member has lost entries that it had acknowledged.
+/// A detected rollback, in which a member lost entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rollback {
-    /// The member.
+    /// The member that lost the entries.
     pub member: NodeId,
-    /// An index that it had acknowledged.
+    /// An index that the member had acknowledged.
     pub acknowledged: LogIndex,
-    /// The last index that it is known to have now.
+    /// The last index that the member was known to have when the rollback was detected.
     pub found: LogIndex,
 }
 
-/// What a member knows of rollbacks.
+/// The rollbacks that this process has detected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rollbacks {
-    /// The latest one, of this member or of a follower.
+    /// The most recent rollback of this member or of one of its followers.
     last: Option<Rollback>,
-    /// A committed index that this member has acknowledged and lost.
+    /// The highest committed index that this member is known to have acknowledged and then lost.
     own: Option<LogIndex>,
 }
 
 impl Rollbacks {
-    /// Whether this member may help to elect a candidate whose log ends at `last`.
+    /// Returns whether this member may help to elect a candidate whose last index is `last`. After a rollback, the
+    /// candidate's log must reach the committed index that this member lost.
     pub(super) fn allows_leader(&self, last: LogIndex) -> bool {
         self.own.is_none_or(|lost| last >= lost)
     }
 }
 
 impl Raft {
-    /// The latest rollback that this process has detected, of this member or of a follower. For logs.
+    /// Returns the most recent rollback that this process has detected, of this member or of a follower. It is meant
+    /// for logging.
     #[must_use]
     pub fn last_rollback(&self) -> Option<Rollback> {
         self.rollbacks.last
     }
 
-    /// Checks the answer of follower `from` to heartbeat `round`, which says that its log matches up to `received`.
+    /// On the leader, checks whether follower `from` has lost acknowledged entries. Its reply to heartbeat `round`
+    /// reported that its log matches up to `received`.
     pub(super) fn check_follower_rollback(&mut self, from: NodeId, round: u64, received: LogIndex) {
         let (next, is_dispensable) = (self.log.last().next(), self.is_quorum_possible_without(from));
         let Some(leader) = self.leader.as_mut() else { return };
@@ -79,10 +82,11 @@ impl Raft {
         }
     }
 
-    /// Checks the commit index of a heartbeat, which this member has acknowledged.
+    /// On a follower, checks whether this member has lost acknowledged entries. `acknowledged` is the commit index from
+    /// a heartbeat, which never exceeds the index that this member has acknowledged.
     pub(super) fn check_own_rollback(&mut self, acknowledged: LogIndex) {
         let (member, found) = (self.id(), self.log.last());
-        // A recovering member gets heartbeats that were meant for its previous incarnation.
+        // A recovering member may receive heartbeats that were meant for its previous incarnation.
         if acknowledged <= found || self.recovery_state() != RecoveryState::Normal {
             return;
         }

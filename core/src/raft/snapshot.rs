@@ -1,4 +1,4 @@
-//! Compaction of the log, and snapshots for followers that need entries from before its start. (Raft §7)
+//! Log compaction, and snapshots for followers that need compacted entries. (Raft §7)
 
 use alloc::vec::Vec;
 
@@ -8,32 +8,35 @@ use super::{Output, Raft, Role};
 use crate::entry::{Configuration, Record, RecoveryState};
 use crate::{Generation, LogIndex, NodeId, Term};
 
-/// For a follower that catches up through a snapshot, at most this many times [`super::Config::catchup_bytes`] are kept...
+/// The base limit on the applied entries kept for a follower that catches up from a snapshot, as a multiple of
+/// [`super::Config::catchup_bytes`]. [`KEPT_SNAPSHOTS_MAX`] adds to this limit.
 const KEPT_CATCHUPS_MAX: u64 = 4;
-/// ...and this many times the bytes of the snapshot that it has stored so far. Without the latter, a large snapshot
-/// would never be of use while clients write. One that arrives at less than half the rate at which the log grows is of
-/// no use anyway.
+/// The extra bytes of entries kept for a follower, as a multiple of the snapshot bytes that it has stored so far.
+/// Without this allowance, a large snapshot would be outdated by the time it arrives if clients keep writing. A
+/// snapshot that arrives at less than half the rate at which the log grows would not let the follower catch up anyway.
 const KEPT_SNAPSHOTS_MAX: u64 = 2;
 
 impl Raft {
-    /// [`super::Input::Applied`]
+    /// Handles [`super::Input::Applied`], and compacts the log if it has grown beyond its limits.
     pub(super) fn applied(&mut self, index: LogIndex, durable: LogIndex) {
         if index < self.log.start() {
-            return; // This is about a state that a snapshot has replaced meanwhile.
+            return; // The report is about a state that a snapshot has since replaced.
         }
         assert!(index <= self.emitted, "applied {index}, but only {} was emitted", self.emitted);
         assert!(durable <= index, "applied durably {durable} > applied {index}");
         if self.log.durable() < index {
-            return; // Likewise, since nothing is applied on top of a snapshot before that is durable.
+            // The report predates a snapshot too, because nothing is applied after a snapshot until its record is
+            // durable.
+            return;
         }
         self.log.set_applied(index);
         for progress in self.leader.iter_mut().flat_map(|leader| leader.peers.values_mut()) {
             progress.release_kept_entries(index);
         }
         let config = &self.config;
-        // Entries after a snapshot are kept until its receiver has caught up, unless it is gone or memory runs short.
-        // Sending a snapshot is given up when it makes no progress; until then a follower that pauses for a moment need
-        // not start over.
+        // Keep the entries that follow a snapshot until its receiver has caught up, unless the receiver is inactive or
+        // the entries use too much memory. A running transfer counts as activity, so a follower that pauses briefly
+        // does not have to start over. A transfer that makes no progress is aborted elsewhere.
         let is_active = |it: &Progress| it.is_sending_snapshot || it.is_recently_active(self.now, config);
         let catchups = config.catchup_bytes.saturating_mul(KEPT_CATCHUPS_MAX);
         let bytes_max = |it: &Progress| catchups.saturating_add(it.snapshot_bytes.saturating_mul(KEPT_SNAPSHOTS_MAX));
@@ -50,7 +53,8 @@ impl Raft {
         self.records.push(Record::Compact { index: point, term, config });
     }
 
-    /// [`super::Input::Install`]
+    /// Handles [`super::Input::Install`]. Replaces the log with the snapshot, unless the snapshot is invalid or
+    /// obsolete or the log already contains its last entry.
     pub(super) fn install(
         &mut self,
         (index, term): (LogIndex, Term),
@@ -68,9 +72,10 @@ impl Raft {
             out.push(Output::DiscardSnapshot { generation });
         } else if self.log.term(index) == Some(term) {
             reach!(SnapshotAfterLog);
-            // The log arrived first. It stays, because entries after the snapshot may have been acknowledged.
+            // The log already contains the snapshot's last entry. Keep the log, because this member may have
+            // acknowledged later entries.
             if self.role != Role::Follower {
-                // By the configuration that is committed now this member may have no vote.
+                // Stop campaigning, because this member may not be a voter in the newly committed configuration.
                 self.become_follower(self.term, None, out);
             }
             self.commit = index;
@@ -78,10 +83,10 @@ impl Raft {
             out.push(Output::DiscardSnapshot { generation });
         } else {
             reach!(SnapshotReplacesLog if self.log.last() > self.log.start());
-            // A candidate gives up: by the snapshot's configuration it may have no vote.
+            // Stop campaigning, because this member may not be a voter in the snapshot's configuration.
             self.become_follower(term.max(self.term), None, out);
-            // Each entry that is dropped is committed and in the snapshot, or it differs from a committed one and will
-            // never be committed.
+            // Dropping the log is safe. Each entry is either committed and covered by the snapshot, or conflicts with
+            // the committed log and can never be committed.
             self.log.restore(index, term, config.clone(), self.next_write);
             self.records.push(Record::Snapshot { index, term, config, generation });
             (self.commit, self.emitted) = (index, index);
@@ -89,18 +94,18 @@ impl Raft {
             self.hold(self.next_write, Output::Restore { index, generation });
         }
         if let Some(leader) = self.leader_id.filter(|id| *id != self.id()) {
-            self.acknowledge(leader, self.commit, out); // The leader has every committed entry.
+            self.acknowledge(leader, self.commit, out); // Committed entries always match the leader's log.
         }
     }
 
-    /// [`super::Input::SnapshotProgress`]
+    /// Handles [`super::Input::SnapshotProgress`].
     pub(super) fn snapshot_progress(&mut self, to: NodeId, bytes: u64) {
         if let Some(progress) = self.leader.as_mut().and_then(|leader| leader.peers.get_mut(&to)) {
             progress.snapshot_bytes = progress.snapshot_bytes.saturating_add(bytes);
         }
     }
 
-    /// [`super::Input::SnapshotSent`]
+    /// Handles [`super::Input::SnapshotSent`].
     pub(super) fn snapshot_sent(&mut self, to: NodeId, index: Option<LogIndex>) {
         let last = self.log.last();
         let Some(progress) = self.leader.as_mut().and_then(|leader| leader.peers.get_mut(&to)) else { return };

@@ -1,4 +1,4 @@
-//! Reads a log back: applies its records in order, or says how it is damaged.
+//! Recovers the state of a write-ahead log by replaying its records in order, or reports how the log is damaged.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -10,82 +10,84 @@ use crate::LogIndex;
 use crate::entry::{Configuration, Entry, Identity, Payload, Record, Recovered};
 use crate::format::codec;
 
-/// Why a log cannot be used. Each variant names the segment and, where there is one, the byte offset in it.
+/// The reason why a write-ahead log cannot be used, with the segment and byte offset where they are known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// Not a segment at all, or its first bytes are damaged.
+    /// The file is not a segment, or its header or checkpoint is damaged.
     #[error("write-ahead log file {segment:016x}.wal: damaged header")]
     Header {
-        /// The segment's number.
+        /// The segment's sequence number.
         segment: u64,
     },
-    /// Written by a newer build. Nothing is damaged, but this build must not change it.
+    /// A newer build wrote the segment. It is not damaged, but this build must not modify it.
     #[error("write-ahead log file {segment:016x}.wal: format version {version} is newer than this program's {VERSION}")]
     Newer {
-        /// The segment's number.
+        /// The segment's sequence number.
         segment: u64,
-        /// Its version.
+        /// The format version in the segment's header.
         version: u32,
     },
-    /// A record that had been synced is lost.
+    /// A record that had been synced is damaged or missing.
     #[error("write-ahead log file {segment:016x}.wal: damaged record at byte offset {offset}")]
     Record {
-        /// The segment's number.
+        /// The segment's sequence number.
         segment: u64,
-        /// Where the bad frame begins.
+        /// The byte offset of the bad frame.
         offset: u32,
     },
-    /// A record is intact, but cannot follow the ones before it.
+    /// A record has a valid checksum, but it cannot be decoded or is invalid after the preceding records.
     #[error("write-ahead log file {segment:016x}.wal: impossible record at byte offset {offset}: {reason}")]
     Impossible {
-        /// The segment's number.
+        /// The segment's sequence number.
         segment: u64,
-        /// Where its frame begins.
+        /// The byte offset of the record's frame.
         offset: u32,
-        /// What is wrong with it.
+        /// The reason why the record is invalid.
         reason: String,
     },
-    /// A segment does not continue the one before it.
+    /// A segment's sequence number, `previous_end` or checkpoint does not match the preceding segment.
     #[error("write-ahead log file {segment:016x}.wal: does not continue the segment before it")]
     Discontinuous {
-        /// The segment's number.
+        /// The segment's sequence number.
         segment: u64,
     },
-    /// Entries that are still needed were in segments that are gone.
+    /// Entries that are still needed were in segments that no longer exist.
     #[error("write-ahead log: entries {first} to {last} are missing")]
     Missing {
-        /// The first entry that should be there.
+        /// The index of the first missing entry.
         first: LogIndex,
-        /// The last one that is not.
+        /// The index of the last missing entry.
         last: LogIndex,
     },
-    /// There is no segment at all.
+    /// The log has no segments.
     #[error("write-ahead log: no segment found")]
     Empty,
-    /// The log is intact, but the cluster has excluded this incarnation: its applied state was wrong or damaged.
+    /// The log is intact, but the cluster has excluded this incarnation because its applied state diverged or was
+    /// damaged.
     #[error("this member's state was not that of the majority, or its disk has rotted")]
     Excluded,
 }
 
-/// What a log contains.
+/// The result of reading an undamaged write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogContents {
-    /// Its records, applied in order.
+    /// The Raft state that results from replaying all records.
     pub recovered: Recovered,
-    /// What the next segment's checkpoint must say.
+    /// The checkpoint to write at the start of the next segment.
     pub checkpoint: Checkpoint,
-    /// Which segments there are.
+    /// The existing segments and the highest entry index in each.
     pub layout: Layout,
-    /// The newest segment...
+    /// The sequence number of the newest segment.
     pub sequence: u64,
-    /// ...and the offset where its valid part ends. What follows, if anything, was never synced.
+    /// The offset at which the valid part of the newest segment ends. Any bytes after it were never synced.
     pub end: u32,
-    /// `proven <= end`: its frames prove that everything up to here was synced. The rest may have been read from the
-    /// page cache only, so it must be written and synced again before anything relies on it.
+    /// The offset up to which the frames prove that the newest segment was synced. `proven <= end`. The bytes in
+    /// between may exist only in the page cache, so they must be rewritten and synced before anything relies on them.
     pub proven: u32,
 }
 
-/// Reads segments, oldest first.
+/// A reader for a write-ahead log. Pass each segment to [`Recovery::segment`], oldest first, and then call
+/// [`Recovery::finish`].
 #[derive(Debug, Default)]
 pub struct Recovery {
     state: Option<State>,
@@ -94,7 +96,8 @@ pub struct Recovery {
 #[derive(Debug)]
 struct State {
     checkpoint: Checkpoint,
-    /// Index of `entries[0]`, or where it would be. `first + entries.len() == checkpoint.last_index + 1`
+    /// The index of `entries[0]`, or of the next entry if there is none.
+    /// `first + entries.len() == checkpoint.last_index + 1`
     first: LogIndex,
     entries: Vec<Entry>,
     layout: Layout,
@@ -104,16 +107,17 @@ struct State {
 }
 
 impl Recovery {
-    /// Before any segment.
+    /// Creates a reader that has not read any segment.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Reads segment `sequence`, whose file contains `bytes`. `newest`: no other segment follows.
+    /// Replays segment `sequence` from the file contents `bytes`. `newest` must be true for the last segment of the
+    /// log.
     ///
     /// # Errors
-    /// The log is damaged or newer than this build; nothing more can be read from it.
+    /// Returns an error if the log is damaged or a newer build wrote it. Do not read further segments after an error.
     pub fn segment(&mut self, sequence: u64, bytes: &[u8], newest: bool) -> Result<(), Damage> {
         let header = Header::read(sequence, bytes)?;
         let state = match &mut self.state {
@@ -155,8 +159,8 @@ impl Recovery {
         }
         state.end = offset(at);
         reach!(TornTail if newest && end_of_data(&bytes[at..]) > 0);
-        // Only for the newest segment: it looks at every offset after the end. The next segment's header covers the
-        // others.
+        // This scans every offset after the end, so it is done only for the newest segment. For an older segment, the
+        // `previous_end` in the next header shows how much was synced.
         if newest && frames.prove_synced(at) {
             reach!(LogDamaged);
             return Err(Damage::Record { segment: sequence, offset: state.end });
@@ -164,10 +168,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// The whole log, once every segment was read.
+    /// Returns the contents of the log. Call this after the last segment has been read.
     ///
     /// # Errors
-    /// Parts of it are missing.
+    /// Returns an error if there were no segments, or if entries that are still needed are missing.
     pub fn finish(self) -> Result<LogContents, Damage> {
         let State { checkpoint, first, entries, layout, sequence, end, proven } = self.state.ok_or(Damage::Empty)?;
         if first > checkpoint.start_index.next() {
@@ -182,28 +186,29 @@ impl Recovery {
 
 const ZEROS: [u8; 4096] = [0; 4096];
 
-/// Behind this offset there is nothing but zeros: the space of a segment is allocated in advance.
+/// Returns an offset after which `bytes` contains only zeros. Segments are preallocated, so they usually end in zeros.
 fn end_of_data(bytes: &[u8]) -> usize {
     let last = bytes.chunks(ZEROS.len()).rposition(|chunk| chunk != &ZEROS[..chunk.len()]);
     last.map_or(0, |chunk| ((chunk + 1) * ZEROS.len()).min(bytes.len()))
 }
 
-/// What can still be read of a damaged log: whose it is, and who is in the cluster. Every intact record counts, before
-/// and after the damage. The headers of the next segments replace segments that cannot be read at all.
+/// The identity and the cluster configurations that can still be read from a damaged log. Every intact record is used,
+/// both before and after the damage. If a segment is unreadable, the checkpoint of the next segment stands in for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SalvagedLog {
-    /// Whose log it is, by the last intact record.
+    /// The member's identity, from the last intact record or checkpoint that has one.
     pub identity: Identity,
     /// The highest commit index found.
     commit: LogIndex,
-    /// Configurations by index; the first may be the one at the log's start.
+    /// The configurations by index. The first may be the configuration at the start of the log.
     configs: BTreeMap<LogIndex, Configuration>,
-    /// Entries up to here, configurations among them, may have been in segments that cannot be read.
+    /// Entries up to this index, including configurations, may have been in unreadable segments.
     unreadable: LogIndex,
 }
 
 impl SalvagedLog {
-    /// Reads segments, oldest first: their numbers and what their files contain. `None` if no header can be read.
+    /// Salvages a log from its segments, given oldest first as sequence numbers and file contents. Returns `None` if no
+    /// segment has a readable header.
     #[must_use]
     pub fn of(segments: impl IntoIterator<Item = (u64, Vec<u8>)>) -> Option<Self> {
         let (mut found, mut is_cut) = (None, true);
@@ -234,8 +239,8 @@ impl SalvagedLog {
         found
     }
 
-    /// The configurations that may be active: the last one that is known to be committed, and those after it. `None` if
-    /// some of them may be missing.
+    /// Returns the configurations that may be active, which are the last one known to be committed and all later ones.
+    /// Returns `None` if some of them may be missing.
     #[must_use]
     pub fn active_configs(&self) -> Option<impl Iterator<Item = &Configuration>> {
         let (since, _) = self.configs.range(..=self.commit).next_back()?;
@@ -247,7 +252,7 @@ impl SalvagedLog {
         Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable }
     }
 
-    /// A segment begins with this checkpoint.
+    /// Applies the checkpoint at the start of a segment.
     fn begin(&mut self, checkpoint: &Checkpoint) {
         self.identity = checkpoint.identity.clone();
         self.commit = self.commit.max(checkpoint.hard_state.commit);
@@ -329,7 +334,7 @@ struct Header {
     crc: u32,
     previous_end: u32,
     checkpoint: Checkpoint,
-    /// Where the first frame begins.
+    /// The offset of the first frame.
     end: usize,
 }
 
@@ -367,7 +372,7 @@ struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    /// The payload of the frame at offset `at` and its `synced`, if it is intact.
+    /// Returns the payload and the `synced` field of the frame at offset `at`, or `None` if the frame is not intact.
     fn payload(&self, at: usize) -> Option<(&'a [u8], u32)> {
         let frame = self.header(at, 0)?;
         let len = frame.len as usize;
@@ -375,17 +380,17 @@ impl<'a> Frames<'a> {
         (CRC.checksum(payload) == frame.payload_crc).then_some((payload, frame.synced))
     }
 
-    /// Whether a frame after `bad` says that `bad` had been synced.
+    /// Returns whether a later frame proves that the frame at offset `bad` had been synced.
     fn prove_synced(&self, bad: usize) -> bool {
         (bad..end_of_data(self.bytes)).step_by(8).skip(1).any(|at| self.header(at, offset(bad) + 1).is_some())
     }
 
-    /// The frame header at offset `at`, if it is intact and its `synced` is in `synced_min..=at`.
+    /// Returns the frame header at offset `at` if it is intact and its `synced` field is in `synced_min..=at`.
     fn header(&self, at: usize, synced_min: u32) -> Option<Frame> {
         let header = self.bytes.get(at..)?.get(..FRAME_BYTES)?;
         let (frame, crc) = Frame::read(header);
         let at = offset(at);
-        // The cheap test comes first, since `prove_synced` tries millions of offsets.
+        // Check the range before the checksum, because `prove_synced` tries millions of offsets.
         let plausible = (synced_min..=at).contains(&frame.synced);
         (plausible && frame.crc(self.sequence, self.header_crc, at) == crc).then_some(frame)
     }

@@ -1,4 +1,4 @@
-//! Writes a segment, byte for byte, and tracks which segments are still needed.
+//! Encodes the header and frames of a segment, and tracks which segments are still needed.
 
 use alloc::vec::Vec;
 
@@ -7,22 +7,26 @@ use crate::LogIndex;
 use crate::entry::Record;
 use crate::format::codec;
 
-/// The segment that is being written: where its next frame goes, and what that frame must contain.
+/// The encoder for the segment that is being written. It tracks the offset of the next frame and how much of the file
+/// has been synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     sequence: u64,
-    /// The header's CRC: ties frames to this file.
+    /// The CRC of the segment's header. Each frame's checksum covers it, which ties the frame to this file.
     header_crc: u32,
-    /// `stated <= synced <= end`
+    /// The offset of the next frame. `stated <= synced <= end`
     end: u32,
     synced: u32,
-    /// The highest `synced` that a frame carries.
+    /// The highest `synced` offset that has been written in a frame.
     stated: u32,
 }
 
 impl Segment {
-    /// Begins segment `sequence` after one that is synced up to `previous_end` (0 for the first), when the log says
-    /// `checkpoint`. Also gives the segment's first bytes, which must be synced before the segment gets its name.
+    /// Starts segment `sequence` with `checkpoint` as the current state of the log. `previous_end` is the offset up to
+    /// which the previous segment is synced, or 0 for the first segment.
+    ///
+    /// Returns the encoder and the first bytes of the file. The caller must sync these bytes before it renames the file
+    /// to its final name.
     #[must_use]
     pub fn begin(sequence: u64, previous_end: u32, checkpoint: &Checkpoint) -> (Self, Vec<u8>) {
         let mut bytes = Vec::new();
@@ -43,31 +47,32 @@ impl Segment {
         (Self { sequence, header_crc, end, synced: end, stated: end }, bytes)
     }
 
-    /// Appends to `buffer`, which belongs at offset [`Segment::end`] of the file, the frame of `record`.
+    /// Appends a frame containing `record` to `buffer`. The caller must write the frame at the file offset that
+    /// [`Segment::end`] returned before this call.
     pub fn frame(&mut self, record: &Record, buffer: &mut Vec<u8>) {
         self.write(buffer, |buffer| codec::encode_into(record, buffer));
     }
 
-    /// Like [`Segment::frame`], for a mark: a frame without a record that proves what has been synced. Does nothing if
-    /// the frames before it prove that already.
+    /// Appends a mark to `buffer`. A mark is a frame without a record, which proves how much of the segment has been
+    /// synced. Does nothing if an earlier frame already proves that.
     pub fn mark(&mut self, buffer: &mut Vec<u8>) {
         if self.stated < self.synced {
             self.write(buffer, |_| ());
         }
     }
 
-    /// Everything up to [`Segment::end`] is on stable storage.
+    /// Records that everything up to [`Segment::end`] is on stable storage.
     pub fn synced(&mut self) {
         self.synced = self.end;
     }
 
-    /// The offset at which the next frame begins.
+    /// Returns the file offset of the next frame.
     #[must_use]
     pub fn end(&self) -> u32 {
         self.end
     }
 
-    /// The segment's number.
+    /// Returns the segment's sequence number.
     #[must_use]
     pub fn sequence(&self) -> u64 {
         self.sequence
@@ -102,7 +107,7 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    /// The frame header in the first bytes of `bytes`, and the CRC it claims.
+    /// Parses the frame header at the start of `bytes`. Returns the header and its stored CRC, which is not verified.
     pub(super) fn read(bytes: &[u8]) -> (Self, u32) {
         let frame = Self { len: u32_at(bytes, 0), synced: u32_at(bytes, 4), payload_crc: u32_at(bytes, 8) };
         (frame, u32_at(bytes, 12))
@@ -118,7 +123,7 @@ impl Frame {
     }
 }
 
-/// The CRC over the version and everything after the CRC's own place, for a header with its checkpoint.
+/// Computes the CRC of a segment header and its checkpoint. It covers the version and everything after the CRC field.
 pub(super) fn header_crc(header: &[u8]) -> u32 {
     let mut digest = CRC.digest();
     digest.update(&header[8..12]);
@@ -130,20 +135,21 @@ fn pad(bytes: &mut Vec<u8>) {
     bytes.resize(bytes.len().next_multiple_of(8), 0);
 }
 
-/// Which segments exist, and which of them still hold entries that may be needed.
+/// The list of existing segments. It determines which segments can be deleted after a compaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// In order, with the highest index of any entry written into it.
+    /// The segments in order, each as its sequence number and the highest entry index written to it. A snapshot resets
+    /// these indexes to 0.
     segments: Vec<(u64, LogIndex)>,
 }
 
 impl Layout {
-    /// Segment `sequence` was begun.
+    /// Records that segment `sequence` has been started.
     pub fn begin(&mut self, sequence: u64) {
         self.segments.push((sequence, LogIndex(0)));
     }
 
-    /// `record` was written into the newest segment.
+    /// Records that `record` was written to the newest segment.
     pub fn note(&mut self, record: &Record) {
         match record {
             Record::Entry(entry) => {
@@ -155,8 +161,9 @@ impl Layout {
         }
     }
 
-    /// Removes and returns, in ascending order, the segments that are no longer needed once the log starts after
-    /// `start_index`: the oldest ones without a later entry. The newest one stays.
+    /// Removes and returns the sequence numbers of the segments that can be deleted, in ascending order. These are the
+    /// oldest segments that have no entry after `start_index`, the log's compaction point. The newest segment is always
+    /// kept.
     pub fn release(&mut self, start_index: LogIndex) -> Vec<u64> {
         let older = &self.segments[..self.segments.len().saturating_sub(1)];
         let free = older.iter().take_while(|(_, high)| *high <= start_index).count();
