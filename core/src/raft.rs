@@ -730,7 +730,7 @@ impl Raft {
 
     /// Moves to a higher term and clears the vote. The new term is durable once `vote_write` is.
     fn set_term(&mut self, term: Term) {
-        assert!(term > self.term, "term {term} after {}", self.term);
+        assert!(term > self.term, "new term {term} <= current term {}", self.term);
         self.term = term;
         self.vote = None;
         self.received = self.commit;
@@ -869,14 +869,23 @@ impl Raft {
         assert!(self.emitted <= self.commit, "emitted {} > commit {}", self.emitted, self.commit);
         assert!(self.log.start() <= self.emitted, "start {} > emitted {}", self.log.start(), self.emitted);
         assert!(self.commit <= last, "commit {} > last {last}", self.commit);
-        assert!(self.received >= self.commit || self.role == Role::Leader, "{} < {}", self.received, self.commit);
+        assert!(
+            self.received >= self.commit || self.role == Role::Leader,
+            "received {} < commit {}",
+            self.received,
+            self.commit
+        );
         assert!(self.received <= last, "received {} > last {last}", self.received);
         assert!(self.log.last_term() <= self.term, "last term {} > term {}", self.log.last_term(), self.term);
-        assert!((self.role == Role::Leader) == self.leader.is_some(), "{:?} with the wrong state", self.role);
+        assert!(
+            (self.role == Role::Leader) == self.leader.is_some(),
+            "leader state does not match role {:?}",
+            self.role
+        );
         let may_lead =
             self.is_promotable() || (self.role == Role::Leader && !self.log.config().voters.contains_key(&self.id()));
-        assert!(self.role == Role::Follower || may_lead, "a {:?} that may not lead", self.role);
-        assert!(self.vote_write < self.next_write, "the vote waits for write {}", self.vote_write);
+        assert!(self.role == Role::Follower || may_lead, "role is {:?}, but this member is not promotable", self.role);
+        assert!(self.vote_write < self.next_write, "vote write {} was not emitted", self.vote_write);
         assert!(self.records.is_empty(), "{} records not written", self.records.len());
     }
 
@@ -889,7 +898,7 @@ impl Raft {
         self.check();
         self.log.check_deep();
         for (id, progress) in self.leader.iter().flat_map(|leader| &leader.peers) {
-            assert!(*id != self.id(), "a leader is not its own follower");
+            assert!(*id != self.id(), "the leader tracks itself as a follower");
             progress.check_deep(self.log.last());
         }
         assert!(

@@ -56,7 +56,7 @@ const LAYOUT: Configuration<LittleEndian, Varint> = config::standard();
 /// prevent that.
 pub fn encode<T: Encode>(value: &T) -> Blob {
     let mut size = EncoderImpl::new(SizeWriter::default(), LAYOUT);
-    value.encode(&mut size).expect("memory takes any bytes");
+    value.encode(&mut size).expect("encoding to memory cannot fail");
     // Allocate the exact size, because the buffer may stay in memory for a long time.
     let mut bytes = Vec::with_capacity(1 + size.into_writer().bytes_written);
     encode_into(value, &mut bytes);
@@ -70,7 +70,7 @@ pub fn encode<T: Encode>(value: &T) -> Blob {
 pub fn encode_into<T: Encode>(value: &T, buffer: &mut Vec<u8>) {
     let start = buffer.len();
     buffer.push(VERSION);
-    bincode::encode_into_writer(value, Append(buffer), LAYOUT).expect("memory takes any bytes");
+    bincode::encode_into_writer(value, Append(buffer), LAYOUT).expect("encoding to memory cannot fail");
     let len = buffer.len() - start;
     assert!(len <= MESSAGE_BYTES_MAX, "encoded value of {len} bytes");
 }

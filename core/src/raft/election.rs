@@ -30,7 +30,7 @@ impl Raft {
 
     /// Runs the leader's timers: the transfer timeout, check quorum and the heartbeat.
     fn tick_leader(&mut self, out: &mut Vec<Output>) {
-        let leader = self.leader.as_mut().expect("a leader has its state");
+        let leader = self.leader.as_mut().expect("the leader role implies leader state");
         if leader.transfer.as_ref().is_some_and(|transfer| self.now >= transfer.deadline) {
             reach!(TransferTimesOut);
             leader.transfer = None;
@@ -92,7 +92,7 @@ impl Raft {
 
     /// Starts an election in the next term. `transfer` is true if the leader requested the election. (Raft §5.2)
     fn campaign(&mut self, transfer: bool, out: &mut Vec<Output>) {
-        assert!(self.is_promotable(), "member {} campaigns but may not lead", self.id());
+        assert!(self.is_promotable(), "member {} campaigns but is not promotable", self.id());
         self.set_term(self.term.next());
         self.record_vote(self.id());
         self.role = Role::Candidate;

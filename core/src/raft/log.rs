@@ -98,13 +98,13 @@ impl Log {
     /// Returns the latest configuration. A configuration is active as soon as it is appended, even before it is
     /// committed. (Raft §6)
     pub(super) fn config(&self) -> &Configuration {
-        &self.configs.back().expect("there is always the configuration at the start").1
+        &self.configs.back().expect("the log always has a configuration").1
     }
 
     /// Returns the index of the latest configuration. If the log was created or restored with that configuration, this
     /// is the index at which the log then started, which is 0 in a new cluster.
     pub(super) fn config_index(&self) -> LogIndex {
-        self.configs.back().expect("there is always the configuration at the start").0
+        self.configs.back().expect("the log always has a configuration").0
     }
 
     /// Returns the configuration that is active at `index`, and the index at which it became active. `index` must not
@@ -116,7 +116,7 @@ impl Log {
 
     /// Replaces the initial configuration. The log must have no entries.
     pub(super) fn set_initial(&mut self, config: Configuration) {
-        assert!(self.last() == self.start, "bootstrapped at index {}", self.last());
+        assert!(self.last() == self.start, "bootstrap with a non-empty log, last index {}", self.last());
         self.configs = VecDeque::from([(self.start, config)]);
     }
 
@@ -215,7 +215,7 @@ impl Log {
     /// Records that all writes up to and including `write` are durable.
     pub(super) fn persisted(&mut self, write: WriteId) {
         while self.unpersisted.front().is_some_and(|(first, _)| *first <= write) {
-            let (_, to) = self.unpersisted.pop_front().expect("just seen");
+            let (_, to) = self.unpersisted.pop_front().expect("checked above");
             self.durable = self.durable.max(to);
         }
     }
@@ -226,7 +226,7 @@ impl Log {
             return None;
         }
         let found = self.unpersisted.iter().find(|(_, to)| *to >= index);
-        Some(found.expect("what is not durable is being written").0)
+        Some(found.expect("an entry that is not durable has a pending write").0)
     }
 
     /// Replaces the whole log with a snapshot whose last entry is at `index`. The log counts as durable only once
@@ -274,7 +274,7 @@ impl Log {
         assert!(index <= self.applied, "compacted at {index}, but only {} is applied", self.applied);
         let term = self.term(index).expect("an applied index above the start is in memory");
         while self.start < index {
-            let entry = self.entries.pop_front().expect("entries reach the applied index");
+            let entry = self.entries.pop_front().expect("applied entries are in memory");
             self.applied_bytes -= cost(&entry);
             self.start = entry.index;
         }
@@ -300,13 +300,17 @@ impl Log {
         let mut configs = 1;
         let mut applied_bytes = 0;
         for entry in &self.entries {
-            assert!(entry.index == last.1.next(), "entry {} after {}", entry.index, last.1);
-            assert!(entry.term >= last.0, "term {} after {}", entry.term, last.0);
+            assert!(entry.index == last.1.next(), "entry {} does not follow {}", entry.index, last.1);
+            assert!(entry.term >= last.0, "term {} < previous term {}", entry.term, last.0);
             if runs.last().is_none_or(|(term, _)| *term != entry.term) {
                 runs.push((entry.term, entry.index));
             }
             if let Payload::Config(config) = &entry.payload {
-                assert!(*self.config_at(entry.index) == (entry.index, config.clone()), "configuration {}", entry.index);
+                assert!(
+                    *self.config_at(entry.index) == (entry.index, config.clone()),
+                    "configuration {} is not tracked",
+                    entry.index
+                );
                 configs += 1;
             }
             if entry.index <= self.applied {
@@ -319,7 +323,7 @@ impl Log {
         assert!(self.applied_bytes == applied_bytes, "applied bytes {} instead of {applied_bytes}", self.applied_bytes);
         assert!(self.durable <= self.last(), "durable {} > last {}", self.durable, self.last());
         let to = self.unpersisted.back().map_or(self.durable, |(_, to)| *to);
-        assert!(to.max(self.durable) == self.last(), "writes reach {to}, the log {}", self.last());
+        assert!(to.max(self.durable) == self.last(), "writes end at {to}, but the log ends at {}", self.last());
     }
 }
 
@@ -358,7 +362,7 @@ mod tests {
         log.append(Entry { term: Term(4), index: LogIndex(4), payload: Payload::Empty }, WriteId(2));
         log.check_deep();
         log.persisted(WriteId(1));
-        assert_eq!(log.durable(), LogIndex(3), "what the first write held beyond 3 is void");
+        assert_eq!(log.durable(), LogIndex(3), "the first write's entries after index 3 were truncated");
         log.persisted(WriteId(2));
         assert_eq!(log.durable(), LogIndex(4));
         log.set_applied(LogIndex(4));

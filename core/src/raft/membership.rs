@@ -80,7 +80,7 @@ impl Raft {
         // quorum.
         let is_gone = |id: &NodeId| !config.voters.contains_key(id) && !config.learners.contains_key(id);
         if target.voters.iter().all(|id| config.voters.contains_key(id)) && target.removed.iter().all(is_gone) {
-            self.leader.as_mut().expect("just seen").target = None; // The target is reached.
+            self.leader.as_mut().expect("checked above").target = None; // The target is reached.
         }
     }
 

@@ -213,7 +213,7 @@ impl Progress {
         if is_news {
             self.matched = index;
             while self.inflight.front().is_some_and(|(last, _)| *last <= index) {
-                let (_, bytes) = self.inflight.pop_front().expect("just seen");
+                let (_, bytes) = self.inflight.pop_front().expect("checked above");
                 self.inflight_bytes -= bytes;
             }
         }
@@ -272,7 +272,7 @@ impl Progress {
             // The entries after `received` were sent before the heartbeat, so they are lost or badly delayed.
             let agreed = received.max(self.matched);
             while self.inflight.back().is_some_and(|(last, _)| *last > agreed) {
-                let (_, bytes) = self.inflight.pop_back().expect("just seen");
+                let (_, bytes) = self.inflight.pop_back().expect("checked above");
                 self.inflight_bytes -= bytes;
             }
             self.next = agreed.next();
@@ -316,7 +316,7 @@ impl Progress {
                 self.inflight_bytes += bytes;
                 self.next = last.next();
             }
-            ProgressState::Snapshot => unreachable!("no append is sent beside a snapshot"),
+            ProgressState::Snapshot => unreachable!("appends are paused in state Snapshot"),
         }
     }
 
@@ -356,8 +356,12 @@ impl Progress {
         assert!(self.next <= last.next(), "next {} beyond last {last}", self.next);
         let bytes = self.inflight.iter().map(|(_, bytes)| *bytes).sum::<u64>();
         assert!(bytes == self.inflight_bytes, "{} bytes in flight, not {bytes}", self.inflight_bytes);
-        assert!(self.inflight.iter().all(|(last, _)| *last > self.matched && *last < self.next), "{:?}", self.inflight);
-        assert!(!self.ended.contains(&self.incarnation), "incarnation {} has ended", self.incarnation);
+        assert!(
+            self.inflight.iter().all(|(last, _)| *last > self.matched && *last < self.next),
+            "in-flight appends out of range: {:?}",
+            self.inflight
+        );
+        assert!(!self.ended.contains(&self.incarnation), "current incarnation {} is superseded", self.incarnation);
     }
 }
 
@@ -381,7 +385,11 @@ mod tests {
         assert_eq!((progress.state, progress.next), (ProgressState::Probe { waiting: false }, LogIndex(6)));
         progress.append_sent(LogIndex(6), 1);
         progress.append_accepted(LogIndex(5), START, LAST);
-        assert_eq!(progress.state, ProgressState::Probe { waiting: true }, "an old answer");
+        assert_eq!(
+            progress.state,
+            ProgressState::Probe { waiting: true },
+            "a stale acknowledgement does not end the probe"
+        );
         progress.append_accepted(LogIndex(6), START, LAST);
         assert_eq!((progress.state, progress.next), (ProgressState::Replicate, LogIndex(7)));
         progress.check_deep(LAST);

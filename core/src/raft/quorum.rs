@@ -51,7 +51,7 @@ mod tests {
                 assert_eq!(is_quorum(&config, |id, _| id.0 <= k), k > n / 2, "{k} of {n}");
             }
         }
-        assert!(!is_quorum(&Configuration::default(), |_, _| true), "nobody cannot decide");
+        assert!(!is_quorum(&Configuration::default(), |_, _| true), "an empty configuration has no quorum");
     }
 
     #[test]

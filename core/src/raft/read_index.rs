@@ -85,15 +85,15 @@ impl Raft {
         if leader.rounds.is_empty() {
             return;
         }
-        assert!(self.recovery_state() == RecoveryState::Normal, "a leader that is not in state Normal");
+        assert!(self.recovery_state() == RecoveryState::Normal, "the leader is not in state Normal");
         let confirmed = agreed(self.log.config(), |id, incarnation| match self.counted(id, incarnation) {
             Some(progress) => progress.round,
             None if self.is_self(id, incarnation) => leader.round,
             None => 0,
         });
-        let leader = self.leader.as_mut().expect("just seen");
+        let leader = self.leader.as_mut().expect("checked above");
         while leader.rounds.front().is_some_and(|round| round.round <= confirmed) {
-            let Round { index, reads, .. } = leader.rounds.pop_front().expect("just seen");
+            let Round { index, reads, .. } = leader.rounds.pop_front().expect("checked above");
             out.extend(reads.into_iter().map(|read| Output::ReadReady { read, index }));
         }
     }

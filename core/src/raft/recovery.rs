@@ -384,11 +384,11 @@ impl Raft {
     /// durable.
     fn change_recovery_state(&mut self, recovery_state: RecoveryState, bootstrap_config: Option<Configuration>) {
         assert!(self.state_change.is_none(), "two changes of the recovery state at once");
-        assert!(self.recovery_state() != RecoveryState::Normal, "a running member does not leave state Normal");
+        assert!(self.recovery_state() != RecoveryState::Normal, "a running member must not leave state Normal");
         if let Some(config) = &bootstrap_config {
             let config = config.clone();
             let index = self.log.start();
-            let term = self.log.term(index).expect("the start's term is kept");
+            let term = self.log.term(index).expect("the compaction point's term is kept");
             self.records.push(Record::Compact { index, term, config });
         }
         self.records.push(Record::Identity(Identity { recovery_state, ..self.identity.clone() }));

@@ -213,7 +213,7 @@ impl Raft {
                 self.confirm_reads(out);
             }
             Body::Damaged { round } => progress.damaged_round = progress.damaged_round.max(Some(round)),
-            _ => unreachable!("only answers are dispatched here"),
+            _ => unreachable!("only follower replies are dispatched here"),
         }
         self.advance_commit();
         self.readmit_recovered_member(from);

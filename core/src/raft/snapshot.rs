@@ -23,7 +23,7 @@ impl Raft {
             return; // The report is about a state that a snapshot has since replaced.
         }
         assert!(index <= self.emitted, "applied {index}, but only {} was emitted", self.emitted);
-        assert!(durable <= index, "applied durably {durable} > applied {index}");
+        assert!(durable <= index, "durable applied index {durable} > applied {index}");
         if self.log.durable() < index {
             // The report predates a snapshot too, because nothing is applied after a snapshot until its record is
             // durable.

@@ -64,7 +64,7 @@ pub enum Damage {
     Empty,
     /// The log is intact, but the cluster has excluded this incarnation because its applied state diverged or was
     /// damaged.
-    #[error("this member's state was not that of the majority, or its disk has rotted")]
+    #[error("this member's state diverged from the majority's, or its stored data is corrupt")]
     Excluded,
 }
 
