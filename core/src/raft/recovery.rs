@@ -19,7 +19,7 @@
 //!
 //! # Bootstrap
 //!
-//! A member that finds no log cannot know whether the cluster is new or only its own disk is. So it only sends a
+//! A member that finds no log cannot know whether the cluster is new or its own disk was lost. So it only sends a
 //! [`Body::BootstrapQuery`] to every other initial member. This member, the *asker*, decides once each of them has
 //! answered its *current* incarnation. There are three kinds of answer:
 //!
@@ -34,7 +34,7 @@
 //!
 //! **Why that is safe.** Suppose that an earlier incarnation of the asker helped to commit or to elect anything. It did
 //! so in a quorum of members. Unless a majority of disks were lost, one member of that quorum never lost its own disk.
-//! That member acted before the asker's present incarnation began, so it was not Bootstrapping when it first heard of
+//! That member acted before the asker's current incarnation began, so it was not Bootstrapping when it first heard of
 //! that incarnation. It is neither Bootstrapping nor Recovering now. So its answer is of the second kind.
 //!
 //! Two members may leave their bootstrap with different incarnations for a third one, whose disk was wiped meanwhile.
@@ -60,9 +60,10 @@
 //! members begin a new cluster, and the data on the third is abandoned.
 //!
 //! **How long members remember.** A member knows the incarnations of its bootstrap as long as its log starts at index
-//! 0, or at [`RESTORED_LOG_START`]. The log of a restored cluster starts there; no member created the entry at that
-//! position. So does a log that was compacted up to its very first entry, which is a configuration in every log. In
-//! both cases the configuration at the start of the log names the incarnations that bootstrapped.
+//! 0, or at [`RESTORED_LOG_START`]. Two kinds of log start at the latter position. One is the log of a restored
+//! cluster, in which no member created the entry at that position. The other is a log that was compacted up to its very
+//! first entry, which is a configuration in every log. In both cases the configuration at the start of the log names
+//! the incarnations that bootstrapped.
 //!
 //! **A single initial member** has nobody to ask. But other members may have joined since, and its disk may be a
 //! replacement. In that case the others are trying to reach it, so it listens for at least [`LISTEN_MIN`]. Any peer
@@ -113,8 +114,8 @@
 //! Readmissions are ordered by the log. They happen one at a time, and only after an entry of the leader's own term is
 //! committed. So the argument repeats for each of them in turn.
 //!
-//! With two voters a lost disk is never readmitted, because the other voter alone is no quorum. That is intended; the
-//! member's status shows it.
+//! With two voters a lost disk is never readmitted, because the other voter alone is not a quorum. That is intended,
+//! and the member's status shows that it is still Recovering.
 //!
 //! # Changes of membership
 //!
@@ -137,8 +138,8 @@
 //! silent, and its successor is Recovering like any other.
 //!
 //! A learner becomes Normal before it has a vote. That is safe, because a newly named incarnation uses up its vote of
-//! that term, as above, and remembers all its later promises. A new member starts as Recovering, without a bootstrap,
-//! because the cluster is not new and the member has taken no part in it.
+//! that term, as above, and remembers all its later promises. A new member starts in state Recovering, without a
+//! bootstrap, because the cluster is not new and the member has taken no part in it.
 //!
 //! A member's ID is never used again. So a removed member appears in no later configuration, whatever it believes and
 //! however late its messages are. It does not disrupt a leader, because it cannot win a pre-vote while the voters hear

@@ -1,13 +1,13 @@
 //! Detects a *rollback*, in which a follower's disk is reverted to an older copy such as a virtual machine snapshot.
 //!
-//! The copy has the incarnation that the others know, but it has forgotten later acknowledgements and votes. Only a
-//! leader that received those acknowledgements can distinguish it from a follower that lags. That leader never sends
-//! the entries again, so without the checks below the follower would be stuck for the rest of the term.
+//! The copy has the incarnation that the other members know, but it has forgotten later acknowledgements and votes.
+//! Only a leader that received those acknowledgements can distinguish it from a follower that lags. That leader never
+//! sends the entries again, so without the checks below the follower would be stuck for the rest of the term.
 //!
-//! **The leader** notes the follower's match index when a heartbeat round begins. The answer to that round, or to a later
-//! one, was sent after the acknowledgement, however messages are delayed or duplicated. If it reports less, the follower
-//! was rolled back. This holds only for an entry of the leader's own term: after a restart, a follower does not know
-//! whether its older entries match the leader's.
+//! **The leader** records the follower's match index when a heartbeat round begins. The answer to that round, or to a
+//! later one, was sent after the acknowledgement, however messages are delayed or duplicated. If it reports less, the
+//! follower was rolled back. This holds only for an entry of the leader's own term: after a restart, a follower does
+//! not know whether its older entries match the leader's.
 //!
 //! The leader then treats the disk as lost. It stops counting the follower and reports its state as damaged, so that the
 //! incarnation is excluded and rebuilt. It also probes the follower's log again, because the follower learns of its
@@ -16,10 +16,10 @@
 //! If no quorum is possible without the follower, as with two voters, the follower is not excluded and only catches up.
 //! That is safe, because the other voter is part of every quorum and has forgotten nothing.
 //!
-//! **The follower** notices a heartbeat whose commit index is beyond its log, because the leader limits that index to the
-//! match index. From then on it helps to elect only candidates that have that entry. It does not discard its log by
-//! itself, because it cannot tell whether the others still form a quorum. Under a leader of an earlier release, it is
-//! therefore stuck until the next election, and the server logs that.
+//! **The follower** notices a heartbeat whose commit index is beyond its log, because the leader limits that index to
+//! the match index. From then on, the follower helps to elect only candidates that have that entry. It does not discard
+//! its log by itself, because it cannot tell whether the others still form a quorum. Under a leader of an earlier
+//! release, it is therefore stuck until the next election, and the server logs that.
 
 use super::Raft;
 use crate::entry::RecoveryState;
