@@ -46,18 +46,8 @@ done
 step "documentation"
 RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --no-deps --locked
 
-step "paths in the manual"
-# Each must exist: paths from the top of the repository, wherever they stand, and links, which begin at their page.
-folders='core|node|cli|jepsen|sim|fuzz|ci|docs|\.ci|\.cargo|\.github'
-missing=$(for page in README.md ARCHITECTURE.md SECURITY.md docs/*/*.md; do
-  {
-    grep -oE "(^|[^[:alnum:]_./-])($folders)/[[:alnum:]_./*-]*[[:alnum:]_*/]" "$page" | sed 's/^[^[:alnum:].]//' || true
-    grep -oE '\]\([^):#]+[)#]' "$page" | sed "s|^..|$(dirname "$page")/|; s/.\$//" || true
-  } | while read -r path; do
-    compgen -G "$path" >/dev/null || echo "$page names $path, which does not exist"
-  done
-done)
-[ -z "$missing" ] || { echo "$missing"; exit 1; }
+step "links and paths in the manual"
+ci/docs-links.py
 
 # forbid PACKAGE NAMES [FLAGS]: fails if PACKAGE depends on one of NAMES.
 forbid() {
