@@ -1,13 +1,151 @@
-//! Everything a Quorate member *does*, as pure machines: values in, values out.
+//! The logic of a Quorate member, as deterministic state machines. Quorate is an etcd-compatible key-value store.
 //!
-//! Nothing here performs I/O, reads a clock, draws entropy or starts a thread; the crate is `no_std` so that it cannot.
-//! Three machines make a member, each driven by `node` in production and by `sim` under simulated faults:
+//! This crate performs no I/O, reads no clock, uses no entropy and starts no threads. It is `no_std`, so that the
+//! compiler enforces this. A *driver* passes inputs and the current time to the state machines, and performs the
+//! actions that they return. The server drives them with real disks and sockets, and the simulator drives the same code
+//! under simulated faults.
 //!
-//! - [`replica::Replica`]: consensus (hand-written Raft), routing of requests, read waits, lease timing.
-//! - [`store::Store`]: the replicated state; applies committed entries, answers reads of any kept revision.
-//! - [`watch::WatchHub`]: matches applied events to watchers, bounded in bytes, exactly once and in order.
+//! | State machine | Responsibility |
+//! |---|---|
+//! | [`replica::Replica`] | Consensus ([`raft`]), request routing, linearizable reads, lease expiry and snapshots. |
+//! | [`store::Store`] | The replicated state. It applies committed entries and serves reads at any retained revision. |
+//! | [`watch::WatchHub`] | Delivers the store's events to watchers, exactly once, in order and with bounded memory. |
 //!
-//! Around them, [`format`] holds every byte format that is stored or sent between members.
+//! [`request`] and [`command`] define the operations, [`rows`] is the interface to the storage engine, and
+//! [`format`](mod@format) contains the write-ahead log format and the codec for stored and sent values.
+//!
+//! # Example: the driver loop
+//!
+//! This driver runs a one-member cluster in memory. The member elects itself, commits a put and serves a linearizable
+//! read. Each [`Output`](replica::Output) asks the driver to do something, and the driver reports completion with an
+//! [`Input`](replica::Input). A put takes three steps:
+//!
+//! | Input | Resulting output | What the driver does |
+//! |---|---|---|
+//! | `Requests` | `Persist` | Appends the entry to the write-ahead log and syncs it. |
+//! | `Persisted` | `Apply` | Applies the committed entry to the store and writes the rows. |
+//! | `Applied` | `Respond` | Sends the result to the client. |
+//!
+//! ```
+//! use std::collections::{BTreeMap, VecDeque};
+//! use std::time::Duration;
+//!
+//! use quorate_core::command::{Command, Outcome};
+//! use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Record, Recovered, RecoveryState};
+//! use quorate_core::error::Error;
+//! use quorate_core::raft::{self, Role};
+//! use quorate_core::replica::{Config, Input, Output, Replica, Request, Response};
+//! use quorate_core::request::{KeyRange, PutRequest, PutResult, RangeRequest};
+//! use quorate_core::rows::MemRows;
+//! use quorate_core::store::Store;
+//! use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term};
+//!
+//! struct Driver {
+//!     replica: Replica,
+//!     store: Store,
+//!     wal: Vec<Record>, // Stands in for the write-ahead log on disk.
+//!     rows: MemRows,    // Stands in for the storage engine.
+//!     responses: BTreeMap<RequestId, Result<Response, Error>>,
+//! }
+//!
+//! impl Driver {
+//!     /// Handles `input` and all the inputs that follow from it.
+//!     fn run(&mut self, now: Instant, input: Input) {
+//!         let mut inputs = VecDeque::from([input]);
+//!         let mut outputs = Vec::new();
+//!         while let Some(input) = inputs.pop_front() {
+//!             self.replica.step(now, input, &mut outputs);
+//!             for output in outputs.drain(..) {
+//!                 match output {
+//!                     Output::Persist { write, records } => {
+//!                         self.wal.extend(records); // A real driver calls fsync here.
+//!                         inputs.push_back(Input::Persisted { write });
+//!                     }
+//!                     Output::Apply { entries } => {
+//!                         let batch = self.store.apply(&entries, &self.rows);
+//!                         self.rows.write(&batch.writes);
+//!                         let durable = batch.applied.index;
+//!                         inputs.push_back(Input::Applied { applied: batch.applied, durable });
+//!                     }
+//!                     Output::Respond { id, result } => _ = self.responses.insert(id, result),
+//!                     Output::Changed(_) | Output::Members(_) => {}
+//!                     // A larger cluster also needs `Output::Send` and the snapshot outputs.
+//!                     other => unreachable!("unexpected in a one-member cluster: {other:?}"),
+//!                 }
+//!             }
+//!         }
+//!     }
+//! }
+//!
+//! // Start with an empty log whose configuration has this member as its only voter.
+//! let (member, incarnation) = (NodeId(1), Incarnation(1));
+//! let log = Recovered {
+//!     identity: Identity { cluster: ClusterId(1), member, incarnation, recovery_state: RecoveryState::Normal },
+//!     hard_state: HardState::default(),
+//!     start_index: LogIndex(0),
+//!     start_term: Term(0),
+//!     config: Configuration { voters: [(member, incarnation)].into(), ..Configuration::default() },
+//!     entries: Vec::new(),
+//!     generation: Generation::first(incarnation),
+//! };
+//! let config = Config {
+//!     raft: raft::Config {
+//!         heartbeat: Duration::from_millis(100),
+//!         election_timeout: Duration::from_secs(1),
+//!         seed: 42,
+//!         append_bytes_max: 1 << 20,
+//!         inflight_messages_max: 64,
+//!         inflight_bytes_max: 1 << 20,
+//!         catchup_entries: 1000,
+//!         catchup_bytes: 1 << 20,
+//!         feature_level_max: FEATURE_LEVEL,
+//!     },
+//!     boot_id: Incarnation(7), // A real driver picks a random boot ID at every start.
+//!     request_timeout: Duration::from_secs(7),
+//!     read_retry: Duration::from_millis(500),
+//!     apply_lag_max: 5000,
+//!     held_max: 10_000,
+//!     lease_checkpoint: Duration::from_secs(300),
+//!     auto_compaction: None,
+//!     publish: None,
+//!     initial_members: Vec::new(),
+//! };
+//! let mut now = Instant(0);
+//! let rows = MemRows::default();
+//! let store = Store::load(member, &rows)?;
+//! let replica = Replica::new(config, log, store.applied().0, &store.leases(), store.members(), now);
+//! let mut driver = Driver { replica, store, wal: Vec::new(), rows, responses: BTreeMap::new() };
+//!
+//! // Advance the clock from deadline to deadline until the member has elected itself.
+//! while driver.replica.status().role != Role::Leader {
+//!     now = now.max(driver.replica.deadline());
+//!     driver.run(now, Input::Wake);
+//! }
+//! assert_eq!(driver.replica.status().term, Term(1));
+//!
+//! // Put a key. The response arrives after the entry has been persisted, committed and applied.
+//! let put = PutRequest {
+//!     key: "greeting".into(),
+//!     value: "hello".into(),
+//!     lease: None,
+//!     prev_kv: false,
+//!     ignore_value: false,
+//!     ignore_lease: false,
+//! };
+//! driver.run(now, Input::Requests(vec![(RequestId(1), Request::Command(Command::Put(put)))]));
+//! let result = PutResult { revision: Revision(2), prev_kv: None };
+//! assert_eq!(driver.responses[&RequestId(1)], Ok(Response::Outcome(Outcome::Put(result))));
+//! let (applied, _) = driver.store.applied();
+//! assert!(driver.wal.iter().any(|record| matches!(record, Record::Entry(entry) if entry.index == applied)));
+//!
+//! // For a linearizable read, wait until the replica confirms that the store is up to date. Then read from a view.
+//! driver.run(now, Input::Requests(vec![(RequestId(2), Request::ReadIndex)]));
+//! assert_eq!(driver.responses[&RequestId(2)], Ok(Response::Readable));
+//! let range = driver.store.view().range(&driver.rows, &RangeRequest::new(KeyRange::Key("greeting".into())))?;
+//! assert_eq!(&range.kvs[0].value[..], b"hello");
+//! assert_eq!(range.kvs[0].mod_revision, Revision(2));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 #![no_std]
 #![warn(missing_docs)]
 
