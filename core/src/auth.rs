@@ -1,6 +1,7 @@
-//! Users, roles and permissions as they are replicated, and the sessions of users.
+//! The replicated types for users, roles and permissions, and each member's login sessions.
 //!
-//! `store::auth` applies the changes, and decides who may do what (`View::authorize`).
+//! The store applies changes to users and roles, and [`View::authorize`](crate::store::View::authorize) checks
+//! permissions.
 
 use alloc::string::String;
 
@@ -14,32 +15,32 @@ mod sessions;
 
 pub use sessions::Sessions;
 
-/// The user that must exist before authentication can be enabled, and the role that may do everything. (etcd)
+/// The name of the user that must exist before authentication can be enabled, and of the role that has all permissions.
 pub const ROOT: &str = "root";
 
-/// On whose behalf a command is replicated, or a request answered.
+/// The identity on whose behalf a command or request is executed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Author {
     /// A client that is not authenticated.
     #[default]
     Nobody,
-    /// A member of the cluster, on its own behalf. It may do everything.
+    /// A cluster member that acts on its own behalf. It has all permissions.
     Member,
-    /// A user whom a member has authenticated.
+    /// A user that a member has authenticated.
     User {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// The [`AuthRevision`] at which it was authenticated. Its requests about keys are refused once that has
-        /// changed.
+        /// The [`AuthRevision`] at which the user was authenticated. Requests that access keys are rejected once the
+        /// store's auth revision is higher.
         revision: AuthRevision,
     },
 }
 
-/// Counts the changes of users, roles and permissions; 1 before the first. (etcd: authRevision)
+/// A counter that starts at 1 and increases with every change to users, roles or permissions. (etcd: authRevision)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct AuthRevision(pub u64);
 
-/// What a permission allows. (etcd: Permission.Type)
+/// The kind of access that a permission grants. (etcd: Permission.Type)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub enum Allows {
@@ -71,20 +72,22 @@ impl Allows {
     }
 }
 
-/// One permission of a role. Its keys are kept as they are on the wire, since a revoke names them that way.
+/// One permission of a role. The range is kept in etcd's wire form, because a revoke request identifies the permission
+/// by that form.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct Permission {
-    /// What it allows.
+    /// The kind of access that is granted.
     pub allows: Allows,
-    /// The first key.
+    /// The first key of the range.
     pub key: Blob,
-    /// Empty: that key alone. A zero byte: every key from it on. Else the first key no longer covered.
+    /// The exclusive end of the range. If it is empty, the range contains only `key`. If it is a single zero byte, the
+    /// range contains all keys from `key` onwards.
     pub range_end: Blob,
 }
 
 impl Permission {
-    /// Whether it may be granted: it has a key, and its range ends after that key.
+    /// Whether the permission can be granted: its key is not empty, and its range contains at least one key.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let Self { key, range_end, .. } = self;
@@ -92,80 +95,80 @@ impl Permission {
     }
 }
 
-/// A change of users, roles and permissions. (etcd: service Auth)
+/// A command that changes users, roles or permissions, or opens a session. (etcd: service Auth)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum AuthCommand {
-    /// (etcd: AuthEnable)
+    /// Enables authentication. (etcd: AuthEnable)
     Enable,
-    /// (etcd: AuthDisable)
+    /// Disables authentication and closes all sessions. (etcd: AuthDisable)
     Disable,
-    /// (etcd: UserAdd)
+    /// Creates a user. (etcd: UserAdd)
     UserAdd {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// The hash of its password. `None` with `no_password`, and before the member that was asked has computed it.
+        /// The password hash. It is `None` with `no_password`, and until [`AuthCommand::set_password_hash`] is called.
         password: Option<String>,
-        /// It cannot authenticate: only a client certificate can name it.
+        /// If set, the user cannot log in with a password, and can be identified only by a client certificate.
         no_password: bool,
     },
-    /// (etcd: UserDelete)
+    /// Deletes a user and closes the user's sessions. (etcd: UserDelete)
     UserDelete(String),
-    /// (etcd: UserChangePassword)
+    /// Changes a user's password and closes the user's sessions. (etcd: UserChangePassword)
     UserChangePassword {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// As in `UserAdd`.
+        /// The new password hash. It is `None` until [`AuthCommand::set_password_hash`] is called.
         password: Option<String>,
     },
-    /// (etcd: UserGrantRole)
+    /// Grants a role to a user. (etcd: UserGrantRole)
     UserGrantRole {
-        /// The user.
+        /// The user's name.
         name: String,
-        /// The role it gets.
+        /// The role to grant.
         role: String,
     },
-    /// (etcd: UserRevokeRole)
+    /// Revokes a role from a user. (etcd: UserRevokeRole)
     UserRevokeRole {
-        /// The user.
+        /// The user's name.
         name: String,
-        /// The role it loses.
+        /// The role to revoke.
         role: String,
     },
-    /// (etcd: RoleAdd)
+    /// Creates a role without permissions. (etcd: RoleAdd)
     RoleAdd(String),
-    /// (etcd: RoleDelete)
+    /// Deletes a role and revokes it from all users. (etcd: RoleDelete)
     RoleDelete(String),
-    /// (etcd: RoleGrantPermission)
+    /// Grants a permission to a role. (etcd: RoleGrantPermission)
     RoleGrantPermission {
-        /// The role.
+        /// The role's name.
         role: String,
-        /// What it gets; the client may have left it out.
+        /// The permission to grant. It is `None` if the client omitted it, which is an error.
         permission: Option<Permission>,
     },
-    /// (etcd: RoleRevokePermission)
+    /// Revokes a permission from a role. (etcd: RoleRevokePermission)
     RoleRevokePermission {
-        /// The role.
+        /// The role's name.
         role: String,
-        /// As granted.
+        /// The permission's key, exactly as it was granted.
         key: Blob,
-        /// As granted.
+        /// The permission's range end, exactly as it was granted.
         range_end: Blob,
     },
-    /// (etcd: Authenticate) A member has compared the password and opens a session, on every member.
+    /// Opens a session on every member, after one member has verified the password. (etcd: Authenticate)
     OpenSession {
-        /// The user.
+        /// The user's name.
         name: String,
-        /// The revision at which the password was compared. The session is not opened if users or roles have changed
-        /// since.
+        /// The auth revision at which the password was verified. The session is not opened if users or roles have
+        /// changed since.
         revision: AuthRevision,
-        /// The part of the token that nobody can guess.
+        /// The random part of the session's token.
         secret: String,
     },
 }
 
 impl AuthCommand {
-    /// Sets the hash of the password that the client sent.
+    /// Sets the password hash of a `UserAdd` or `UserChangePassword` command. Other commands are left unchanged.
     pub fn set_password_hash(&mut self, hash: String) {
         if let Self::UserAdd { password, .. } | Self::UserChangePassword { password, .. } = self {
             *password = Some(hash);

@@ -1,4 +1,4 @@
-//! Immutable bytes, shared and never copied on their way through a member.
+//! Immutable, reference-counted bytes, which let keys and values pass through a member without being copied.
 
 use core::fmt;
 use core::ops::Deref;
@@ -12,37 +12,38 @@ use bytes::Bytes;
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Blob(pub Bytes);
 
-/// The buffer that is being decoded: a decoded [`Blob`] is a slice of it, not a copy.
+/// The bincode decoding context, which determines whether a decoded [`Blob`] shares the input buffer.
 ///
-/// A source from [`Source::copying`] makes decoded blobs own their bytes instead, for buffers that must not be kept.
-/// It also counts the depth of nested values, so that hostile bytes cannot exhaust the stack.
+/// With [`Source::sharing`], blobs are slices of the input. With [`Source::copying`], they own their bytes, which suits
+/// buffers that must not be kept alive. The context also tracks the nesting depth, so that malicious input cannot
+/// overflow the stack.
 #[derive(Clone, Debug)]
 pub struct Source {
     buffer: Option<Bytes>,
     depth: u32,
 }
 
-/// Values nested deeper than this are refused. (protobuf's own limit is 100, so no client's request reaches it)
+/// The maximum nesting depth of a decoded value. Protobuf's own limit is 100, so no client request reaches this one.
 pub const NESTING_MAX: u32 = 128;
 
 impl Source {
-    /// Decoded blobs are slices of `buffer` and keep it alive.
+    /// Creates a context in which decoded blobs are slices of `buffer` and keep it alive.
     #[must_use]
     pub fn sharing(buffer: Bytes) -> Self {
         Self { buffer: Some(buffer), depth: 0 }
     }
 
-    /// Decoded blobs own copies of their bytes.
+    /// Creates a context in which decoded blobs own copies of their bytes.
     #[must_use]
     pub fn copying() -> Self {
         Self { buffer: None, depth: 0 }
     }
 }
 
-/// Runs `decode` for a value that may contain others of its own type.
+/// Runs `decode` one nesting level deeper. Use it to decode recursive types.
 ///
 /// # Errors
-/// Those of `decode`; or the value is nested deeper than [`NESTING_MAX`].
+/// If `decode` fails, or if the nesting depth exceeds [`NESTING_MAX`].
 pub fn nested<T, D: Decoder<Context = Source>>(
     decoder: &mut D,
     decode: impl FnOnce(&mut D) -> Result<T, DecodeError>,
@@ -60,7 +61,7 @@ impl Blob {
     /// The empty blob.
     pub const EMPTY: Self = Self(Bytes::new());
 
-    /// A blob with a copy of `bytes`.
+    /// Creates a blob from a copy of `bytes`.
     #[must_use]
     pub fn copy(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))

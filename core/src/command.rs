@@ -1,4 +1,4 @@
-//! What a log entry does to the replicated state.
+//! The commands that log entries carry to the store, and their results.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,91 +13,96 @@ use crate::request::{
 };
 use crate::{FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Ttl};
 
-/// Who proposed a command. The store applies each origin at most once, however often the network delivers it.
+/// The unique ID of a proposal. The store applies each origin at most once, even if it is committed several times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Origin {
-    /// The member whose client asked.
+    /// The member that proposed the command.
     pub member: NodeId,
-    /// That member's boot ID: it is drawn at random whenever the process starts.
+    /// That member's boot ID, which is chosen at random each time its process starts.
     pub incarnation: Incarnation,
-    /// Unique within that boot, ascending from 1.
+    /// The proposal's sequence number within that boot, starting at 1.
     pub sequence: u64,
 }
 
 impl Origin {
-    /// Of the entry at `index` of a log that etcd wrote, before this cluster took it over.
+    /// Returns the origin for the entry at `index` of a log that etcd wrote before Quorate took over the cluster.
     ///
-    /// Such an entry was proposed once. It leaves the state hash alone: a member's state may contain it already when it
-    /// is taken over, while another member still has to apply it.
+    /// Such an entry was proposed only once, so it is not deduplicated. It does not change the state hash, because one
+    /// member's state may already include it at the takeover while another member still has to apply it.
     #[must_use]
     pub fn in_etcd(index: LogIndex) -> Self {
         Self { member: NodeId(0), incarnation: Incarnation(0), sequence: index.0 }
     }
 
-    /// Whether it is one of [`Origin::in_etcd`]. No member has ID 0.
+    /// Whether this origin was created by [`Origin::in_etcd`]. Such origins have member ID 0, which no real member has.
     #[must_use]
     pub fn is_in_etcd(self) -> bool {
         self.member == NodeId(0)
     }
 }
 
-/// What is encoded in [`crate::entry::Payload::Command`].
+/// A command with its origin and author. A [`Payload::Command`](crate::entry::Payload::Command) contains an encoded
+/// envelope.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct Envelope {
-    /// Who asked.
+    /// The ID of the proposal.
     pub origin: Origin,
     /// The command.
     pub command: Command,
-    /// On whose behalf: checked when the command is applied.
+    /// The identity whose permissions are checked when the command is applied.
     pub author: Author,
 }
 
-/// One change of the replicated state.
+/// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Command {
-    /// (etcd: Put)
+    /// Writes one key. (etcd: Put)
     Put(PutRequest),
-    /// (etcd: DeleteRange)
+    /// Deletes a range of keys. (etcd: DeleteRange)
     DeleteRange(DeleteRangeRequest),
-    /// (etcd: Txn) Only txns that may write; the rest are reads.
+    /// Executes a txn that may write. Read-only txns do not go through the log. (etcd: Txn)
     Txn(TxnRequest),
-    /// (etcd: Compact)
+    /// Discards old history. (etcd: Compact)
     Compact {
-        /// History below it goes; it stays readable itself.
+        /// History before this revision is discarded. The revision itself stays readable.
         revision: Revision,
     },
-    /// (etcd: LeaseGrant) The ID is chosen by the member that was asked; never 0.
+    /// Creates a lease. The ID is never 0: if the client leaves it open, the proposing member chooses one.
+    /// (etcd: LeaseGrant)
     LeaseGrant(Lease),
-    /// (etcd: LeaseRevoke)
+    /// Revokes a lease and deletes its keys. (etcd: LeaseRevoke)
     LeaseRevoke(LeaseId),
-    /// These leases have expired by the leader's clock. Each that had keys makes one revision; unknown IDs are skipped.
+    /// Revokes leases that have expired by the leader's clock. Each lease that has keys creates one revision. Unknown
+    /// IDs are skipped.
     LeaseExpire(Vec<LeaseId>),
-    /// The remaining TTLs by the leader's clock, which the next leader goes on with. `None` clears. Unknown IDs are
-    /// skipped. (etcd: LeaseCheckpoint)
+    /// Records the remaining TTLs of leases by the leader's clock, so that the next leader continues from them. `None`
+    /// clears a checkpoint. Unknown IDs are skipped. (etcd: LeaseCheckpoint)
     LeaseCheckpoint(Vec<(LeaseId, Option<Ttl>)>),
-    /// A member publishes its name and client URLs. (etcd: publish)
+    /// Sets a member's name and client URLs. (etcd: publish)
     Publish(Member),
-    /// Every member supports commands up to this feature level: they may be proposed from here on. Never lowered.
+    /// Raises the cluster's feature level once every member supports the new level. Commands up to that level may then
+    /// be proposed. The level is never lowered.
     RaiseFeatureLevel(FeatureLevel),
-    /// (etcd: Alarm, ACTIVATE) Raising it again changes nothing.
+    /// Raises an alarm. Raising an active alarm has no effect. (etcd: Alarm, ACTIVATE)
     RaiseAlarm(Alarm),
-    /// (etcd: Alarm, DEACTIVATE) Clearing CORRUPT leaves excluded members excluded: see `store/alarm.rs`.
+    /// Clears an alarm. Clearing CORRUPT does not readmit excluded members. (etcd: Alarm, DEACTIVATE)
     ClearAlarm(Alarm),
-    /// (etcd: Downgrade, ENABLE with the target version, CANCEL with none)
+    /// Starts a downgrade to the given version, or cancels the downgrade with `None`. (etcd: Downgrade)
     Downgrade(Option<String>),
-    /// A change of users, roles or permissions, or a session. (etcd: service Auth)
+    /// Changes users, roles or permissions, or opens a session. (etcd: service Auth)
     Auth(AuthCommand),
-    /// The membership changes.
+    /// Changes the membership. (etcd: service Cluster)
     Members(MemberChange),
 }
 
 impl Command {
-    /// The feature level that the cluster must have before this may be proposed.
+    /// Returns the feature level that the cluster must have before this command may be proposed.
     ///
-    /// The commands of the first build have level 0, which every cluster has from the start. A new kind of command, or
-    /// the use of a new field of an old one, gets a level of its own, which becomes [`crate::entry::FEATURE_LEVEL`].
+    /// The commands of the first build have level 0, which every cluster starts with. A new kind of command, or the use
+    /// of a new field in an existing command, needs a new level. That level then becomes
+    /// [`FEATURE_LEVEL`](crate::entry::FEATURE_LEVEL).
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
@@ -120,28 +125,30 @@ impl Command {
     }
 }
 
-/// The answer to a [`Command`].
+/// The result of a successful [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Outcome {
-    /// To `Put`.
+    /// The result of [`Command::Put`].
     Put(PutResult),
-    /// To `DeleteRange`.
+    /// The result of [`Command::DeleteRange`].
     DeleteRange(DeleteRangeResult),
-    /// To `Txn`.
+    /// The result of [`Command::Txn`].
     Txn(TxnResult),
-    /// To `Compact`: the store's revision.
+    /// The result of [`Command::Compact`]: the store's current revision.
     Compact(Revision),
-    /// To `LeaseGrant`: the lease as granted (its TTL may have been raised), and the store's revision.
+    /// The result of [`Command::LeaseGrant`]: the lease, whose TTL may have been raised to the minimum, and the store's
+    /// revision.
     LeaseGrant(Lease, Revision),
-    /// To `LeaseRevoke`: the store's revision after it.
+    /// The result of [`Command::LeaseRevoke`]: the store's revision after the lease's keys were deleted.
     LeaseRevoke(Revision),
-    /// To commands that members propose on their own, and to changes of users and roles.
+    /// The result of a command that returns no data: a change to users or roles, a downgrade, or a command that members
+    /// propose on their own.
     Done,
-    /// To `RaiseAlarm`: the alarm. To `ClearAlarm`: those that were cleared.
+    /// The alarm that [`Command::RaiseAlarm`] raised, or the alarms that [`Command::ClearAlarm`] cleared.
     Alarms(Vec<Alarm>),
-    /// To a session: the entry that opened it, which is part of its token.
+    /// The result of [`AuthCommand::OpenSession`]: the index of its entry, which is part of the token.
     SessionOpened(LogIndex),
-    /// To `Members`: all of them after it, by ID.
+    /// The result of [`Command::Members`]: all members after the change, ordered by ID.
     Members(Vec<Member>),
 }

@@ -1,4 +1,4 @@
-//! What consensus replicates and what a member must remember about it.
+//! Raft log entries, and the records that a member stores in its write-ahead log.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -9,46 +9,47 @@ use bincode::{Decode, Encode};
 use crate::blob::Source;
 use crate::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, LogIndex, NodeId, Term};
 
-/// One position of the replicated log. (Raft §5.3)
+/// One entry of the replicated log. (Raft §5.3)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct Entry {
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position.
+    /// The entry's position in the log.
     pub index: LogIndex,
-    /// What it means.
+    /// The entry's content.
     pub payload: Payload,
 }
 
-/// What an entry means.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Payload {
-    /// Nothing: a new leader's first entry. (Raft §8)
+    /// A no-op, which a new leader appends as its first entry. (Raft §8)
     Empty,
-    /// An encoded [`crate::command::Envelope`], opaque to consensus.
+    /// An encoded [`Envelope`](crate::command::Envelope). Raft does not interpret it.
     Command(Blob),
-    /// The cluster's configuration from this entry on. (Raft §6; takes effect when appended)
+    /// A new cluster configuration. It takes effect as soon as it is appended. (Raft §6)
     Config(Configuration),
 }
 
-/// The members, each with one incarnation of its disk. It is joint while `outgoing` is not empty. (Raft §6)
+/// A Raft configuration: the voters and learners, each with the [`Incarnation`] of its disk. It is a joint
+/// configuration while `outgoing` is not empty. (Raft §6)
 ///
-/// A voter is a member *with one incarnation of its disk*: an acknowledgement or vote from any other incarnation does
-/// not count. Readmitting a member that lost its disk is a configuration entry that replaces its incarnation.
+/// A voter is a member *with one specific incarnation*. Votes and acknowledgements from any other incarnation do not
+/// count. A member that lost its disk is readmitted by a configuration entry that replaces its incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Configuration {
-    /// The (incoming) voters.
+    /// The voters. In a joint configuration, these are the incoming voters.
     pub voters: BTreeMap<NodeId, Incarnation>,
-    /// The outgoing voters of a joint configuration; empty otherwise.
+    /// The outgoing voters of a joint configuration. Empty otherwise.
     pub outgoing: BTreeMap<NodeId, Incarnation>,
-    /// Members that receive the log and count for nothing.
+    /// The members that receive the log but do not count towards a quorum.
     pub learners: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Configuration {
-    /// All members with their incarnations: voters and learners. In a joint configuration some voters come twice.
+    /// Returns all voters and learners with their incarnations. In a joint configuration, a voter may appear twice.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
         let sets = [&self.voters, &self.outgoing, &self.learners];
         sets.into_iter().flatten().map(|(id, incarnation)| (*id, *incarnation))
@@ -56,7 +57,7 @@ impl Configuration {
 }
 
 impl fmt::Display for Entry {
-    /// One line, as in scenarios and logs: index, term, and the command or configuration.
+    /// Formats the index, term and payload on one line, for test scenarios and logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{} ", self.index, self.term)?;
         match &self.payload {
@@ -68,7 +69,7 @@ impl fmt::Display for Entry {
 }
 
 impl fmt::Display for Configuration {
-    /// `voters{1:i7 2:i8}`, and likewise `outgoing` and `learners` if there are any.
+    /// Formats the configuration as `voters{1:i7 2:i8}`, followed by `outgoing` and `learners` if they are not empty.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sets = [("voters", &self.voters), ("outgoing", &self.outgoing), ("learners", &self.learners)];
         for (name, set) in sets.into_iter().filter(|(name, set)| *name == "voters" || !set.is_empty()) {
@@ -82,101 +83,102 @@ impl fmt::Display for Configuration {
     }
 }
 
-/// What must survive a crash besides the log itself. (Raft figure 2, "persistent state")
+/// The Raft state that must survive a crash, in addition to the log. (Raft figure 2, "persistent state")
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HardState {
     /// The latest term this member has seen.
     pub term: Term,
-    /// The member it voted for in `term`, if any.
+    /// The candidate that this member voted for in `term`, if any.
     pub vote: Option<NodeId>,
-    /// A lower bound of the commit index. It only shortens a restart, so nothing waits until it is durable.
+    /// A lower bound on the commit index. It only speeds up a restart, so nothing waits for it to become durable.
     pub commit: LogIndex,
 }
 
-/// Whether a member votes and counts, or has yet to find out what its disk has lost. (Viewstamped Replication: normal
-/// and recovering) `raft/recovery.rs` has the transitions, and the proof that they are safe.
+/// Whether a member takes part in quorums, or must first recover from a possible loss of its disk. The states
+/// correspond to "normal" and "recovering" in Viewstamped Replication. `raft/recovery.rs` describes the transitions and
+/// why they are safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RecoveryState {
-    /// The member found no log. It does not know yet whether the cluster is new or its own disk was lost. It answers
-    /// nothing but [`crate::raft::Body::BootstrapQuery`] until every other initial member has told it.
+    /// The member found no log, and does not know yet whether the cluster is new or its own disk was lost. It answers
+    /// only [`BootstrapQuery`](crate::raft::Body::BootstrapQuery) messages until the other initial members' replies
+    /// settle that question.
     Bootstrapping,
-    /// The member has lost its log, or its log is damaged, or it has just been added. It follows the leader, but it
-    /// does not vote and does not count until a configuration that names its present incarnation is committed.
+    /// The member's log was lost or damaged, or the member has just been added. It follows the leader, but does not
+    /// vote or count towards a quorum until a configuration with its current incarnation is committed.
     Recovering,
-    /// The member remembers all that it has promised: it votes and counts.
+    /// The member's disk holds all its votes and acknowledged entries, so it votes and counts towards quorums.
     Normal,
 }
 
-/// Who this member is. The first record of every log.
+/// A member's identity. It is the first record of every write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Identity {
-    /// The cluster it belongs to; a peer of another cluster is refused.
+    /// The ID of the member's cluster. Peers from other clusters are rejected.
     pub cluster: ClusterId,
-    /// Its own ID.
+    /// The member's ID.
     pub member: NodeId,
-    /// The incarnation of its disk.
+    /// The incarnation of the member's disk.
     pub incarnation: Incarnation,
-    /// Whether it votes and counts.
+    /// Whether the member takes part in quorums.
     pub recovery_state: RecoveryState,
 }
 
-/// One durable fact; the write-ahead log is a sequence of these.
+/// One record of the write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Record {
-    /// Replaces the identity. The first record of a log, and again when the recovery state changes.
+    /// Sets the identity. It is the first record of a log, and is written again when the recovery state changes.
     Identity(Identity),
     /// Replaces the hard state.
     HardState(HardState),
-    /// Appends this entry; entries from its index on, if any, are void.
+    /// Appends an entry. Any existing entries at or after its index are discarded.
     Entry(Entry),
-    /// The log now starts after `index`, whose entry had `term`; `config` is the configuration at `index`. Entries up
-    /// to `index` are void, later ones stay.
+    /// Discards the entries up to and including `index`. Later entries are kept.
     Compact {
-        /// The last index that is gone.
+        /// The index of the last discarded entry.
         index: LogIndex,
-        /// Its term.
+        /// The term of the entry at `index`.
         term: Term,
         /// The configuration that is active at `index`.
         config: Configuration,
     },
-    /// A received snapshot is complete and durable in folder `generation`: the applied state is read from there from
-    /// now on, and the *whole* log is void; the next entry is `index + 1`.
+    /// Switches to a received snapshot, which is complete and durable in the directory `generation`. The *whole* log is
+    /// discarded, and the next entry has index `index + 1`.
     Snapshot {
-        /// The last index the snapshot contains.
+        /// The index of the last entry that the snapshot includes.
         index: LogIndex,
-        /// Its term.
+        /// The term of the entry at `index`.
         term: Term,
         /// The configuration that is active at `index`.
         config: Configuration,
-        /// The folder that holds the applied state.
+        /// The directory that holds the applied state from now on.
         generation: Generation,
     },
 }
 
-/// What a member finds in its log when it starts: all records, applied in order.
+/// The state that a member recovers at startup by replaying its write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Who it is.
+    /// The member's identity.
     pub identity: Identity,
-    /// Term, vote and a lower bound of the commit index.
+    /// The term, the vote and a lower bound on the commit index.
     pub hard_state: HardState,
-    /// The log starts after this index...
+    /// The index just before the first entry of the log.
     pub start_index: LogIndex,
-    /// ...whose entry had this term.
+    /// The term of the entry at `start_index`.
     pub start_term: Term,
-    /// The configuration at `start_index`; later ones are in `entries`.
+    /// The configuration at `start_index`. Later configurations are in `entries`.
     pub config: Configuration,
-    /// Entries `start_index + 1 ..`, without gaps.
+    /// The entries from `start_index + 1` onwards, without gaps.
     pub entries: Vec<Entry>,
-    /// The folder that holds the applied state.
+    /// The directory that holds the applied state.
     pub generation: Generation,
 }
 
-/// Where the log starts in a cluster that was restored from a snapshot file: the file's contents count as the first
-/// entry.
+/// The index and term at which the log starts in a cluster that was restored from a snapshot file. The file's contents
+/// count as the first entry.
 pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 
-/// The highest feature level that this build supports. A build that adds a kind of command or of message between members,
-/// or changes what one does, raises it by one; see [`crate::command::Command::level`].
+/// The highest feature level that this build supports. Increment it when you add a command or a peer message, or change
+/// the meaning of one. See [`Command::level`](crate::command::Command::level).
 pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(3);

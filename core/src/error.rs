@@ -1,187 +1,189 @@
-//! One variant is one etcd wire error: `Display` is etcd's text, since clients find errors by it.
+//! The errors that clients receive. Their `Display` texts match etcd's, because clients identify errors by their text.
 
 use bincode::{Decode, Encode};
 
 use crate::Revision;
 
-/// Why a request was refused or given up.
+/// The reason why a request failed. All variants except [`Error::FeatureLevelTooLow`] correspond to an etcd error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub enum Error {
-    /// A key is empty.
+    /// The request's key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// `ignore_*` of a key that does not exist, or a txn operation without a request.
+    /// A put with `ignore_value` or `ignore_lease` names a key that does not exist, or a txn operation contains no
+    /// request.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// A value beside `ignore_value`.
+    /// A put has both a value and `ignore_value`.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A lease beside `ignore_lease`.
+    /// A put has both a lease and `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// A txn list is longer than `--max-txn-ops`.
+    /// A txn has more compares or operations than `--max-txn-ops` allows.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
     /// A txn would write the same key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A sort order or target outside etcd's enums.
+    /// The sort order or sort target is not one of etcd's values.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// History that compaction has removed.
+    /// The requested revision has been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted {
-        /// The oldest revision still readable.
+        /// The oldest revision that can still be read.
         oldest: Revision,
     },
-    /// A revision the store has not reached.
+    /// The store has not reached the requested revision.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The quota is used up.
+    /// The storage quota is exceeded, or the NOSPACE alarm is active.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
-    /// No such lease.
+    /// The lease does not exist.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// The wanted lease ID is taken.
+    /// A lease with the requested ID already exists.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// A TTL above 9,000,000,000 s.
+    /// The requested TTL is above 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// The encoded request is larger than `--max-request-bytes`.
+    /// The request is larger than `--max-request-bytes`, or would make a user or role too large.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// More work is queued than this member may hold.
+    /// The member has reached a limit on queued work.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
-    /// There is no leader.
+    /// The member knows of no leader.
     #[error("etcdserver: no leader")]
     NoLeader,
     /// This member is not the leader.
     #[error("etcdserver: not leader")]
     NotLeader,
-    /// The leader changed while a read waited for it; the read was not answered.
+    /// The leader changed while a read was waiting, so the read was not served.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// The member is stopping.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// The outcome is unknown: it may still take effect.
+    /// The request timed out. Its outcome is unknown, and it may still take effect.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// The outcome is unknown; there was an election during the wait.
+    /// The request timed out, and there was an election while it waited. Its outcome is unknown.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFailed,
-    /// The outcome is unknown; the leader could not be reached during the wait.
+    /// The request timed out, and the leader was unreachable while it waited. Its outcome is unknown.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
-    /// This member has not applied what the answer needs.
+    /// The member did not apply the entries that the request depends on in time.
     #[error("etcdserver: request timed out, waiting for the applied index took too long")]
     TimeoutWaitApplied,
-    /// The CORRUPT alarm is on.
+    /// The CORRUPT alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// A learner does not serve this.
+    /// Learners do not serve this request.
     #[error("etcdserver: rpc not supported for learner")]
     NotSupportedForLearner,
-    /// No such member.
+    /// The member does not exist.
     #[error("etcdserver: member not found")]
     MemberNotFound,
-    /// A leadership transfer was asked for that cannot be.
+    /// The target of a leadership transfer is not eligible to lead.
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
     /// A leadership transfer did not finish in time.
     #[error("etcdserver: request timed out, leader transfer took too long")]
     TimeoutLeaderTransfer,
-    /// A downgrade's target is not a version.
+    /// The downgrade target is not a valid version.
     #[error("etcdserver: wrong downgrade target version format")]
     WrongDowngradeVersionFormat,
-    /// A downgrade's target is not the minor version before the cluster's.
+    /// The downgrade target is not the minor version just before the cluster's version.
     #[error("etcdserver: invalid downgrade target version")]
     InvalidDowngradeTargetVersion,
-    /// A downgrade is under way.
+    /// A downgrade is already in progress.
     #[error("etcdserver: cluster has a downgrade job in progress")]
     DowngradeInProcess,
-    /// A user without a name; or authentication is on, and the client is not authenticated.
+    /// The user name is empty, or authentication is enabled and the client is not authenticated.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
-    /// No such user.
+    /// The user does not exist.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// The user's name is taken.
+    /// A user with this name already exists.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// A role without a name.
+    /// The role name is empty.
     #[error("etcdserver: role name is empty")]
     RoleEmpty,
-    /// No such role.
+    /// The role does not exist.
     #[error("etcdserver: role name not found")]
     RoleNotFound,
-    /// The role's name is taken.
+    /// A role with this name already exists.
     #[error("etcdserver: role name already exists")]
     RoleExists,
-    /// A role to revoke that the user does not have.
+    /// The user does not have the role that the request revokes.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
-    /// A grant without a permission.
+    /// A grant request contains no permission.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
-    /// A permission to revoke that the role does not have.
+    /// The role does not have the permission that the request revokes.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// The user's roles do not allow it.
+    /// The user's roles do not allow the request.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// No such user, or another password.
+    /// The user does not exist, or the password is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
-    /// A password for a user that has none, or none for a user that needs one.
+    /// A password was given for a user that has none, or is missing for a user that needs one.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
-    /// Authentication is off.
+    /// Authentication is disabled.
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
-    /// A token that this member does not know, or that has expired.
+    /// The token is unknown to this member, or has expired.
     #[error("etcdserver: invalid auth token")]
     InvalidAuthToken,
-    /// It would lock everybody out, or it grants a permission on no keys.
+    /// The request would remove root access while authentication is enabled, or grants a permission on an empty range.
     #[error("etcdserver: invalid auth management")]
     InvalidAuthManagement,
     /// Users or roles have changed since the client was authenticated.
     #[error("etcdserver: revision of auth store is old")]
     AuthOldRevision,
-    /// Authentication is to be enabled without a user root.
+    /// Authentication cannot be enabled, because the `root` user does not exist.
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
-    /// Authentication is to be enabled, and user root has not the role root.
+    /// Authentication cannot be enabled, because the `root` user does not have the `root` role.
     #[error("etcdserver: root user does not have root role")]
     RootRoleNotExist,
-    /// A member with this ID exists.
+    /// A member with this ID already exists.
     #[error("etcdserver: member ID already exist")]
     MemberExists,
-    /// A peer URL is another member's.
+    /// Another member already uses one of the peer URLs.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlExists,
-    /// Too few voters have started for this change.
+    /// After the membership change, too few voters would have started to form a quorum.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
-    /// Invalid peer URLs.
+    /// The peer URLs are invalid.
     #[error("etcdserver: given member URLs are invalid")]
     BadMemberUrls,
-    /// Only a learner can be promoted.
+    /// The member to promote is not a learner.
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
-    /// A learner that lags cannot be promoted.
+    /// The learner to promote has not caught up with the leader.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// There are as many learners as `--max-learners` allows.
+    /// The cluster already has as many learners as `--max-learners` allows.
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
-    /// Too few voters are reachable for this change.
+    /// Too few voters are reachable for this membership change.
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
-    /// Not every member supports the command yet. (etcd has no such error: it checks the cluster's version beforehand)
+    /// Some members do not support the command yet. etcd has no such error, because it checks the cluster version
+    /// beforehand.
     #[error("etcdserver: not supported until all members of the cluster are upgraded")]
     FeatureLevelTooLow,
 }

@@ -1,4 +1,5 @@
-/// Counts that a rare branch was taken, see `reach.rs`. With a condition, counts only if that holds.
+/// Records that a rare branch was taken (see `reach.rs`). With a condition, it records a hit only if the condition is
+/// true.
 macro_rules! reach {
     ($mark:ident) => {
         $crate::reach::hit($crate::reach::Mark::$mark)
@@ -10,7 +11,7 @@ macro_rules! reach {
     };
 }
 
-/// Declares newtypes over the integers etcd's protobuf uses: `Display` is the number, order is numeric.
+/// Declares integer newtypes that are displayed and ordered as numbers.
 macro_rules! unit {
     ($($(#[$doc:meta])* $name:ident($int:ty))*) => {$(
         $(#[$doc])*
@@ -24,7 +25,7 @@ macro_rules! unit {
         }
 
         impl $name {
-            /// The value after this one. Panics at the integer's end, which no live system reaches.
+            /// Returns the next value. Panics on overflow, which a running system never reaches.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0.checked_add(1).expect("a counter that grows by one never reaches its end"))

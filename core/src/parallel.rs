@@ -1,14 +1,14 @@
-//! How a state machine without threads lets its driver use several.
+//! Lets the driver run independent jobs on several threads, which this crate cannot start itself.
 
 use alloc::vec::Vec;
 
 /// Runs jobs that do not depend on each other.
 pub trait Parallel {
-    /// The results of `job` for all `inputs`, in their order. Jobs may run at the same time.
+    /// Runs `job` on each input, possibly in parallel, and returns the results in input order.
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O>;
 }
 
-/// Runs one job after the other.
+/// Runs the jobs one after another on the calling thread.
 #[derive(Clone, Copy, Debug)]
 pub struct Sequential;
 

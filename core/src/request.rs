@@ -1,5 +1,5 @@
-//! Requests to the store and their answers. The types allow only well-formed ones: sentinels of the wire are decoded
-//! before.
+//! Requests to the store and their results. They mirror etcd's protobuf messages, but the server validates the messages
+//! and decodes most sentinel values (such as lease ID 0) before it builds these types.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use crate::blob::{Source, nested};
 use crate::{Blob, Incarnation, LeaseId, NodeId, Revision, Ttl};
 
-/// The keys of a request. (etcd: key and range_end)
+/// The keys that a request addresses. (etcd: key and range_end)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum KeyRange {
@@ -20,7 +20,7 @@ pub enum KeyRange {
     Bounded {
         /// The first key.
         start: Blob,
-        /// The first key no longer in the range.
+        /// The exclusive end of the range.
         end: Blob,
     },
     /// Every key `>= start`.
@@ -28,7 +28,7 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
-    /// The first key the range may contain.
+    /// Returns the inclusive start of the range.
     #[must_use]
     pub fn start(&self) -> &Blob {
         match self {
@@ -47,25 +47,25 @@ impl KeyRange {
     }
 }
 
-/// One key with its value and counters. (etcd: mvccpb.KeyValue)
+/// A key with its value and metadata. (etcd: mvccpb.KeyValue)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct KeyValue {
     /// The key.
     pub key: Blob,
-    /// Main revision of the put that created the current generation.
+    /// The revision at which the key was last created.
     pub create_revision: Revision,
-    /// Main revision of the last change.
+    /// The revision at which the key was last modified.
     pub mod_revision: Revision,
-    /// 1 on create, +1 per put, restarts after a delete.
+    /// The number of puts since the key was last created, starting at 1.
     pub version: i64,
     /// The value.
     pub value: Blob,
-    /// The lease the last put attached.
+    /// The lease that the key is attached to.
     pub lease: Option<LeaseId>,
 }
 
-/// What a range is sorted by. (etcd: SortTarget)
+/// The field by which a range is sorted. (etcd: SortTarget)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub enum SortTarget {
@@ -77,7 +77,7 @@ pub enum SortTarget {
     Value,
 }
 
-/// In which direction a range is sorted. (etcd: SortOrder)
+/// The direction in which a range is sorted. (etcd: SortOrder)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub enum SortOrder {
@@ -91,35 +91,35 @@ pub enum SortOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct RangeRequest {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// At most this many; 0 is all.
+    /// The maximum number of keys to return. 0 means no limit.
     pub limit: u64,
-    /// As of this revision; `None` is the newest. In a txn it may be negative: compacted if below the floor, else the
-    /// newest.
+    /// The revision to read at. `None` means the current revision. In a txn it may be negative, which also means the
+    /// current revision unless it is below the compacted revision.
     pub revision: Option<Revision>,
-    /// Sort direction.
+    /// The sort direction.
     pub sort_order: SortOrder,
-    /// Sort key.
+    /// The field to sort by.
     pub sort_target: SortTarget,
-    /// Answer from this member's state without asking a quorum.
+    /// Serve the read from this member's state without consulting a quorum. The result may be stale.
     pub serializable: bool,
-    /// Leave values empty.
+    /// Return keys without their values.
     pub keys_only: bool,
-    /// Return only the count.
+    /// Return only the number of keys.
     pub count_only: bool,
-    /// Inclusive bounds; 0 is off.
+    /// Omit keys with a lower mod revision. 0 disables the filter.
     pub min_mod_revision: Revision,
-    /// Inclusive bound; 0 is off.
+    /// Omit keys with a higher mod revision. 0 disables the filter.
     pub max_mod_revision: Revision,
-    /// Inclusive bound; 0 is off.
+    /// Omit keys with a lower create revision. 0 disables the filter.
     pub min_create_revision: Revision,
-    /// Inclusive bound; 0 is off.
+    /// Omit keys with a higher create revision. 0 disables the filter.
     pub max_create_revision: Revision,
 }
 
 impl RangeRequest {
-    /// A linearizable read of the newest state of `range`, no option set.
+    /// Creates a linearizable read of `range` at the current revision, with default options.
     #[must_use]
     pub fn new(range: KeyRange) -> Self {
         Self {
@@ -138,7 +138,7 @@ impl RangeRequest {
         }
     }
 
-    /// Whether a bound is on, so that keys may be left out for when they were created or changed.
+    /// Whether the request filters keys by create revision or mod revision.
     #[must_use]
     pub fn is_filtered(&self) -> bool {
         let bounds = [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision];
@@ -150,13 +150,13 @@ impl RangeRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct PutRequest {
-    /// The key; never empty.
+    /// The key. Never empty.
     pub key: Blob,
-    /// The value; empty with `ignore_value`.
+    /// The value. Empty if `ignore_value` is set.
     pub value: Blob,
-    /// The lease to attach; `None` detaches, unless `ignore_lease`.
+    /// The lease to attach the key to. `None` detaches the key from its lease, unless `ignore_lease` is set.
     pub lease: Option<LeaseId>,
-    /// Answer with the key's previous state.
+    /// Return the previous key-value pair.
     pub prev_kv: bool,
     /// Keep the current value.
     pub ignore_value: bool,
@@ -164,17 +164,17 @@ pub struct PutRequest {
     pub ignore_lease: bool,
 }
 
-/// Removes keys. (etcd: DeleteRangeRequest)
+/// Deletes a range of keys. (etcd: DeleteRangeRequest)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub struct DeleteRangeRequest {
-    /// Which keys.
+    /// The keys to delete.
     pub range: KeyRange,
-    /// Answer with the removed keys' state.
+    /// Return the deleted key-value pairs.
     pub prev_kv: bool,
 }
 
-/// How a compare relates the stored value to the given one.
+/// The operator of a compare. The stored value is its left operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub enum CompareResult {
@@ -182,11 +182,12 @@ pub enum CompareResult {
     Greater,
     Less,
     NotEqual,
-    /// A number outside etcd's enum: always true, as etcd has it.
+    /// A number outside etcd's enum. As in etcd, the comparison is always true.
     Unknown,
 }
 
-/// What is compared, and with what. A key that does not exist has 0 everywhere and fails every value compare.
+/// The field that a compare tests, and the operand to test it against. For a missing key, the numeric fields are 0 and
+/// every value compare fails.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
@@ -196,11 +197,11 @@ pub enum CompareTarget {
     Mod(Revision),
     Value(Blob),
     Lease(i64),
-    /// A number outside etcd's enum: compares as equal, as etcd has it.
+    /// A number outside etcd's enum. As in etcd, the operands compare as equal.
     Unknown,
 }
 
-/// One condition of a txn; over a range it must hold for every key. (etcd: Compare)
+/// One condition of a txn. It must hold for every key in its range. (etcd: Compare)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
@@ -221,7 +222,7 @@ pub enum RequestOp {
     Txn(TxnRequest),
 }
 
-/// If all compares hold then `success` else `failure`. (etcd: TxnRequest)
+/// A transaction. It executes `success` if all compares hold, and `failure` otherwise. (etcd: TxnRequest)
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode)]
 #[allow(missing_docs)]
 pub struct TxnRequest {
@@ -231,7 +232,7 @@ pub struct TxnRequest {
 }
 
 impl TxnRequest {
-    /// Whether it has no compare and no operation, except nested txns without any.
+    /// Whether the txn contains no compares and no operations other than nested txns that are also void.
     #[must_use]
     pub fn is_void(&self) -> bool {
         let is_void = |op: &RequestOp| matches!(op, RequestOp::Txn(inner) if inner.is_void());
@@ -247,20 +248,20 @@ impl Decode<Source> for TxnRequest {
 
 bincode::impl_borrow_decode_with_context!(TxnRequest, Source);
 
-/// Answer to a range. `revision` is the store's at execution, also for reads of the past.
+/// The result of a range. `revision` is the store's current revision, even for a read at a past revision.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
 pub struct RangeResult {
     pub revision: Revision,
     pub kvs: Vec<KeyValue>,
-    /// Keys were left out because of `limit`.
+    /// Whether keys were omitted because of `limit`.
     pub more: bool,
-    /// Keys in the range at that revision, whatever the limit and the filters.
+    /// The number of keys in the range at the requested revision, ignoring the limit and the filters.
     pub count: i64,
 }
 
-/// Answer to a put.
+/// The result of a put.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
@@ -269,7 +270,7 @@ pub struct PutResult {
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Answer to a delete.
+/// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
@@ -279,7 +280,7 @@ pub struct DeleteRangeResult {
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// One executed operation of a txn, in order of execution.
+/// The result of one operation of a txn. (etcd: ResponseOp)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 #[allow(missing_docs)]
@@ -287,11 +288,11 @@ pub enum ResponseOp {
     Range(RangeResult),
     Put(PutResult),
     DeleteRange(DeleteRangeResult),
-    /// Its `revision` is not sent: etcd leaves a nested txn's header empty.
+    /// The result of a nested txn. Its `revision` is not sent, because etcd leaves a nested txn's header empty.
     Txn(TxnResult),
 }
 
-/// Answer to a txn.
+/// The result of a txn. `responses` is in execution order.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 #[allow(missing_docs)]
 pub struct TxnResult {
@@ -310,47 +311,48 @@ impl Decode<Source> for TxnResult {
 
 bincode::impl_borrow_decode_with_context!(TxnResult, Source);
 
-/// A member as clients see it. (etcd: Member)
+/// A cluster member as reported to clients. (etcd: Member)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub struct Member {
     pub id: NodeId,
-    /// Empty until the member has started and published itself.
+    /// The member's name. Empty until the member has started and published it.
     pub name: alloc::string::String,
     pub peer_urls: Vec<alloc::string::String>,
     pub client_urls: Vec<alloc::string::String>,
     pub is_learner: bool,
 }
 
-/// Kinds of alarms. (etcd: AlarmType)
+/// The kind of an alarm. (etcd: AlarmType)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum AlarmKind {
-    /// The quota is used up: no member takes writes that need space. What each kind does is in `store/alarm.rs`.
+    /// A member has exceeded its quota. All members reject puts, txns that contain a put, and lease grants.
     NoSpace,
-    /// Members' states differ and no majority agrees: no member changes keys or leases any more.
+    /// Members' states differ and no majority agrees. All members reject changes to keys and leases.
     Corrupt,
-    /// The state of this incarnation of the member differs from the majority's, or is damaged: the member does not
-    /// serve until it has been rebuilt, with a new incarnation. The others go on. Clients see it as CORRUPT.
+    /// The state of this incarnation of the member is damaged or differs from the majority's. The member serves no
+    /// clients until it has been rebuilt with a new incarnation, while the other members continue. Clients see this
+    /// alarm as CORRUPT.
     Excluded(Incarnation),
 }
 
-/// Something is wrong with a member. (etcd: AlarmMember)
+/// An alarm, and the member that it concerns. (etcd: AlarmMember)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[allow(missing_docs)]
 pub struct Alarm {
     pub kind: AlarmKind,
-    /// The member that is concerned; 0 if none in particular.
+    /// The affected member, or 0 if the alarm concerns no particular member.
     pub member: NodeId,
 }
 
 impl Alarm {
-    /// The alarm that excludes this incarnation of a member.
+    /// Returns the alarm that excludes this incarnation of a member.
     #[must_use]
     pub fn excluding(member: NodeId, incarnation: Incarnation) -> Self {
         Self { kind: AlarmKind::Excluded(incarnation), member }
     }
 
-    /// The member and its incarnation that this alarm excludes, if it is of that kind.
+    /// Returns the member and incarnation that this alarm excludes, or `None` for other kinds of alarm.
     #[must_use]
     pub fn excluded(self) -> Option<(NodeId, Incarnation)> {
         match self.kind {
@@ -360,45 +362,46 @@ impl Alarm {
     }
 }
 
-/// A change of the membership. With `strict` it is refused if too few voters have started. (etcd: service Cluster)
+/// A change to the membership. (etcd: service Cluster)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum MemberChange {
-    /// Adds records for those of the cluster's initial members that have none. A leader proposes it on its own.
+    /// Creates the records of the initial members that do not have one yet. The leader proposes this on its own.
     Bootstrap(Vec<Member>),
-    /// (etcd: MemberAdd) Name and client URLs are empty until it publishes them.
+    /// Adds a member. Its name and client URLs are empty until it publishes them. (etcd: MemberAdd)
     Add {
         /// The new member.
         member: Member,
-        /// The limit of learners. (etcd: --max-learners)
+        /// The maximum number of learners. (etcd: --max-learners)
         learners_max: u32,
-        /// Refuse it if too few voters have started. (etcd: --strict-reconfig-check)
+        /// Reject the change if too few voters have started. (etcd: --strict-reconfig-check)
         strict: bool,
     },
-    /// (etcd: MemberRemove)
+    /// Removes a member. (etcd: MemberRemove)
     Remove {
-        /// The member.
+        /// The member to remove.
         id: NodeId,
-        /// Refuse it if too few voters have started. (etcd: --strict-reconfig-check)
+        /// Reject the change if too few voters have started. (etcd: --strict-reconfig-check)
         strict: bool,
     },
-    /// (etcd: MemberUpdate)
+    /// Replaces a member's peer URLs. (etcd: MemberUpdate)
     Update {
-        /// The member.
+        /// The member to update.
         id: NodeId,
-        /// Its new peer URLs.
+        /// The new peer URLs.
         peer_urls: Vec<alloc::string::String>,
     },
-    /// (etcd: MemberPromote) That the learner is in sync was checked by the leader before this was proposed.
+    /// Promotes a learner to a voter. The leader checks that the learner has caught up before it proposes this.
+    /// (etcd: MemberPromote)
     Promote {
-        /// The member.
+        /// The learner to promote.
         id: NodeId,
-        /// Refuse it if too few voters have started. (etcd: --strict-reconfig-check)
+        /// Reject the change if too few voters have started. (etcd: --strict-reconfig-check)
         strict: bool,
     },
 }
 
 impl MemberChange {
-    /// Whether it is refused if too few voters have started.
+    /// Whether the change is rejected if too few voters have started.
     #[must_use]
     pub fn is_strict(&self) -> bool {
         match self {
@@ -408,7 +411,7 @@ impl MemberChange {
     }
 }
 
-/// A lease as asked for or as answered: ID and time to live.
+/// A lease's ID and TTL, as requested or as granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs)]
 pub struct Lease {

@@ -1,17 +1,19 @@
-//! The frozen generator: a new algorithm would void every stored seed.
+//! A deterministic random number generator. Its algorithm must never change, because every stored seed depends on it.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): one 64-bit state, full period, good enough to draw timeouts and schedules.
+/// SplitMix64 (Steele, Lea, Flood 2014). It has 64 bits of state and a full period, which is good enough for timeouts
+/// and schedules. It is not cryptographically secure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator that `seed` determines.
+    /// Creates a generator whose output is determined by `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A generator for `purpose`, independent of this one's further draws and of other purposes'.
+    /// Derives a generator for `purpose`. It is independent of this generator's later output and of the generators for
+    /// other purposes.
     #[must_use]
     pub fn split(&self, purpose: u64) -> Self {
         let mut child = Self(self.0 ^ purpose.wrapping_mul(0xA076_1D64_78BD_642F));
@@ -19,7 +21,7 @@ impl Rng {
         child
     }
 
-    /// The next 64 uniform bits.
+    /// Returns 64 uniformly distributed bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -28,7 +30,8 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A uniform number in `0..bound` by Lemire's multiplication; the bias is below 2^-32 for the bounds used here.
+    /// Returns a uniformly distributed number in `0..bound`, using Lemire's multiplication method. The bias is below
+    /// 2^-32 for the bounds used here.
     ///
     /// # Panics
     /// If `bound` is 0.
@@ -37,7 +40,7 @@ impl Rng {
         u64::try_from((u128::from(self.next_u64()) * u128::from(bound)) >> 64).expect("the product's top half fits")
     }
 
-    /// True with probability `numerator / denominator`.
+    /// Returns `true` with probability `numerator / denominator`.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }

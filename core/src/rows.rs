@@ -1,4 +1,5 @@
-//! The narrow traits through which the replicated state reads what it does not hold in memory.
+//! The interface between the store and its backend, an ordered key-value storage engine. A *row* is one key-value pair
+//! in the backend. The store reads through [`Rows`], and returns [`RowWrite`]s for the driver to commit.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -6,16 +7,18 @@ use core::ops::ControlFlow;
 use crate::Blob;
 use crate::tree::{Key, Tree};
 
-/// A consistent, read-only snapshot of a member's applied rows. Infallible: a driver that cannot read stops the member.
+/// A consistent, read-only snapshot of a member's backend. Reads cannot fail: the driver must stop the member on a read
+/// error.
 pub trait Rows {
-    /// The value stored under `key`.
+    /// Returns the value that is stored under `key`.
     fn get(&self, key: &[u8]) -> Option<Blob>;
 
-    /// Calls `visit` with every row in `from..to` in ascending bytewise key order until it breaks. `from <= to`.
+    /// Calls `visit` for each row in `from..to`, in ascending byte order of the keys, until `visit` returns `Break`.
+    /// Requires `from <= to`.
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>);
 
-    /// Keys between `from` and `to`, in ascending order, that divide the rows there into parts of about the same size: to
-    /// be read at the same time. None if there are few rows, or if it is not known.
+    /// Returns ascending keys that split `from..to` into parts of roughly equal size, which can be read in parallel.
+    /// Returns no keys if there are few rows or their distribution is unknown.
     fn divide(&self, _from: &[u8], _to: &[u8]) -> Vec<Blob> {
         Vec::new()
     }
@@ -33,29 +36,29 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
 }
 
-/// One change of a row: a value to store, or `None` to remove it.
+/// A write or deletion of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowWrite {
     /// The row's key, at most [`ROW_KEY_BYTES_MAX`] bytes.
     pub key: Blob,
-    /// The new value; `None` removes the row.
+    /// The new value, or `None` to delete the row.
     pub value: Option<Blob>,
 }
 
-/// The longest row key: fjall stores lengths of keys in 16 bits.
+/// The maximum length of a row key. The storage engine, fjall, stores key lengths in 16 bits.
 pub const ROW_KEY_BYTES_MAX: usize = 65_535;
 
-/// Rows in memory: for tests and simulation. Cloning is O(1), and a clone is a snapshot.
+/// An in-memory backend for tests and simulation. Cloning is O(1), and a clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct MemRows {
     rows: Tree<Blob>,
 }
 
 impl MemRows {
-    /// Carries out `writes` in order.
+    /// Applies `writes` in order.
     ///
     /// # Panics
-    /// If a key is longer than [`ROW_KEY_BYTES_MAX`]: a real backend could not store it.
+    /// If a key is longer than [`ROW_KEY_BYTES_MAX`], because a real backend could not store it.
     pub fn write(&mut self, writes: &[RowWrite]) {
         for RowWrite { key, value } in writes {
             assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
@@ -66,7 +69,7 @@ impl MemRows {
         }
     }
 
-    /// All rows in ascending order of their keys.
+    /// Returns all rows in ascending key order.
     pub fn iter(&self) -> impl Iterator<Item = (Blob, &Blob)> {
         self.rows.range(&[], None).map(|(key, value)| (key.to_blob(), value))
     }

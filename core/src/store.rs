@@ -1,12 +1,25 @@
-//! The replicated state: keys with their history, leases, members, users, alarms. Members that have applied the same
-//! entries have the same state.
+//! The replicated state machine: keys with their history, leases, members, users and alarms. Members that have applied
+//! the same log entries have the same state.
 //!
-//! [`Store::apply`] turns committed entries into a [`Batch`]: the rows to write, the answers, the events. The driver
-//! commits the rows atomically and then publishes [`Store::view`]; readers never see a state in between.
+//! [`Store::apply`] turns committed entries into a [`Batch`], which contains the rows to write, the results for clients
+//! and the events for watchers. The driver commits the rows atomically and then publishes [`Store::view`], so readers
+//! never see a partly applied batch.
 //!
-//! Memory holds the keys with their counters and revisions (`store::index`), leases and members, all in persistent
-//! trees, so taking a [`View`] is O(1) and a view never changes. Values are only in the backend's rows (`store::rows`).
-//! A put reads no rows and writes two: its record, by revision, and its value, by key.
+//! Memory holds the key index (`store::index`), the leases and the members. They are copy-on-write structures, so
+//! taking a [`View`] is O(1) and a view never changes. Values are not held in memory but read from the backend
+//! (`store::rows`). A plain put reads no rows and writes two: a record, ordered by revision, and the value, ordered by
+//! key.
+//!
+//! # Terms
+//!
+//! - The *backend* is the ordered key-value storage engine that the driver provides through [`Rows`]. A *row* is one
+//!   key-value pair in the backend.
+//! - A *change* is a put or delete of one key. As in etcd, it is identified by a *main* revision and a *sub* revision,
+//!   which is its position within the main revision.
+//! - A *record* is the row that describes a change, without the value. A *tombstone* is the record of a delete.
+//! - The *floor* is the compacted revision: the oldest revision that can still be read.
+//! - The *state hash* is a running hash over the effects of all applied entries. Members compare it to detect a
+//!   diverged state.
 
 mod alarm;
 mod apply;
@@ -53,130 +66,132 @@ use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision
 pub use export::Change;
 pub use import::{History, Import, ImportError, Imported, import, import_member};
 
-/// What applying a batch of entries did, for the other state machines of the member.
+/// The effects of a batch of entries that the [`Replica`](crate::replica::Replica) needs to know about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The last applied index.
+    /// The index of the last applied entry.
     pub index: LogIndex,
-    /// Its term.
+    /// The term of the last applied entry.
     pub term: Term,
-    /// The store's revision after it.
+    /// The store's revision after the batch.
     pub revision: Revision,
-    /// The compaction floor after it; -1 before the first compaction.
+    /// The compacted revision after the batch, or -1 before the first compaction.
     pub compacted: Revision,
-    /// The running state hash after every entry of this batch.
+    /// The state hash after each entry of the batch.
     pub hashes: Vec<(LogIndex, u64)>,
-    /// The running state hash after `index`.
+    /// The state hash after the last applied entry.
     pub hash: u64,
-    /// Answers to this member's own proposals, in order. A duplicate delivery has none.
+    /// The results of this member's own proposals, in log order. A duplicate of an applied proposal has no result.
     pub results: Vec<(Origin, Result<Outcome, Error>)>,
-    /// What happened to leases, in order.
+    /// The changes to leases, in log order.
     pub leases: Vec<LeaseChange>,
-    /// How many of the revoked leases had expired.
+    /// The number of leases that were revoked because they expired.
     pub leases_expired: u64,
-    /// The alarms that are on, if that has changed.
+    /// All active alarms, if the batch raised or cleared an alarm.
     pub alarms: Option<Vec<Alarm>>,
-    /// The members after it, if it changed them.
+    /// The membership after the batch, if the batch changed it.
     pub members: Option<Arc<Members>>,
-    /// The cluster's feature level after it.
+    /// The cluster's feature level after the batch.
     pub level: FeatureLevel,
 }
 
-/// State hashes are compared between members at multiples of this many entries.
+/// Members compare their state hashes at log indexes that are multiples of this number.
 pub const HASH_INTERVAL: u64 = 128;
 
-/// What an entry did to a lease.
+/// A change that an applied entry made to a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// It exists from now on.
+    /// The lease was granted.
     Granted(Lease),
-    /// It was revoked, or has expired.
+    /// The lease was revoked or has expired.
     Revoked(LeaseId),
-    /// Its remaining TTL was checkpointed. `None`: it was renewed, and its full TTL counts again.
+    /// The lease's remaining TTL was checkpointed. `None` means that a renewal cleared the checkpoint, so the full TTL
+    /// applies again.
     Checkpointed(LeaseId, Option<Ttl>),
-    /// Its expiry was refused, since the CORRUPT alarm is on: it still exists.
+    /// The lease has expired but still exists, because the CORRUPT alarm blocked its revocation.
     ExpiryRefused(LeaseId),
 }
 
-/// What an entry did to the sessions of users. Sessions are not part of the replicated state: each member keeps them in
-/// memory.
+/// A change that an applied entry made to the login sessions. Sessions are not part of the replicated state: each
+/// member keeps them in memory, in [`Sessions`](crate::auth::Sessions).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionChange {
-    /// A session begins.
+    /// A session was opened.
     Opened {
-        /// The entry that opened it.
+        /// The index of the entry that opened the session.
         index: LogIndex,
-        /// The part of its token that nobody can guess.
+        /// The random part of the session's token.
         secret: alloc::string::String,
-        /// Whose it is.
+        /// The name of the session's user.
         user: alloc::string::String,
     },
-    /// Every session of this user ends.
+    /// All sessions of this user were closed.
     AllOfUserClosed(alloc::string::String),
-    /// Every session ends.
+    /// All sessions were closed.
     AllClosed,
 }
 
-/// A lease as the store keeps it.
+/// A lease with its checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// Its ID and granted TTL.
+    /// The lease's ID and granted TTL.
     pub lease: Lease,
-    /// The remaining TTL by the last checkpoint, unless it was renewed since.
+    /// The remaining TTL at the last checkpoint. `None` if there has been no checkpoint since the lease was granted or
+    /// renewed.
     pub remaining: Option<Ttl>,
 }
 
-/// One change of one key, as watchers see it.
+/// A put or delete of one key, as reported to watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// A put's new state; for a delete only `key` and `mod_revision` are set, the rest is 0 or empty. (etcd)
+    /// The key-value pair after a put. For a delete, only `key` and `mod_revision` are set, as in etcd.
     pub kv: KeyValue,
-    /// Whether the key was removed.
+    /// Whether the event is a delete.
     pub deleted: bool,
-    /// Position within its revision.
+    /// The sub revision: the event's position within its main revision.
     pub sub: u32,
-    /// The key's revision (main, sub) before this change, if it existed: where its previous state is found.
+    /// The main and sub revision of the key's previous value, if the key existed. [`View::previous`] reads that value.
     pub previous: Option<(Revision, u32)>,
-    /// Bytes of its value there; 0 if it did not exist.
+    /// The size of the previous value in bytes, or 0 if the key did not exist.
     pub previous_bytes: u32,
 }
 
-/// All changes of one revision, in order of `sub`; never empty.
+/// The events of one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionEvents {
     /// The main revision.
     pub revision: Revision,
-    /// Its changes.
+    /// The events, ordered by sub revision. Never empty.
     pub events: Vec<Event>,
 }
 
-/// The outcome of [`Store::apply`].
+/// The result of [`Store::apply`]. The driver passes each field to the component that needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// For `Replica`.
+    /// The summary for the [`Replica`](crate::replica::Replica).
     pub applied: Applied,
-    /// For `WatchHub`, ascending.
+    /// The events for the [`WatchHub`](crate::watch::WatchHub), in revision order.
     pub events: Vec<RevisionEvents>,
-    /// For the backend, to be committed atomically, later writes of the same row winning.
+    /// The writes to commit atomically to the backend. If a row is written more than once, the last write wins.
     pub writes: Vec<RowWrite>,
-    /// For [`crate::auth::Sessions`], in order.
+    /// The changes for [`Sessions`](crate::auth::Sessions), in log order.
     pub sessions: Vec<SessionChange>,
-    /// The next entry raises the feature level above what this build supports. That entry and all after it were not
-    /// applied, and the member has to stop.
+    /// Set if an entry raises the feature level above the level that this build supports. That entry and all later ones
+    /// were not applied, and the member must stop.
     pub too_new: Option<TooNew>,
 }
 
-/// One slice of physical compaction: it removes rows that no readable revision needs any more.
+/// One step of physical compaction, which deletes the rows that no readable revision needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompactionSlice {
-    /// Rows to remove.
+    /// The writes to commit to the backend. They delete rows and record the progress of the compaction.
     pub writes: Vec<RowWrite>,
-    /// Nothing is left to remove below the current floor.
+    /// Whether physical compaction has caught up with the compacted revision.
     pub finished: bool,
 }
 
-/// The cluster has been upgraded to a feature level that this build does not support: it cannot read the cluster's
-/// entries.
+/// The cluster has been upgraded to a feature level that this build does not support, so this build cannot apply the
+/// cluster's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster's feature level is {level}, and this version supports levels up to {supported}: start this member \
@@ -185,31 +200,31 @@ pub struct CompactionSlice {
 pub struct TooNew {
     /// The cluster's feature level.
     pub level: FeatureLevel,
-    /// The highest one that this build supports.
+    /// The highest feature level that this build supports.
     pub supported: FeatureLevel,
 }
 
-/// Why a backend's rows cannot be read as a store.
+/// The reason why a store cannot be loaded from a backend.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// The cluster's feature level is above what this build supports. Nothing is wrong with the rows.
+    /// The cluster's feature level is higher than this build supports. The rows are intact.
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// A row is missing, malformed or contradicts another.
+    /// A row is missing, is malformed or contradicts another row.
     #[error("the applied state is damaged: {0}")]
     Damaged(alloc::string::String),
 }
 
-/// The replicated state of one member.
+/// One member's copy of the replicated state. It applies committed entries and produces a [`View`] for readers.
 #[derive(Debug)]
 pub struct Store {
-    /// This member: only the answers to its own proposals are kept.
+    /// This member's ID. The store returns results only for this member's proposals.
     member: NodeId,
-    /// The boot ID of the running process, if only its proposals are answered.
+    /// The boot ID of the running process, if results are limited to its proposals. See [`Store::answer_only`].
     boot_id: Option<Incarnation>,
     /// The state that readers see once it is published.
     view: View,
-    /// The last applied entry.
+    /// The index and term of the last applied entry.
     applied: (LogIndex, Term),
     /// The running state hash.
     hash: u64,
@@ -220,7 +235,7 @@ pub struct Store {
     compaction: compact::Progress,
 }
 
-/// The published state at one revision: cheap to clone, answers reads on any thread.
+/// An immutable snapshot of the store at one revision. It is cheap to clone and serves reads on any thread.
 #[derive(Clone, Debug)]
 pub struct View {
     index: index::Index,
@@ -230,41 +245,41 @@ pub struct View {
     auth: Arc<Auth>,
     members: Arc<Members>,
     revision: Revision,
-    /// -1 <= floor <= revision; -1 before the first compaction.
+    /// The compacted revision, or -1 before the first compaction. Never above `revision`.
     floor: Revision,
     logical_bytes: u64,
     feature_level: FeatureLevel,
 }
 
-/// The state a delete leaves.
+/// Returns the key-value pair that represents a delete of `key` at revision `main`.
 fn tombstone(key: Blob, main: Revision) -> KeyValue {
     let (create_revision, version) = (Revision(0), 0);
     KeyValue { key, create_revision, mod_revision: main, version, value: Blob::EMPTY, lease: None }
 }
 
-/// The last applied index of a backend; 0 if it is empty. Reads a single row.
+/// Returns the index of the last entry that was applied to a backend, or 0 if the backend is empty. Reads a single row.
 ///
 /// # Panics
-/// If the row that says so is damaged.
+/// If the row that holds the applied index is damaged.
 #[must_use]
 pub fn applied_index(rows: &dyn Rows) -> LogIndex {
     load::applied_index(rows)
 }
 
 impl Store {
-    /// The store in `rows`; the empty store if there are none. `member` is this member.
+    /// Loads the store from `rows`. An empty backend gives an empty store. `member` is this member's ID.
     ///
     /// # Errors
-    /// If the rows are not those of a store.
+    /// [`LoadError`] if the rows are damaged or need a higher feature level than this build supports.
     pub fn load(member: NodeId, rows: &(dyn Rows + Sync)) -> Result<Self, LoadError> {
         Self::load_as(member, FEATURE_LEVEL, rows, &Sequential)
     }
 
-    /// Like [`Store::load`], for a build that supports feature levels up to `supported`. Most of the work is done by
-    /// `parallel`.
+    /// Loads the store from `rows` for a build that supports feature levels up to `supported`. Most of the work runs as
+    /// jobs on `parallel`. [`Store::load`] is the single-threaded form.
     ///
     /// # Errors
-    /// As [`Store::load`].
+    /// [`LoadError`] if the rows are damaged or need a feature level above `supported`.
     pub fn load_as(
         member: NodeId,
         supported: FeatureLevel,
@@ -300,80 +315,84 @@ impl Store {
         }
     }
 
-    /// Answers only the proposals of the process with this boot ID, instead of all proposals of this member.
+    /// Limits results to the proposals of the process with this boot ID. By default, the store returns results for all
+    /// of this member's proposals.
     ///
-    /// No client waits for a proposal of an earlier process, and its reply can be far larger than the command: a txn of
-    /// 2 kB can read the whole store 127 times. If such a reply exhausts the memory of the member that was asked, the
-    /// member must still be able to replay the entry at its next start.
+    /// No client waits for a proposal of an earlier process, and a reply can be far larger than its command: a txn of 2
+    /// kB can read the whole store 127 times. If such a reply exhausts the member's memory, the member must still be
+    /// able to replay the entry when it restarts.
     pub fn answer_only(&mut self, boot_id: Incarnation) {
         self.boot_id = Some(boot_id);
     }
 
-    /// Whether a client may be waiting here for the reply to this proposal.
+    /// Whether a client of this process may be waiting for the result of this proposal.
     fn answers(&self, origin: Origin) -> bool {
         let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.incarnation);
         let is_own = origin.member == self.member && !origin.is_in_etcd();
         is_own && is_this_process
     }
 
-    /// Applies `entries` in order, up to one that this build does not support ([`Batch::too_new`]). `rows` is the
-    /// backend as of the last batch.
+    /// Applies committed `entries` in order. Stops before an entry that this build does not support (see
+    /// [`Batch::too_new`]). `rows` must include the writes of all earlier batches.
     ///
     /// # Panics
-    /// If the entries do not continue the applied index, or one of them cannot be decoded.
+    /// If the entries do not directly follow the applied index, or if an entry cannot be decoded.
     pub fn apply(&mut self, entries: &[Entry], rows: &dyn Rows) -> Batch {
         apply::apply(self, entries, rows)
     }
 
-    /// The state to publish once the last batch's rows are committed.
+    /// Returns a snapshot of the current state in O(1). Publish it to readers only after the writes of the last batch
+    /// are committed.
     #[must_use]
     pub fn view(&self) -> View {
         self.view.clone()
     }
 
-    /// The last applied index and its term; 0 in an empty store.
+    /// Returns the index and term of the last applied entry. Both are 0 in an empty store.
     #[must_use]
     pub fn applied(&self) -> (LogIndex, Term) {
         self.applied
     }
 
-    /// The running state hash.
+    /// Returns the state hash: a running hash over the effects of all applied entries.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// All leases, by ID.
+    /// Returns all leases, ordered by ID.
     #[must_use]
     pub fn leases(&self) -> Vec<LeaseRecord> {
         self.view.leases.iter().cloned().collect()
     }
 
-    /// The members.
+    /// Returns the cluster's membership.
     #[must_use]
     pub fn members(&self) -> Arc<Members> {
         Arc::clone(&self.view.members)
     }
 
-    /// The cluster's feature level: see [`View::feature_level`].
+    /// Returns the cluster's feature level. See [`View::feature_level`].
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.view.feature_level
     }
 
-    /// The next slice of physical compaction, for at most `keys` records. It changes nothing in the replicated state,
-    /// so members need not be equally far. `pin` is the oldest revision that is still being read: its rows stay, and
-    /// compaction is not finished as long as it holds any back. `rows` is the backend as of the last batch and slice.
+    /// Runs the next step of physical compaction, visiting at most `keys` records. This does not change the replicated
+    /// state, so each member compacts at its own pace.
+    ///
+    /// `pin` is the oldest revision that is still being read. Its rows are kept, and compaction does not finish while
+    /// `pin` is below the compacted revision. `rows` must include the writes of all earlier batches and slices.
     pub fn compact_slice(&mut self, rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
         compact::slice(self, rows, keys, pin)
     }
 
-    /// Updates [`View::logical_bytes`] after changes of keys or leases.
+    /// Updates [`View::logical_bytes`] after keys or leases have changed.
     fn update_logical_bytes(&mut self) {
         self.view.logical_bytes = self.logical_size.kept() + self.view.leases.bytes();
     }
 
-    /// Asserts what holds after every batch, in O(1).
+    /// Asserts, in O(1), the invariants that hold after every batch.
     fn check(&self) {
         let View { revision, floor, .. } = self.view;
         assert!(revision.0 >= 1, "revision {revision} is before the empty store's");
@@ -381,17 +400,18 @@ impl Store {
         assert!(self.applied.0.0 > 0 || revision.0 == 1, "revision {revision} without an applied entry");
     }
 
-    /// Whether both take the same proposals for applied. For checkers.
+    /// Whether both stores have the same deduplication state, that is, consider the same proposals applied. Used by
+    /// tests and the simulator.
     #[must_use]
     pub fn knows_same_proposals(&self, other: &Self) -> bool {
         self.dedup == other.dedup
     }
 
-    /// Asserts that memory and `rows` (the backend as of the last batch and slice) agree, down to the digest of every
-    /// kept value. Reads every row.
+    /// Asserts that the state in memory matches `rows`, including the digest of every retained value. `rows` must
+    /// include the writes of all batches and slices. Reads the record and value of every retained change.
     ///
     /// # Panics
-    /// If they do not, naming the key and the revision.
+    /// If memory and `rows` differ. The message names the key and the revision.
     pub fn check_deep(&self, rows: &dyn Rows) {
         let compacted = self.compaction.finished.unwrap_or(Revision(-1));
         self.view.index.check_deep(compacted);

@@ -3,15 +3,16 @@
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
-/// Nanoseconds on this member's monotonic clock since its driver started. Comparable only on one member.
+/// A time on this member's monotonic clock, in nanoseconds since its driver started. Instants from different members
+/// are not comparable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// Later than every instant: the deadline of a machine that waits for nothing.
+    /// The latest possible instant. It is the deadline of a state machine that has no pending timer.
     pub const FAR: Self = Self(u64::MAX);
 
-    /// Time from `earlier` to `self`; zero if `earlier` is in fact later.
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -1,11 +1,16 @@
-//! A persistent ordered map from byte strings: a B+-tree whose clones share their nodes until one of them changes.
+//! A persistent ordered map with byte-string keys, implemented as a copy-on-write B+-tree.
 //!
-//! Cloning is O(1) and a clone never changes, so a published clone is a snapshot that any thread may read. A change
-//! copies the nodes on its path that a clone still shares, and changes the others in place. So the first change after a
-//! clone copies one leaf and the few nodes above it, and later ones copy little or nothing. Nodes hold their keys
-//! packed, so a small entry takes less memory than its own bytes, and copies of a node share them until one gets
-//! or loses a key. Every subtree has the total weight of its entries, so counting a range does not visit it. It
-//! also knows when a weight in it has changed last, so a count of the past visits only what has changed since.
+//! Cloning is O(1) and later changes do not affect the clone, so a published clone is a snapshot that any thread can
+//! read. A change copies the nodes on its path that a clone still shares, and modifies the other nodes in place. The
+//! first change after a clone therefore copies one leaf and the few nodes above it, and later changes copy little or
+//! nothing.
+//!
+//! Nodes store their keys packed and prefix-compressed, so a small entry can take less memory than its own bytes.
+//! Copies of a node share the keys until one copy gains or loses a key.
+//!
+//! Each subtree stores the total weight of its entries, so counting a range does not visit the entries. It also stores
+//! the last revision at which any of its weights changed, so a count at a past revision visits only the subtrees that
+//! have changed since.
 
 mod keys;
 mod sorted;
@@ -20,14 +25,14 @@ pub(crate) use sorted::{Run, RunBuilder, divide, merge};
 
 use crate::Revision;
 
-/// What a tree holds under a key.
+/// A value in a [`Tree`].
 pub(crate) trait Item: Clone {
-    /// What it adds to [`Tree::weight`] of ranges that contain it.
+    /// The item's contribution to the [`Tree::weight`] of a range that contains it.
     fn weight(&self) -> u64 {
         1
     }
 
-    /// Since when it has had this weight.
+    /// The revision since which the item has had its current weight.
     fn since(&self) -> Revision {
         Revision(0)
     }
@@ -36,14 +41,15 @@ pub(crate) trait Item: Clone {
 impl Item for () {}
 impl Item for crate::Blob {}
 
-/// Most entries of a leaf: large enough to pack, small enough to copy per change.
+/// The maximum number of entries in a leaf: enough to pack well, and few enough to copy on each change.
 const LEAF_MAX: usize = 32;
-/// Most children of an inner node. Fewer, since a copy counts a reference to each, which are all over the memory.
+/// The maximum number of children of an inner node. It is lower than [`LEAF_MAX`] because copying the node updates a
+/// reference count in each child, and the children are scattered in memory.
 const INNER_MAX: usize = 12;
-/// A node that holds more bytes of keys is split early, so that a change never copies many long keys.
+/// A node with more key bytes than this is split early, so that a change never copies many long keys.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
-/// See the module's documentation.
+/// A persistent ordered map with byte-string keys. Cloning is O(1), and a clone is a snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<V> {
     root: Arc<Node<V>>,
@@ -57,14 +63,14 @@ enum Node<V> {
 
 #[derive(Clone, Debug)]
 struct Leaf<V> {
-    /// Ascending; as many as `items`.
+    /// The keys in ascending order, one per item.
     keys: Keys,
     items: Vec<V>,
 }
 
 #[derive(Clone, Debug)]
 struct Inner<V> {
-    /// One fewer than `children`: everything in child `i` < key `i` <= everything in child `i + 1`.
+    /// The separators between `children`: every key in child `i` < separator `i` <= every key in child `i + 1`.
     keys: Keys,
     children: Vec<Child<V>>,
 }
@@ -73,12 +79,12 @@ struct Inner<V> {
 struct Child<V> {
     /// The sum of the weights below `node`.
     weight: u64,
-    /// No [`Item::since`] below `node` is later.
+    /// An upper bound on [`Item::since`] for all items below `node`.
     since: Revision,
     node: Arc<Node<V>>,
 }
 
-/// The right half of a node that was split, and the least key that belongs there.
+/// The right half of a split node, and the smallest key that belongs in it.
 struct Split<V> {
     key: Vec<u8>,
     right: Node<V>,
@@ -107,7 +113,7 @@ impl<V: Item> Tree<V> {
         modify(Arc::make_mut(&mut self.root), key, change).map(|(result, ..)| result)
     }
 
-    /// Stores `item` under `key` and returns what was there.
+    /// Stores `item` under `key` and returns the previous item.
     pub(crate) fn insert(&mut self, key: &[u8], item: V) -> Option<V> {
         let root = Arc::make_mut(&mut self.root);
         let (old, split) = insert(root, key, item);
@@ -122,7 +128,7 @@ impl<V: Item> Tree<V> {
 
     /// Removes the item under `key` and returns it.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
-        self.get(key)?; // Without the key, no node is copied.
+        self.get(key)?; // Avoid copying nodes if the key is absent.
         let removed = remove(Arc::make_mut(&mut self.root), key);
         loop {
             match &*self.root {
@@ -133,7 +139,7 @@ impl<V: Item> Tree<V> {
         }
     }
 
-    /// The entries with keys in `from..to` in ascending order; without `to`, all from `from` on.
+    /// Returns the entries with keys in `from..to` in ascending order. If `to` is `None`, there is no upper bound.
     pub(crate) fn range<'a>(&'a self, from: &[u8], to: Option<&'a [u8]>) -> Range<'a, V> {
         let mut path = Vec::new();
         let mut node = &*self.root;
@@ -152,7 +158,8 @@ impl<V: Item> Tree<V> {
         }
     }
 
-    /// Some keys that divide the entries into parts of about the same size, in ascending order; none if there are few.
+    /// Returns ascending keys that split the entries into parts of roughly equal size. Returns no keys for a small
+    /// tree.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = Key<'_>> {
         let keys = match &*self.root {
             Node::Leaf(_) => None,
@@ -161,14 +168,14 @@ impl<V: Item> Tree<V> {
         keys.into_iter().flat_map(|keys| (0..keys.len()).map(|at| keys.get(at)))
     }
 
-    /// The sum of the weights of the entries with keys in `from..to`; without `to`, of all from `from` on.
+    /// Returns the total weight of the entries with keys in `from..to`. If `to` is `None`, there is no upper bound.
     pub(crate) fn weight(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
         let end = to.map_or_else(|| self.root.weight(), |to| self.weight_before(to));
         end.saturating_sub(self.weight_before(from))
     }
 
-    /// What [`Tree::weight`] was at `revision`. `former` gives the weight that an item had then; it is asked only of
-    /// items whose weight has changed since.
+    /// Returns the [`Tree::weight`] of a range as of `revision`. `former` returns an item's weight at that revision,
+    /// and is called only for items whose weight has changed since.
     pub(crate) fn weight_at(
         &self,
         from: &[u8],
@@ -209,8 +216,8 @@ impl<V: Item> Tree<V> {
     }
 }
 
-/// Also returns by how much (wrapping) the weight has grown, and [`Item::since`], so that the nodes above need not look
-/// at their children again.
+/// Modifies the item under `key`. Also returns the (wrapping) change in its weight and its [`Item::since`], so that the
+/// ancestors need not re-examine their children.
 fn modify<V: Item, R>(node: &mut Node<V>, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<(R, u64, Revision)> {
     match node {
         Node::Leaf(leaf) => {
@@ -257,7 +264,7 @@ fn insert<V: Item>(node: &mut Node<V>, key: &[u8], item: V) -> (Option<V>, Optio
     }
 }
 
-/// `key` is there.
+/// Removes and returns the item under `key`, which must exist.
 fn remove<V: Item>(node: &mut Node<V>, key: &[u8]) -> V {
     match node {
         Node::Leaf(leaf) => {
@@ -297,7 +304,7 @@ impl<V: Item> Leaf<V> {
     }
 }
 
-/// The shortest key that is greater than `before`, and not greater than `next`, which is greater than `before`.
+/// Returns the shortest key that is greater than `before` and at most `next`. Requires `before < next`.
 fn separator<'a>(before: &[u8], next: &'a [u8]) -> &'a [u8] {
     &next[..=common(before, next)]
 }
@@ -398,7 +405,7 @@ impl<V: Item> Node<V> {
         latest.unwrap_or(Revision(0))
     }
 
-    /// See [`Tree::weight_at`]. A bound is `None` if it leaves out nothing of this node.
+    /// See [`Tree::weight_at`]. A bound is `None` if it excludes nothing in this node.
     fn weight_at(
         &self,
         from: Option<&[u8]>,
@@ -445,10 +452,10 @@ impl<V: Item> Child<V> {
     }
 }
 
-/// See [`Tree::range`].
+/// The iterator that [`Tree::range`] returns.
 #[derive(Debug)]
 pub(crate) struct Range<'a, V> {
-    /// The way down from the root, with the child to go to next.
+    /// The path from the root, with the next child to visit in each node.
     path: Vec<(&'a Inner<V>, usize)>,
     leaf: &'a Leaf<V>,
     at: usize,
@@ -521,7 +528,7 @@ mod tests {
         }
     }
 
-    /// Few distinct bytes, so that keys share prefixes and meet again; some longer than a node may hold.
+    /// Uses few distinct bytes, so that keys share prefixes and repeat. Some keys exceed a node's byte limit.
     fn any_key() -> impl Strategy<Value = Vec<u8>> {
         let long = (any::<u8>(), 4000_usize..9000).prop_map(|(byte, len)| {
             let mut key = vec![b'l'; len];

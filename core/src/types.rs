@@ -1,44 +1,48 @@
-//! The units: each number with a meaning is a type of its own.
+//! Newtypes for IDs, indexes and counters, so that the compiler keeps them apart.
 
 unit! {
-    /// Raft term. 0 before the first election. (Raft §5.1)
+    /// A Raft term. It is 0 before the first election. (Raft §5.1)
     Term(u64)
-    /// Position in the replicated log, from 1; 0 is "before the log". (Raft §5.3)
+    /// A position in the replicated log. The first entry has index 1, and 0 means "before the log". (Raft §5.3)
     LogIndex(u64)
-    /// A member's ID, as in etcd's `Member.ID`; never 0.
+    /// A member's ID, as in etcd's `Member.ID`. Never 0.
     NodeId(u64)
     /// The cluster's ID, as in etcd's `ResponseHeader.cluster_id`.
     ClusterId(u64)
-    /// Names one incarnation of a member's disk: drawn at random when a member starts without a log, or with one that
-    /// it cannot trust. Only equality has a meaning.
+    /// Identifies one lifetime of a member's disk. A member picks a new incarnation at random when it starts without a
+    /// log, or with a log that it cannot trust. Only equality is meaningful.
+    ///
+    /// The same type holds boot IDs, which identify one run of a member's process.
     Incarnation(u64)
-    /// Main revision of the whole store: +1 per write transaction; 1 for an empty store. (etcd)
+    /// A main revision of the store, as in etcd. An empty store has revision 1, and each transaction that changes keys
+    /// adds 1.
     Revision(i64)
-    /// A lease's ID. Never 0 in a stored lease; "no lease" is `Option::None`. (etcd)
+    /// A lease's ID, as in etcd. A stored lease never has ID 0; "no lease" is `Option::None`.
     LeaseId(i64)
-    /// A lease's time to live in whole seconds. (etcd)
+    /// A lease's time to live in whole seconds.
     Ttl(i64)
-    /// A watcher's ID within its stream. (etcd)
+    /// A watcher's ID, which is unique within its stream.
     WatchId(i64)
-    /// One client watch stream, unique on this member for as long as it runs.
+    /// Identifies a client's watch stream. It is unique on this member while the process runs.
     StreamId(u64)
-    /// The driver's number for a client request that waits for its response; unique while the process runs.
+    /// The ID that the driver assigns to a client request. It is unique while the process runs.
     RequestId(u64)
-    /// A write handed to stable storage; writes become durable in this order.
+    /// The sequence number of a write to stable storage. Writes become durable in this order.
     WriteId(u64)
-    /// A piece of long work handed to the driver.
+    /// Identifies a long-running job that a state machine has handed to the driver.
     JobId(u64)
-    /// A folder of applied state: a snapshot is received into the next one and switched to atomically.
+    /// Identifies a directory that holds an applied state. A snapshot is received into the next generation, and the
+    /// member then switches to it atomically.
     Generation(u64)
-    /// Numbers the commands that a build supports; each level includes those below it. No command above the cluster's
-    /// level is proposed, so every member supports all that is in the log.
+    /// A version number for the set of commands that a build supports. Each level includes the lower levels. Commands
+    /// above the cluster's level are never proposed, so every member supports every entry in the log.
     FeatureLevel(u32)
 }
 
 impl Generation {
-    /// The first generation of a new incarnation. No other incarnation has used that folder, so an applied state that
-    /// an earlier one left behind is never used by mistake. There is room for as many snapshots as a member can ever
-    /// receive.
+    /// Returns the first generation of a new incarnation. No other incarnation has used that directory, so a state that
+    /// an earlier incarnation left behind is never used by mistake. The number leaves room for more snapshots than a
+    /// member can ever receive.
     #[must_use]
     pub fn first(incarnation: Incarnation) -> Self {
         Self(incarnation.0 >> 1)

@@ -1,29 +1,40 @@
-//! Watchers: each gets every event it wants once, in order and in whole revisions, with bounded memory. (etcd: Watch)
+//! The watch hub, which delivers events to watchers using bounded memory. Each watcher receives every matching event
+//! exactly once, in order and in whole revisions. (etcd: Watch)
 //!
-//! The hub gets the events of every applied revision right after the store publishes it, so it always knows the exact
-//! revision after which a new watcher starts. Events that it no longer holds it requests by [`Output::ReadHistory`].
+//! The hub receives the events of each revision right after the store publishes it, so it always knows the exact
+//! revision after which a new watcher starts. It requests events that it no longer holds with [`Output::ReadHistory`].
 //!
-//! A watcher is *synced* or *behind*. (etcd: synced and unsynced watchers) Synced watchers are in an index by key and
-//! range, and get each published revision at once. Small revisions that are published together share a response, whose
-//! header has the revision of its last event. A watcher is behind because it starts in the past, its client does not
-//! read, or a snapshot jumped ahead. The hub then keeps only the next revision it needs, and queues nothing for it.
-//! Each step makes one pass, bounded in bytes, for up to 512 such watchers. The pass takes the newest events from
-//! memory or, if these do not reach back far enough, from one shared read of history. Watchers that a pass brings to
-//! the newest revision are synced again.
+//! # Synced and lagging watchers
 //!
-//! Memory is bounded by `ring_bytes_max`, one pass, and for each stream `stream_bytes_max` and one response. A stream
-//! is full when so many bytes were sent and not yet [`Input::Taken`]. Its watchers then fall behind, each at the first
-//! event that has no room, and go on once half is taken. Answers to a client's own requests are always sent, so the
-//! driver stops reading a stream's requests while the stream is full.
+//! A watcher is either *synced* or *behind* (etcd calls this "unsynced"). Synced watchers are indexed by key and range,
+//! and receive each published revision immediately. Small revisions that are published together share one response,
+//! whose header carries the revision of its last event.
 //!
-//! - **Invariant:** the responses of a watcher, joined, are exactly the events it wants from its start up to the last
-//!   one sent, ascending, and no revision is split over two responses.
-//!   (`watchers_get_every_event_once_in_order_and_whole`)
-//! - **Invariant:** progress at revision r is sent only after every event up to r that its watchers want. (the same)
-//! - **Invariant:** a watcher is cancelled, with the floor in the response, once compaction has passed the next
-//!   revision it needs; no event is ever left out silently. (the same, and `testdata/watch/slow.txt`)
-//! - **Invariant:** a snapshot never moves a watcher back, and does not touch one that waits for a future revision.
+//! A watcher is behind if it starts in the past, if its client does not read, or if a snapshot skipped revisions. The
+//! hub then stores only the next revision that the watcher needs, and queues no events for it. Each step runs one
+//! catch-up *pass*, limited in bytes, for up to 512 such watchers. The pass reads from the *ring*, an in-memory buffer
+//! of the newest events. If the ring does not reach back far enough, the watchers share one history read instead. A
+//! watcher that reaches the newest revision is synced again.
+//!
+//! # Memory and backpressure
+//!
+//! Memory is bounded by [`Config::ring_bytes_max`], plus one pass, plus [`Config::stream_bytes_max`] and one response
+//! per stream. A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as
+//! [`Input::Taken`]. Each of its watchers then falls behind at the first event that does not fit, and resumes once the
+//! outstanding bytes have dropped to half the limit. Replies to a client's own requests are always sent, so the driver
+//! must stop reading requests from a full stream.
+//!
+//! # Invariants
+//!
+//! - A watcher's responses contain exactly the matching events from its start revision up to the last event sent, in
+//!   ascending order. No revision is split across two responses.
+//! - A progress notification for revision r is sent only after every matching event up to r.
+//! - When compaction passes the next revision that a watcher needs, the watcher is canceled with the compacted revision
+//!   in the response. Events are never skipped silently. (`testdata/watch/slow.txt`)
+//! - A snapshot never moves a watcher back, and does not affect a watcher that waits for a future revision.
 //!   (`testdata/watch/restore.txt`)
+//!
+//! The test `watchers_get_every_event_once_in_order_and_whole` checks the first three invariants.
 
 mod catchup;
 mod index;
@@ -49,161 +60,163 @@ use ring::{Ring, SharedEvents};
 use stream::Stream;
 use watcher::{Watcher, WatcherState};
 
-/// Published revisions share a response up to so many bytes. A larger one would keep the stream's other watchers waiting.
+/// Revisions that are published together share a response of up to this many bytes. A larger response would delay the
+/// stream's other watchers.
 const JOINED_BYTES_MAX: u64 = 64 << 10;
 
-/// What does not change while a hub runs.
+/// The settings of a [`WatchHub`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// A watcher that wants it gets a progress response after this long without events. (etcd: 10 min, at least 100 ms)
+    /// A watcher with `progress_notify` receives a progress notification after this long without events. Values below
+    /// 100 ms are raised to 100 ms. etcd's default is 10 minutes.
     pub progress_interval: Duration,
-    /// A stream is full with this many bytes of responses under way: its watchers fall behind.
+    /// A stream is full when this many bytes of responses are waiting for the client. Its watchers then fall behind.
     pub stream_bytes_max: u64,
-    /// Bytes of recent events kept in memory so that catching up rarely reads the backend.
+    /// The size limit of the in-memory buffer of recent events, which lets most watchers catch up without reading the
+    /// backend.
     pub ring_bytes_max: u64,
-    /// About how many bytes of events one pass or history read loads, previous states included where they are wanted.
+    /// The approximate number of bytes that one catch-up pass or history read loads, including previous values if they
+    /// are requested.
     pub history_bytes_max: u64,
-    /// All of this machine's randomness: the jitter of progress.
+    /// The seed for the hub's randomness: the jitter of progress notifications and the shape of the watcher index.
     pub seed: u64,
 }
 
-/// What a client asks of a new watcher.
+/// A request to create a watcher. (etcd: WatchCreateRequest)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Create {
-    /// The keys; `None` if the wire's range is empty: answered by a refusal.
+    /// The keys to watch. `None` means that the client sent an empty range, which the hub rejects.
     pub range: Option<KeyRange>,
-    /// The first revision wanted; `None` is "from now on"; negative is refused as compacted.
+    /// The first revision to deliver. `None` starts after the current revision. A negative revision is rejected as
+    /// compacted.
     pub start: Option<Revision>,
-    /// The ID wanted; `None` lets the hub choose.
+    /// The watch ID that the client chose. If it is `None`, the hub assigns an ID.
     pub id: Option<WatchId>,
-    /// Send progress when idle.
+    /// Send progress notifications while the watcher is idle.
     pub progress_notify: bool,
-    /// Drop puts.
+    /// Filter out put events.
     pub no_put: bool,
-    /// Drop deletes.
+    /// Filter out delete events.
     pub no_delete: bool,
-    /// Give each event's previous state.
+    /// Include the previous key-value pair in each event.
     pub prev_kv: bool,
-    /// The client accepts responses split over several messages.
+    /// Allow a large response to be split into several messages.
     pub fragment: bool,
 }
 
-/// Everything that can happen to the hub.
+/// An input to [`WatchHub::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// A client opened a stream.
     Open(StreamId),
-    /// The stream ended, with all its watchers.
+    /// A stream was closed. Its watchers are removed.
     Close(StreamId),
-    /// (etcd: create_request)
+    /// A client asks to create a watcher. (etcd: create_request)
     Create(StreamId, Create),
-    /// (etcd: cancel_request)
+    /// A client asks to cancel a watcher. (etcd: cancel_request)
     Cancel(StreamId, WatchId),
-    /// (etcd: progress_request)
+    /// A client asks for a progress notification. (etcd: progress_request)
     Progress(StreamId),
-    /// The client took responses of so many bytes from the stream ([`Response::bytes`]).
+    /// The client has consumed responses of this many bytes from the stream, as measured by [`Response::bytes`].
     Taken(StreamId, u64),
-    /// These revisions are applied and published; ascending, continuing the last ones. `revision` is the store's.
+    /// The store has applied and published a batch.
     Published {
-        /// The store's revision now.
+        /// The store's revision after the batch.
         revision: Revision,
-        /// The compaction floor now.
+        /// The compacted revision after the batch.
         compacted: Revision,
-        /// What changed.
+        /// The batch's events in revision order. They must continue the previously published events.
         events: Vec<RevisionEvents>,
     },
-    /// A snapshot replaced the state. The revisions after the last published one, up to this one, must be read from
-    /// history.
+    /// A snapshot has replaced the state. The hub reads the revisions that the snapshot skipped from the history.
     Restored {
-        /// The store's revision now; never lower than before.
+        /// The store's new revision. It must not be lower than before.
         revision: Revision,
-        /// The compaction floor now.
+        /// The new compacted revision.
         compacted: Revision,
     },
-    /// Answer to [`Output::ReadHistory`]: what changed from its `from` through `through`.
+    /// The result of an [`Output::ReadHistory`].
     History {
-        /// The question.
+        /// The ID of the read.
         job: JobId,
-        /// The last revision that was looked at.
+        /// The last revision that the read covered.
         through: Revision,
-        /// What changed.
+        /// The events from the read's `from` revision up to and including `through`.
         events: Vec<RevisionEvents>,
     },
-    /// Answer to [`Output::ReadHistory`]: its `from` is below the floor by now.
+    /// An [`Output::ReadHistory`] failed because its `from` revision has been compacted.
     HistoryCompacted {
-        /// The question.
+        /// The ID of the read.
         job: JobId,
-        /// The floor.
+        /// The compacted revision.
         compacted: Revision,
     },
-    /// Nothing but time: `now` has reached [`WatchHub::deadline`].
+    /// The time has reached [`WatchHub::deadline`].
     Wake,
 }
 
-/// Everything the hub can ask of the world.
+/// An action that [`WatchHub::step`] asks the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Give this to the client, in order per stream.
+    /// Send this response to the client. The responses on a stream must stay in order.
     Send(StreamId, Response),
-    /// Read history off this thread, and answer. At most one read is under way; all watchers that need old revisions
-    /// share it, except those whose client does not read.
+    /// Call [`View::history`](crate::store::View::history) on another thread, and reply with [`Input::History`] or
+    /// [`Input::HistoryCompacted`]. At most one read is in progress. Up to 512 watchers that need old revisions share
+    /// it, excluding those whose stream is full.
     ReadHistory {
-        /// Names the read; the answer repeats it.
+        /// The ID of the read, to be repeated in the reply.
         job: JobId,
-        /// First revision wanted.
+        /// The first revision to read.
         from: Revision,
-        /// Last revision wanted.
+        /// The last revision to read.
         through: Revision,
-        /// Stop after the revision that brings the total above this.
+        /// Stop after the revision that takes the total size above this many bytes.
         bytes_max: u64,
-        /// The sizes of the previous states count as well, since they will be loaded.
+        /// Whether the sizes of previous values count towards `bytes_max`, because the hub will load them.
         previous: bool,
     },
 }
 
-/// An event as delivered: shared by all watchers that want it.
+/// An event in a response. All watchers that receive the event share its memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered {
-    /// The change.
+    /// The put or delete.
     pub event: Arc<Event>,
-    /// The key's previous state, for watchers that asked for it; shared too.
+    /// The previous key-value pair, if the watcher asked for it and it is available.
     pub prev_kv: Option<Arc<KeyValue>>,
 }
 
 /// One response on a stream. (etcd: WatchResponse)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The watcher; `None` is etcd's -1, "the whole stream".
+    /// The watcher's ID. `None` is sent as -1, and addresses the whole stream.
     pub watch: Option<WatchId>,
-    /// `header.revision`; `None` is 0.
+    /// The revision in the response header. `None` is sent as 0.
     pub revision: Option<Revision>,
-    /// Answer to a create.
+    /// Whether this is the reply to a create request.
     pub created: bool,
-    /// The watcher is gone (or never was, with `created`).
+    /// Whether the watcher was canceled. Together with `created`, it means that the create request was rejected.
     pub canceled: bool,
-    /// The floor that made it impossible to go on.
+    /// The compacted revision, if the watcher was canceled because it needs compacted history.
     pub compact_revision: Option<Revision>,
-    /// etcd's text.
+    /// The reason for a rejection, in etcd's words.
     pub cancel_reason: String,
-    /// Whole revisions, ascending.
+    /// The events of one or more whole revisions, in ascending order.
     pub events: Vec<Delivered>,
-    /// The client accepts that the wire splits this response.
+    /// Whether the client allows this response to be split into several messages.
     pub fragment: bool,
 }
 
-/// Where the hub finds an event's previous state when a watcher wants it: the view and rows published with it.
+/// Looks up previous values for watchers with `prev_kv`. The driver implements it with the published view and its rows.
 pub trait Previous {
-    /// See [`crate::store::View::previous`].
+    /// Returns the key-value pair as it was before `event`. See [`crate::store::View::previous`].
     fn previous(&self, event: &Event) -> Option<KeyValue>;
 }
 
-/// A watcher on this member: its stream, and its ID there.
+/// Identifies a watcher on this member by its stream and its ID within that stream.
 type WatcherId = (StreamId, WatchId);
 
-/// All watchers of one member.
-///
-/// **Invariant:** a watcher is either in `index` and has every event up to `revision`, or in `lagging` under the next
-/// revision it needs.
+/// The state machine that manages all watch streams and watchers of one member. See the [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct WatchHub {
     config: Config,
@@ -214,24 +227,26 @@ pub struct WatchHub {
     compacted: Revision,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherId, Watcher>,
-    /// The synced ones, including those that wait for a future revision.
+    /// The synced watchers, including those that wait for a future revision. They have received every event up to
+    /// `revision`. Each watcher is in either `index` or `lagging`.
     index: Index,
-    /// The ones that are behind.
+    /// The watchers that are behind, ordered by the next revision that they need.
     lagging: BTreeSet<(Revision, WatcherId)>,
-    /// Those of `lagging` that the next pass may serve.
+    /// The watchers in `lagging` that the next pass may serve.
     ready: BTreeSet<(Revision, WatcherId)>,
     ring: Ring,
-    /// The last history read.
+    /// The ID of the most recent history read.
     jobs: JobId,
     reading: Option<HistoryRead>,
-    /// Where the last read of history ended, and the last pass over the ring.
+    /// The revision after the end of the last history read.
     history_next: Revision,
+    /// The revision after the end of the last pass over the ring.
     ring_next: Revision,
-    /// When which watcher's progress is to be considered.
+    /// The progress timers, ordered by deadline.
     timers: BTreeSet<(Instant, WatcherId)>,
 }
 
-/// How much a hub holds.
+/// The numbers of streams and watchers in a hub, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Open streams. (etcd_debugging_mvcc_watch_stream_total)
@@ -243,7 +258,7 @@ pub struct Counts {
 }
 
 impl WatchHub {
-    /// A hub without watchers over a store at `revision`.
+    /// Creates a hub without watchers for a store with this current revision and compacted revision.
     #[must_use]
     pub fn new(config: Config, revision: Revision, compacted: Revision) -> Self {
         let ring = Ring::new(config.ring_bytes_max, revision);
@@ -267,12 +282,12 @@ impl WatchHub {
         }
     }
 
-    /// Takes one input at time `now` and appends what must be done about it to `out`.
+    /// Handles one input at time `now`, and appends the resulting actions to `out`.
     ///
-    /// Inputs about a stream that is not open are ignored: they may have crossed its end.
+    /// Inputs for a stream that is not open are ignored, because they may have raced with its closing.
     ///
     /// # Panics
-    /// If `now` runs backwards, or the driver breaks what it promised in [`Input`].
+    /// If `now` is earlier than in the previous step, or if the input violates a requirement documented in [`Input`].
     pub fn step(&mut self, now: Instant, input: Input, previous: &dyn Previous, out: &mut Vec<Output>) {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
@@ -297,7 +312,8 @@ impl WatchHub {
         self.check();
     }
 
-    /// When [`Input::Wake`] is due at the latest; the time of the last step if there is more to do at once.
+    /// Returns the time by which the driver must send [`Input::Wake`]. If more work is ready now, this is the time of
+    /// the last step.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.wants_pass() {
@@ -306,7 +322,7 @@ impl WatchHub {
         self.timers.first().map_or(Instant::FAR, |&(at, _)| at)
     }
 
-    /// How many streams and watchers there are.
+    /// Returns the numbers of streams and watchers.
     #[must_use]
     pub fn counts(&self) -> Counts {
         Counts { streams: self.streams.len(), watchers: self.watchers.len(), lagging: self.lagging.len() }
@@ -346,10 +362,10 @@ impl WatchHub {
         assert!(self.ring.from() <= self.revision.next(), "ring from {} at {}", self.ring.from(), self.revision);
     }
 
-    /// Asserts every invariant of the state, in O(n).
+    /// Asserts all invariants of the hub in O(n).
     ///
     /// # Panics
-    /// If one of them is broken.
+    /// If an invariant is violated.
     pub fn check_deep(&self) {
         self.check();
         assert!(!self.wants_pass() || self.deadline() <= self.now, "nothing wakes the watchers that are behind");
@@ -383,7 +399,7 @@ impl Response {
         }
     }
 
-    /// About how much memory the response takes: what [`Config::stream_bytes_max`] limits.
+    /// Estimates the response's memory use in bytes. [`Config::stream_bytes_max`] limits the sum of these estimates.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let events = self.events.iter().map(|delivered| {

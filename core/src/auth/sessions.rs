@@ -1,7 +1,7 @@
-//! The sessions of clients that have authenticated with a password, by their tokens. (etcd: simple tokens)
+//! The sessions of clients that have logged in with a password. (etcd: simple tokens)
 //!
-//! Entries of the log open and close sessions on every member. Each member removes idle sessions by its own clock.
-//! Sessions do not survive a restart: a client whose token is unknown authenticates again.
+//! Log entries open and close sessions on every member, and each member expires idle sessions by its own clock.
+//! Sessions do not survive a restart. A client whose token is unknown must authenticate again.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,15 +11,15 @@ use core::time::Duration;
 use crate::store::SessionChange;
 use crate::{Instant, LogIndex};
 
-/// The sessions of one member.
+/// The login sessions that one member knows, looked up by token. (etcd: simple tokens)
 #[derive(Clone, Debug)]
 pub struct Sessions {
     /// A session that is idle for this long expires.
     ttl: Duration,
-    /// Sessions that entries up to here opened are older than this process: their clients must authenticate again.
+    /// Sessions that were opened at or before this index predate this process, and are ignored.
     since: LogIndex,
     open: BTreeMap<LogIndex, Session>,
-    /// When to remove expired ones next.
+    /// The time of the next sweep for expired sessions.
     sweep: Instant,
 }
 
@@ -30,36 +30,38 @@ struct Session {
     until: Instant,
 }
 
-/// Expired sessions are removed this often. (etcd)
+/// Expired sessions are removed this often, as in etcd.
 const SWEEP: Duration = Duration::from_secs(1);
 
 impl Sessions {
-    /// No sessions. Those that entries up to `since` open are ignored.
+    /// Creates an empty table whose sessions expire after being idle for `ttl`. Sessions that entries up to index
+    /// `since` open are ignored, so that replaying the log does not revive expired sessions.
     #[must_use]
     pub fn new(ttl: Duration, since: LogIndex) -> Self {
         Self { ttl, since, open: BTreeMap::new(), sweep: Instant::default() }
     }
 
-    /// Accepts the sessions that entry `index` and later ones open, because a leader has replaced the entries that the log
-    /// had there when the process started.
+    /// Accepts the sessions that entry `index` and later entries open. Call it when a leader has replaced the entries
+    /// that the log held there when the process started.
     pub fn accept_from(&mut self, index: LogIndex) {
         self.since = self.since.min(LogIndex(index.0.saturating_sub(1)));
     }
 
-    /// The token of the session that entry `index` opened.
+    /// Returns the token of the session that entry `index` opened with `secret`.
     #[must_use]
     pub fn token(secret: &str, index: LogIndex) -> String {
         format!("{secret}.{index}")
     }
 
-    /// The entry that opened the session of `token`; `None` if that is no session's token.
+    /// Returns the index of the entry that opened the session of `token`, or `None` if the token is malformed. Does not
+    /// check that the session exists.
     #[must_use]
     pub fn opened_by(token: &str) -> Option<LogIndex> {
         let (_, index) = token.split_once('.')?;
         index.parse().ok().map(LogIndex)
     }
 
-    /// Applies what entries have done to sessions.
+    /// Opens and closes sessions as applied entries require.
     pub fn apply(&mut self, now: Instant, changes: &[SessionChange]) {
         for change in changes {
             match change {
@@ -75,7 +77,8 @@ impl Sessions {
         self.sweep(now);
     }
 
-    /// The user of a session. Using it extends it for another TTL from `now`.
+    /// Returns the user of the session with this token, or `None` if the token is unknown or has expired. A successful
+    /// lookup extends the session to one TTL after `now`.
     pub fn user(&mut self, now: Instant, token: &str) -> Option<String> {
         let index = Self::opened_by(token)?;
         self.sweep(now);
@@ -87,13 +90,13 @@ impl Sessions {
         Some(session.user.clone())
     }
 
-    /// How many sessions are kept.
+    /// Returns the number of sessions, including expired ones that have not been removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.open.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()

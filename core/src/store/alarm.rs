@@ -1,16 +1,17 @@
-//! What each alarm does. Entries of the log raise and clear alarms, so every member has the same ones on after an
-//! entry.
+//! Alarms and the commands that they block. Alarms are raised and cleared through the log, so all members have the same
+//! active alarms after any entry.
 //!
-//! - **NOSPACE**: a member raises it when a write would exceed its quota. Puts, txns that may put, and lease grants are
-//!   refused on every member.
-//! - **CORRUPT**: members' states differ and no majority agrees, or a member's state is damaged and the others are no
-//!   quorum. Every change of keys and leases is refused on every member, and leases do not expire.
-//! - **Excluded**: the state of one incarnation of a member differs from the majority's, or is damaged. That member
-//!   stops serving and is rebuilt; the others go on. Clients see this alarm as CORRUPT. (who raises it:
-//!   `replica::exclusion`)
+//! - **NOSPACE** is raised by a member when a write would exceed its quota. Every member then rejects puts, txns that
+//!   contain a put, and lease grants.
+//! - **CORRUPT** is raised when members' states differ and no majority agrees, or when a member's state is damaged and
+//!   the other members do not form a quorum. Every member then rejects all changes to keys and leases, and leases do
+//!   not expire.
+//! - **Excluded** is raised when the state of one incarnation of a member is damaged or differs from the majority's
+//!   (see `replica::exclusion`). That member stops serving and is rebuilt, while the other members continue. Clients
+//!   see this alarm as CORRUPT.
 //!
-//! Reads go on under any alarm, and so do changes of alarms, members, users and roles. NOSPACE and CORRUPT stay on
-//! until an operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
+//! No alarm blocks reads, or changes to alarms, members, users and roles. NOSPACE and CORRUPT stay active until an
+//! operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -25,12 +26,12 @@ use crate::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
 use crate::{Incarnation, NodeId};
 
 impl View {
-    /// The alarms that are on, by kind and member.
+    /// Returns the active alarms, ordered by kind and then by member.
     pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
         self.alarms.iter().copied()
     }
 
-    /// Whether an alarm of this kind is on, for whatever member.
+    /// Whether an alarm of this kind is active for any member.
     #[must_use]
     pub fn is_alarmed(&self, kind: AlarmKind) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == kind)
@@ -42,7 +43,7 @@ impl View {
         self.alarms.contains(&Alarm::excluding(member, incarnation))
     }
 
-    /// Refuses `command` if an alarm that is on forbids it: see the top of this file.
+    /// Returns an error if an active alarm blocks `command`. The module documentation lists the rules.
     pub(super) fn check_alarms(&self, command: &Command) -> Result<(), Error> {
         if self.alarms.is_empty() {
             return Ok(());
@@ -72,7 +73,7 @@ impl View {
     }
 }
 
-/// Whether there is a put anywhere in `txn`, whichever branch it takes.
+/// Whether either branch of `txn` contains a put, at any depth.
 fn may_put(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         RequestOp::Put(_) => true,
@@ -91,9 +92,9 @@ impl Builder<'_> {
         alloc::vec![alarm]
     }
 
-    /// Clears `alarm` and no other: an operator who clears CORRUPT does not clear the alarm that excludes a member.
-    /// That one stays on until the member is back with a new incarnation; before, another member might be excluded as
-    /// well.
+    /// Clears exactly `alarm`. In particular, an operator who clears CORRUPT does not clear an alarm that excludes a
+    /// member. That alarm must stay active until the member is back with a new incarnation, because otherwise a second
+    /// member could be excluded in the meantime.
     pub(super) fn clear_alarm(&mut self, alarm: Alarm) -> Vec<Alarm> {
         if !Arc::make_mut(&mut self.store.view.alarms).remove(&alarm) {
             return Vec::new();

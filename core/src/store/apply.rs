@@ -1,4 +1,5 @@
-//! From entries to a batch: decode, deduplicate, authorize, execute, add the effects to the state hash.
+//! Applies entries to build a [`Batch`]. Each entry is decoded, deduplicated, authorized and executed, and its effects
+//! are added to the state hash.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -16,30 +17,31 @@ use crate::request::{Lease, Member, MemberChange};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, FeatureLevel, LeaseId, LogIndex, Revision, Ttl};
 
-/// The answer to a proposal.
+/// The result of a proposal.
 type Answer = (Origin, Result<Outcome, Error>);
 
-/// A batch under construction over the state it changes.
+/// A batch under construction, together with the store that it changes.
 pub(super) struct Builder<'a> {
     pub(super) store: &'a mut Store,
     rows: &'a dyn Rows,
-    /// Finished revisions.
+    /// The revisions that this batch has completed.
     events: Vec<RevisionEvents>,
-    /// For each of them: [`LogicalSize::removable`](super::quota::LogicalSize::removable).
+    /// The value of [`LogicalSize::removable`](super::quota::LogicalSize::removable) at each revision in `events`.
     removable: Vec<u64>,
-    /// Changes of the next revision so far.
+    /// The changes that the revision in progress has made so far.
     pub(super) current: Vec<Event>,
     pub(super) hasher: StateHasher,
     pub(super) writes: Vec<RowWrite>,
-    /// Rows of users and roles as the batch leaves them: each change rewrites a whole one, which may be large.
+    /// The final rows of the users and roles that this batch changed. They are written once per batch because every
+    /// change rewrites a whole row, which may be large.
     pub(super) auth_rows: BTreeMap<Blob, Option<Blob>>,
     leases: Vec<LeaseChange>,
     leases_expired: u64,
     pub(super) sessions: Vec<SessionChange>,
     pub(super) alarms_changed: bool,
     members_changed: bool,
-    /// The current entry is answered here. Otherwise its ranges and previous values are not read, because they have no
-    /// effect on the state or its hash.
+    /// Whether a client may be waiting for the result of the current entry. If not, the entry's ranges and previous
+    /// values are not read, because they have no effect on the state or its hash.
     pub(super) builds_reply: bool,
 }
 
@@ -96,8 +98,8 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
 }
 
 impl Builder<'_> {
-    /// Applies the next entry. Returns the answer if this member proposed it. An entry that this build does not support
-    /// changes nothing.
+    /// Applies the next entry, and returns its result if this member proposed it. An entry that this build does not
+    /// support changes nothing.
     fn entry(&mut self, entry: &Entry) -> Result<Option<Answer>, TooNew> {
         let (applied, term) = self.store.applied;
         assert_eq!(entry.index, applied.next(), "entry {} after {applied} was applied", entry.index);
@@ -192,22 +194,22 @@ impl Builder<'_> {
         }
     }
 
-    /// Everything stored, this batch's changes included.
+    /// Returns a reader for stored values that also sees this batch's changes.
     pub(super) fn values(&self) -> Values<'_> {
         Values { rows: self.rows, recent: &self.events, current: (self.next_revision(), &self.current) }
     }
 
-    /// The revision that the current entry makes, if it changes any key.
+    /// The revision that the current entry creates if it changes a key.
     pub(super) fn next_revision(&self) -> Revision {
         self.store.view.revision.next()
     }
 
-    /// The store's revision, the changes of the current entry so far included.
+    /// The store's revision, including the changes that the current entry has made so far.
     pub(super) fn current_revision(&self) -> Revision {
         if self.current.is_empty() { self.store.view.revision } else { self.next_revision() }
     }
 
-    /// Makes the changes so far the store's next revision, if there are any.
+    /// Turns the pending changes, if there are any, into the store's next revision.
     fn finish_revision(&mut self) {
         if self.current.is_empty() {
             return;
@@ -246,7 +248,7 @@ impl Builder<'_> {
         self.writes.push(rows::write(rows::record(main, *sub), record.encode()));
     }
 
-    /// (etcd: Compact) Only moves the floor. `store::compact` removes the rows later.
+    /// Raises the floor to `revision`. `store::compact` deletes the rows later. (etcd: Compact)
     fn compact(&mut self, revision: Revision) -> Result<Revision, Error> {
         let view = &self.store.view;
         if revision <= view.floor {
@@ -262,11 +264,11 @@ impl Builder<'_> {
         Ok(self.store.view.revision)
     }
 
-    /// [`LogicalSize::removable`](super::quota::LogicalSize::removable) as of `revision`, which is above the floor and
-    /// at most the store's: its records are all there.
+    /// Returns [`LogicalSize::removable`](super::quota::LogicalSize::removable) as of `revision`. The revision must be
+    /// above the floor and not in the future, so that all its records exist.
     fn removable(&self, revision: Revision) -> u64 {
         if revision.0 < 2 {
-            return 0; // Nothing was ever written there.
+            return 0; // The first write has revision 2.
         }
         let made = self.events.first().and_then(|first| revision.0.checked_sub(first.revision.0));
         if let Some(removable) = made.and_then(|at| self.removable.get(usize::try_from(at).ok()?)) {
@@ -290,7 +292,7 @@ impl Builder<'_> {
         Ok(Outcome::LeaseGrant(lease, self.store.view.revision))
     }
 
-    /// Removes a lease, and its keys in order, in one revision for this lease alone.
+    /// Removes a lease and deletes its keys in key order. Each lease's deletes get their own revision.
     fn revoke(&mut self, id: LeaseId) {
         for key in self.store.view.leases.keys(id) {
             self.delete(key);
@@ -347,7 +349,8 @@ impl Builder<'_> {
         self.hasher.effect(Effect::FeatureLevel).u64(u64::from(current.0));
     }
 
-    /// Writes the rows that are written once a batch: users and roles, deduplication, and last the [`Totals`].
+    /// Writes the rows that are written once per batch: users and roles, deduplication windows, and finally the
+    /// [`Totals`].
     fn write_totals(&mut self) {
         let rows = core::mem::take(&mut self.auth_rows);
         self.writes.extend(rows.into_iter().map(|(key, value)| RowWrite { key, value }));

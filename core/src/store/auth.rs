@@ -19,7 +19,7 @@ use crate::blob::Source;
 use crate::format::codec::MESSAGE_BYTES_MAX;
 use spans::Spans;
 
-/// Users and roles. Cloning shares them.
+/// All users and roles, and whether authentication is enabled. Clones share the individual users and roles.
 #[derive(Clone, Debug)]
 pub struct Auth {
     enabled: bool,
@@ -28,14 +28,14 @@ pub struct Auth {
     roles: BTreeMap<String, Arc<Role>>,
 }
 
-/// A user.
+/// A user's password hash and roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct User {
-    /// The hash of its password; `None` if it has none.
+    /// The hash of the user's password, or `None` if the user has no password.
     pub password: Option<String>,
-    /// It cannot authenticate.
+    /// Whether the user was created without a password, and therefore cannot log in with one.
     pub no_password: bool,
-    /// Its roles. `root` may be among them without existing. (etcd)
+    /// The names of the user's roles. As in etcd, this may include `root` even if that role does not exist.
     pub roles: BTreeSet<String>,
 }
 
@@ -44,17 +44,17 @@ impl User {
         self.roles.contains(ROOT)
     }
 
-    /// An upper bound of its row's size.
+    /// An upper bound on the size of the user's row.
     fn bytes(&self) -> usize {
         let password = self.password.as_ref().map_or(0, String::len);
         password + self.roles.iter().map(|role| role.len() + ITEM_BYTES).sum::<usize>()
     }
 }
 
-/// A role. Its permissions are kept in two forms: as granted, and merged into spans of keys.
+/// A role's permissions in two forms: as they were granted, and merged into spans of keys for access checks.
 #[derive(Clone, Debug, Default)]
 struct Role {
-    /// By key and range end.
+    /// The permissions as they were granted, indexed by key and range end.
     permissions: BTreeMap<(Blob, Blob), Allows>,
     reads: Spans,
     writes: Spans,
@@ -71,16 +71,16 @@ impl Role {
     }
 }
 
-/// Users and roles as they are stored.
+/// Users and roles as plain data, for export and import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthState {
-    /// Whether authentication is on.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Counts changes.
+    /// The auth revision, which increases with every change to users or roles.
     pub revision: AuthRevision,
-    /// By name.
+    /// The users, by name.
     pub users: BTreeMap<String, User>,
-    /// Their permissions by name.
+    /// The permissions of each role, by role name.
     pub roles: BTreeMap<String, Vec<Permission>>,
 }
 
@@ -90,7 +90,7 @@ impl Default for AuthState {
     }
 }
 
-/// The row of the state as a whole.
+/// The row that holds the global authentication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct AuthRow {
@@ -98,7 +98,7 @@ pub(super) struct AuthRow {
     pub(super) revision: AuthRevision,
 }
 
-/// The row of a role: its permissions by key and range end.
+/// A role's row: its permissions, ordered by key and range end.
 pub(super) type RoleRow = Vec<Permission>;
 
 impl Default for Auth {
@@ -108,35 +108,36 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether authentication is on. While it is off, every request is allowed.
+    /// Whether authentication is enabled. While it is disabled, every request is allowed.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Counts changes.
+    /// Returns the auth revision, which increases with every change to users or roles.
     #[must_use]
     pub fn revision(&self) -> AuthRevision {
         self.revision
     }
 
-    /// The user of that name.
+    /// Returns the user with this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)
     }
 
-    /// All users' names, in order of their bytes.
+    /// Returns the names of all users in byte order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         self.users.keys().map(String::as_str)
     }
 
-    /// All roles' names, in order of their bytes.
+    /// Returns the names of all roles in byte order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
         self.roles.keys().map(String::as_str)
     }
 
-    /// The permissions of a role by key; `None` if there is no such role. The role root has all of them.
+    /// Returns a role's permissions, ordered by key, or `None` if the role does not exist. The `root` role is reported
+    /// with read and write permission on all keys.
     #[must_use]
     pub fn role(&self, name: &str) -> Option<Vec<Permission>> {
         let role = self.roles.get(name)?;
@@ -147,7 +148,7 @@ impl Auth {
         Some(role.row())
     }
 
-    /// Users and roles as they are stored.
+    /// Returns a copy of all users and roles as plain data.
     #[must_use]
     pub fn state(&self) -> AuthState {
         let users = self.users.iter().map(|(name, user)| (name.clone(), (**user).clone()));
@@ -156,7 +157,7 @@ impl Auth {
         AuthState { enabled, revision, users: users.collect(), roles: roles.collect() }
     }
 
-    /// Restores the row of the state as a whole.
+    /// Restores the global settings from their row.
     pub(super) fn restore(&mut self, row: AuthRow) {
         (self.enabled, self.revision) = (row.enabled, row.revision);
     }
@@ -173,7 +174,7 @@ impl Auth {
         self.roles.insert(name, Arc::new(Role::of(permissions.collect())));
     }
 
-    /// What is inconsistent once all rows are restored, if anything is.
+    /// Describes an inconsistency in the restored rows, if there is one. Call it after all rows are restored.
     pub(super) fn contradiction(&self) -> Option<String> {
         if self.revision.0 == 0 {
             return Some("users of revision 0".into());
@@ -186,7 +187,7 @@ impl Auth {
         None
     }
 
-    /// The user or role that is too large to be imported, if there is one.
+    /// Describes a user or role that is too large to import, if there is one.
     pub(super) fn excess(&self) -> Option<String> {
         let roles = self.roles.iter().map(|(name, role)| ("role", name, role_bytes(&role.permissions)));
         let users = self.users.iter().map(|(name, user)| ("user", name, user.bytes()));
@@ -206,8 +207,8 @@ impl Role {
     }
 }
 
-/// Returns the row of a role that etcd has stored. etcd may list a range more than once, and allows what any of these
-/// permissions allows.
+/// Returns the row for a role that was imported from etcd. etcd may list a range more than once, and then allows the
+/// union of those permissions.
 pub(super) fn merged(permissions: &[Permission]) -> RoleRow {
     let mut by_range: BTreeMap<_, Permission> = BTreeMap::new();
     for permission in permissions {
@@ -217,22 +218,23 @@ pub(super) fn merged(permissions: &[Permission]) -> RoleRow {
     by_range.into_values().collect()
 }
 
-/// An upper bound of the size of a role's row.
+/// An upper bound on the size of a role's row.
 fn role_bytes(permissions: &BTreeMap<(Blob, Blob), Allows>) -> usize {
     permissions.keys().map(|(key, range_end)| key.len() + range_end.len() + ITEM_BYTES).sum()
 }
 
-/// What an item counts beyond its name or keys.
+/// The overhead that is counted for each role of a user and each permission of a role.
 const ITEM_BYTES: usize = 64;
 
-/// The largest size of one user or one role. Each change copies, stores and hashes a whole one, and a snapshot sends it
-/// in one piece. A permission may be twice as long as requests may be by default.
+/// The maximum size of one user or role. The size is limited because every change copies, stores and hashes the whole
+/// user or role, and a snapshot sends it in one piece. The limit leaves room for a permission of twice the default
+/// maximum request size.
 const CONTENT_BYTES_MAX: usize = 4 << 20;
 
-/// The largest size of one user or one role in etcd's data. etcd itself has no limit.
+/// The maximum size of one user or role that is imported from etcd. etcd itself has no limit.
 const IMPORTED_BYTES_MAX: usize = 128 << 20;
 const _: () =
     assert!(IMPORTED_BYTES_MAX < MESSAGE_BYTES_MAX / 4, "a row is encoded in one piece, and a chunk holds it");
 
-/// The longest name that has a row: its key is the name and a tag.
+/// The maximum length of a user or role name. The row key consists of a one-byte tag and the name.
 pub(super) const NAME_BYTES_MAX: usize = crate::rows::ROW_KEY_BYTES_MAX - 1;

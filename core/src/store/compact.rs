@@ -1,13 +1,16 @@
-//! Physical compaction: removes the rows of compacted revisions, a slice at a time.
+//! Physical compaction, which deletes the rows of compacted revisions one slice at a time.
 //!
-//! A `Compact` entry moves the compaction floor at once, on every member alike. The rows below it are removed later, by
-//! each member at its own pace. (etcd: scheduleCompaction)
+//! A `Compact` entry raises the floor (the compacted revision) immediately on every member. Each member deletes the
+//! rows below the floor later, at its own pace. (etcd: scheduleCompaction)
 //!
-//! A revision can go if a later change of its key is at or below the floor too; a tombstone can go if it is below the
-//! floor itself. So it is enough to visit, in order, the records from the floor that was finished last (its own
-//! tombstones were still kept) up to the current one, and to compact the keys they are about. A row says how far that
-//! has come. It is written together with the removals, so a restart continues where they stopped. If the floor moves
-//! meanwhile, the tombstones exactly at the old floor, which were kept, are visited again.
+//! A change can be deleted if a later change to the same key is also at or below the floor. A tombstone can be deleted
+//! once it is below the floor. It is therefore enough to visit the records in order, from the last completed floor up
+//! to the current floor, and to compact the key of each record. The last completed floor is included because its own
+//! tombstones were kept.
+//!
+//! A cursor row records the progress. It is written together with the deletions, so compaction resumes at the same
+//! place after a restart. If the floor rises in the meantime, the tombstones at exactly the old floor are visited
+//! again, because they were kept the first time.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -18,15 +21,16 @@ use crate::format::codec;
 use crate::rows::Rows;
 use crate::{Blob, Revision};
 
-/// How far this member has removed rows.
+/// This member's progress in physical compaction.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) cursor: CompactionCursor,
-    /// Nothing is left to remove for this floor and lower ones.
+    /// The highest floor for which no rows remain to be deleted.
     pub(super) finished: Option<Revision>,
 }
 
-/// A slice removes at most this many revisions for each record it may visit: a single key may have a million.
+/// A slice deletes at most this many revisions per record that it may visit. The limit is needed because a single key
+/// may have a million revisions.
 const REMOVALS_PER_RECORD: usize = 4;
 
 pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Option<Revision>) -> CompactionSlice {
@@ -57,7 +61,7 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
         }
         if budget == 0 {
             reach!(CompactionSplitsKey);
-            // There may be more revisions of this key: the next slice begins with it.
+            // This key may have more revisions to delete, so the next slice starts with it.
             store.compaction.cursor = CompactionCursor { floor: target, main, sub };
             reached = false;
             break;
@@ -75,7 +79,8 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
     CompactionSlice { writes, finished: reached && target == floor }
 }
 
-/// The next at most `max` records through revision `target` with their keys, and whether these are all.
+/// Returns the revision and key of up to `max` records from the cursor through revision `target`, and whether that was
+/// the last of them.
 fn visits(rows: &dyn Rows, from: CompactionCursor, target: Revision, max: usize) -> (Vec<(Revision, u32, Blob)>, bool) {
     let (mut visits, mut complete) = (Vec::new(), true);
     let range = [rows::record(from.main, from.sub), rows::record(target.next(), 0)];

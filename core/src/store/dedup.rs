@@ -1,6 +1,7 @@
-//! Applies each proposal at most once, however often it was delivered: a replicated window of what was applied.
+//! Deduplicates proposals, so that each is applied at most once however often it is committed.
 //!
-//! A proposal is named by its member, that member's boot and a sequence number within the boot ([`Origin`]).
+//! A proposal is identified by its [`Origin`]: a member, a boot (one run of that member's process) and a sequence
+//! number. For each boot, the replicated state holds a sliding window of the sequence numbers that were applied.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -14,44 +15,44 @@ use crate::format::codec;
 use crate::rows::RowWrite;
 use crate::{Incarnation, LogIndex, NodeId};
 
-/// The proposals that were applied, by member.
+/// The deduplication windows of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Dedup {
     members: BTreeMap<NodeId, Boots>,
-    /// Boots whose rows are to be written by [`Dedup::take_writes`].
+    /// The boots whose rows the next [`Dedup::take_writes`] must write.
     changed: BTreeSet<(NodeId, Incarnation)>,
 }
 
-/// One member's boots. A late delivery from an earlier boot is compared with the window of that boot.
+/// The recent boots of one member. A late proposal from an earlier boot is checked against that boot's window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Boots {
     windows: BTreeMap<Incarnation, Window>,
     retired: Retired,
 }
 
-/// Boots whose window was dropped. Nothing from them is applied any more; nobody waits for their answers.
+/// The boots whose windows were dropped. Their proposals are no longer applied, and no client waits for the results.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct Retired(Vec<Incarnation>);
 
-/// The latest proposals of one boot that were applied.
+/// Records which of one boot's recent proposals were applied.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct Window {
-    /// The last entry that was a new proposal of this boot.
+    /// The index of the last entry that contained a new proposal from this boot.
     heard: LogIndex,
-    /// The highest sequence applied.
+    /// The highest sequence number that was applied.
     highest: u64,
-    /// Bit `n % 64` of word `n / 64`: `highest - n` was applied.
+    /// A bitmap. Bit `n % 64` of word `n / 64` is set if sequence number `highest - n` was applied.
     applied: [u64; WINDOW / 64],
 }
 
-/// A proposal this far behind the highest one counts as applied. Its client is told that the outcome is unknown, which
-/// is true in either case.
+/// A proposal that is this far behind the highest sequence number is treated as a duplicate. Its client is told that
+/// the outcome is unknown, which is correct whether or not it was applied.
 const WINDOW: usize = 1024;
-/// Boots of a member with a window of their own.
+/// The maximum number of boots per member that have a window.
 const BOOTS_MAX: usize = 8;
-/// Boots of a member that are remembered as retired.
+/// The maximum number of retired boots that are remembered per member.
 const RETIRED_MAX: usize = 256;
 
 impl Dedup {
@@ -63,7 +64,7 @@ impl Dedup {
         self.members.entry(member).or_default().retired = retired;
     }
 
-    /// Whether `origin`, proposed by entry `at`, was not applied yet. From now on it counts as applied.
+    /// Marks the proposal `origin` in entry `at` as applied. Returns `false` if it is a duplicate.
     pub(super) fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
         let (admitted, retired) = self.members.entry(origin.member).or_default().admit(origin, at);
         if admitted {
@@ -90,7 +91,7 @@ impl Dedup {
 }
 
 impl Boots {
-    /// Whether `origin` is new, and the boot that was retired to make room for its own, if one was.
+    /// Returns whether `origin` is new, and the boot that was retired to make room for its window, if any.
     fn admit(&mut self, origin: Origin, at: LogIndex) -> (bool, Option<Incarnation>) {
         if self.retired.0.contains(&origin.incarnation) {
             return (false, None);
@@ -135,7 +136,7 @@ impl Window {
         first
     }
 
-    /// Makes room for `by` higher sequences.
+    /// Slides the window forward by `by` sequence numbers.
     fn shift(&mut self, by: u64) {
         let by = usize::try_from(by).unwrap_or(usize::MAX);
         let (words, bits) = (by / 64, by % 64);

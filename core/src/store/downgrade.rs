@@ -1,4 +1,4 @@
-//! A downgrade of the cluster that was begun and not cancelled. (etcd: DowngradeInfo)
+//! The target version of a cluster downgrade that is in progress. (etcd: DowngradeInfo)
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::format::codec;
 
 impl View {
-    /// The version that a downgrade under way goes down to.
+    /// Returns the target version of the downgrade in progress, if there is one.
     #[must_use]
     pub fn downgrade(&self) -> Option<&str> {
         self.downgrade.as_deref()

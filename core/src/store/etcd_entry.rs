@@ -1,8 +1,9 @@
 //! Applies the entries that were taken over from etcd's log.
 //!
-//! etcd accepts a few requests that Quorate refuses, and such a request may have been acknowledged before the takeover.
-//! The member that translates etcd's log checks txns and changes of users by the rules of the etcd version that wrote
-//! them. It names [`Author::Member`] as the author of those that pass, and the store does not check them again.
+//! etcd accepts a few requests that Quorate rejects, and etcd may have acknowledged such a request before the takeover.
+//! The member that translates etcd's log therefore checks txns and changes to users by the rules of the etcd version
+//! that wrote them. It sets the author of those that pass to [`Author::Member`], and the store does not authorize them
+//! again.
 
 use super::Need;
 use super::apply::Builder;
@@ -22,7 +23,7 @@ impl Builder<'_> {
         match (command, author) {
             (Command::Txn(txn), Author::Member) => self.txn(&txn).map(Outcome::Txn),
             (Command::Auth(command), Author::Member) => self.etcd_auth(command, index),
-            // etcd checks the author once for each key of the lease, so anybody may revoke a lease without keys.
+            // etcd checks the author once per attached key, so anyone may revoke a lease that has no keys.
             (Command::LeaseRevoke(id), _) if self.store.view.leases.keys(id).is_empty() => {
                 self.command(Command::LeaseRevoke(id), index)
             }

@@ -1,4 +1,4 @@
-//! Exports the kept changes in the order they were made, for stores with another format.
+//! Exports the retained history in revision order, for conversion to another storage format.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -12,31 +12,33 @@ use crate::request::KeyValue;
 use crate::rows::Rows;
 use crate::{Blob, Revision};
 
-/// One change of one key, as its store keeps it.
+/// A put or delete of one key in the store's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// A put's new state; for a delete only `key` and `mod_revision` are set, the rest is 0 or empty.
+    /// The key-value pair after a put. For a delete, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// Position within its revision.
+    /// The sub revision: the change's position within its main revision.
     pub sub: u32,
-    /// Whether the key was removed.
+    /// Whether the change is a delete.
     pub deleted: bool,
-    /// Bytes of the value, also if the value itself was not asked for.
+    /// The size of the value in bytes. It is set even if the value was not read.
     pub value_bytes: u32,
 }
 
-/// A piece of [`View::changes`] holds about so many bytes of keys and values...
+/// One call to [`View::changes`] stops after it has collected this many bytes of keys and values.
 const PIECE_BYTES: usize = 1 << 20;
-/// ...and at most so many changes.
+/// One call to [`View::changes`] returns at most this many changes.
 const PIECE_CHANGES: usize = 1000;
 
 impl View {
-    /// Some of the kept changes, from (main, sub) on, and where the next call goes on; `None` after the last. Compacted
-    /// changes are left out even if their rows still exist, so equal states give equal changes. Without `values` no
-    /// value is read, and all are empty.
+    /// Returns one page of the retained changes, starting at the main and sub revision `from`, and the start of the
+    /// next page (`None` after the last page).
+    ///
+    /// Compacted changes are omitted even if their rows still exist, so equal states export equal changes. If `values`
+    /// is false, no values are read and the returned values are empty.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     #[must_use]
     pub fn changes(
         &self,
@@ -64,7 +66,7 @@ impl View {
             }
             let value_bytes = record.put.map_or(0, |put| put.value_bytes);
             bytes += record.key.len() + if values { value_bytes as usize } else { 0 };
-            let key = Blob::copy(&record.key); // its row may be part of a larger block
+            let key = Blob::copy(&record.key); // Copy, because the row may be part of a larger block.
             let (kv, deleted) = match record.put {
                 Some(put) => (key_value(key, Rev::put(main, sub, value_bytes as usize), put.meta), false),
                 None => (super::tombstone(key, main), true),
@@ -83,7 +85,7 @@ impl View {
         (found.into_iter().map(change).collect(), next)
     }
 
-    /// All leases, by ID.
+    /// Returns all leases, ordered by ID.
     #[must_use]
     pub fn all_leases(&self) -> Vec<LeaseRecord> {
         self.leases.iter().cloned().collect()

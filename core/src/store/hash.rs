@@ -1,9 +1,9 @@
-//! The running state hash: each entry's hash covers its effects and the hash before it, so members that did the same
-//! have the same hash.
+//! The running state hash. The hash after an entry covers that entry's effects and the previous hash, so members that
+//! applied entries in the same way have the same hash.
 //!
-//! It covers the logical effects of entries (records with their counters and values, leases, members, the floor, the
-//! branches taken, the values that a compare read, refusals), and not batches, clocks, sizes on disk or physical
-//! compaction.
+//! The hash covers logical effects: records with their metadata and values, leases, members, users and roles, alarms,
+//! the floor, the branches that txns took, the values that compares read, and errors. It does not depend on batching,
+//! clocks, sizes on disk or physical compaction.
 
 use alloc::vec::Vec;
 
@@ -16,7 +16,7 @@ use crate::format::codec;
 #[derive(Debug, Default)]
 pub(super) struct StateHasher(Vec<u8>);
 
-/// Begins the bytes of an effect, so that different effects have different bytes.
+/// The tag that precedes each effect's bytes, so that different effects have different encodings.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(super) enum Effect {
@@ -69,7 +69,8 @@ impl StateHasher {
         self.effect(Effect::Refused).encoded(error);
     }
 
-    /// The running hash after this entry, if it was `hash` before. Begins the next entry.
+    /// Returns the state hash after the current entry, given the `hash` before it, and resets the hasher for the next
+    /// entry.
     pub(super) fn finish(&mut self, hash: u64) -> u64 {
         let next = xxh3_64_with_seed(&self.0, hash);
         self.0.clear();
@@ -77,7 +78,7 @@ impl StateHasher {
     }
 }
 
-/// The digest that stands for a value in the state hash and in records.
+/// Returns the digest that represents a value in the state hash and in records.
 pub(super) fn digest(value: &[u8]) -> u64 {
     xxh3_64(value)
 }

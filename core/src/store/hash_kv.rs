@@ -1,5 +1,5 @@
-//! The hash over all keys as etcd computes it. It depends on history and compaction floor alone, not on the backend, so
-//! it equals etcd's own. (etcd: HashKV, kvHasher)
+//! The HashKV hash, computed as etcd computes it. It depends only on the history and the compacted revision, not on the
+//! backend, so it equals etcd's hash of the same data. (etcd: HashKV, kvHasher)
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -13,30 +13,32 @@ use crate::error::Error;
 use crate::request::KeyRange;
 use crate::rows::Rows;
 
-/// The answer to [`View::hash_kv`].
+/// The result of [`View::hash_kv`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvHash {
-    /// CRC-32C.
+    /// The CRC-32C of the history.
     pub hash: u32,
     /// The last revision that the hash covers.
     pub revision: Revision,
-    /// The compaction floor: up to there only live revisions count. -1 before the first compaction.
+    /// The compacted revision, or -1 before the first compaction. Changes up to this revision are hashed only if they
+    /// are still live.
     pub compacted: Revision,
 }
 
 const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
-/// The name of etcd's bucket of keys: what a hash begins with.
+/// The name of etcd's key bucket, which is the first input to the hash.
 const BUCKET: &[u8] = b"key";
 
 impl View {
-    /// The hash over every change up to `revision`, or up to the newest. Reads all of them, values included.
+    /// Hashes the history up to `revision`, or up to the current revision if it is `None`. Reads every change,
+    /// including its value. (etcd: HashKV)
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`].
+    /// [`Error::Compacted`] or [`Error::FutureRevision`] if `revision` is outside the retained history.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     pub fn hash_kv(&self, rows: &dyn Rows, revision: Option<Revision>) -> Result<KvHash, Error> {
         let revision = revision.unwrap_or(self.revision);
         if revision < self.floor {
@@ -45,8 +47,8 @@ impl View {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
-        // Of the changes at or below the floor, those count that are live at `revision`. If no key is, those count that
-        // are live at the floor.
+        // A change at or below the floor is hashed only if it is live at `revision`. If no key exists at `revision`,
+        // the changes that are live at the floor are hashed instead.
         let everything = KeyRange::From(crate::Blob::EMPTY);
         let is_empty = !self.index.iter(&everything).any(|(_, versions)| versions.at(revision).is_some());
         let live_at = if is_empty { self.floor } else { revision };
@@ -77,7 +79,8 @@ impl View {
         Ok(KvHash { hash: digest.finalize(), revision, compacted: self.floor })
     }
 
-    /// A hash over every row of this member. Members differ in it, since they also store what is not replicated.
+    /// Returns a CRC-32C of all rows in this member's backend. It may differ between members, because some rows are not
+    /// replicated. (etcd: Hash)
     #[must_use]
     pub fn hash_rows(&self, rows: &dyn Rows) -> u32 {
         let mut digest = CRC.digest();
@@ -90,7 +93,7 @@ impl View {
     }
 }
 
-/// The key under which etcd stores a change: the revision, and a mark if it is a tombstone.
+/// Encodes the key under which etcd stores a change: the revision, followed by `t` for a tombstone.
 fn etcd_key(main: Revision, sub: u32, is_tombstone: bool, out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(&main.0.to_be_bytes());
@@ -101,7 +104,7 @@ fn etcd_key(main: Revision, sub: u32, is_tombstone: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// What etcd stores for a change: a `mvccpb.KeyValue`, for a tombstone with nothing but the key.
+/// Encodes the value that etcd stores for a change: an `mvccpb.KeyValue`. A tombstone contains only the key.
 fn etcd_value(values: &Values<'_>, main: Revision, sub: u32, record: &Record, out: &mut Vec<u8>) {
     out.clear();
     bytes_field(1, &record.key, out);
@@ -113,7 +116,7 @@ fn etcd_value(values: &Values<'_>, main: Revision, sub: u32, record: &Record, ou
     number_field(6, put.meta.lease.map_or(0, |lease| lease.0), out);
 }
 
-/// A field of protobuf that holds bytes; left out if they are none.
+/// Appends a protobuf bytes field, unless it is empty.
 fn bytes_field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
     if !bytes.is_empty() {
         out.push(number << 3 | 2);
@@ -122,7 +125,7 @@ fn bytes_field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// A field of protobuf that holds an int64; left out if it is 0.
+/// Appends a protobuf int64 field, unless it is 0.
 fn number_field(number: u8, value: i64, out: &mut Vec<u8>) {
     if value != 0 {
         out.push(number << 3);

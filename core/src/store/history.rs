@@ -1,4 +1,4 @@
-//! Past events, for watchers that catch up.
+//! Reads past events for watchers that are catching up.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::request::KeyValue;
 use crate::rows::Rows;
 
-/// The memory of an event beyond its key and value, and of its previous state beyond those, if that is loaded.
+/// The estimated memory overhead of an event, or of its previous key-value pair, in addition to the key and value.
 const EVENT_BYTES: u64 = 64;
 
 impl Event {
@@ -23,22 +23,25 @@ impl Event {
         Self { kv, deleted, sub, previous: at, previous_bytes: bytes }
     }
 
-    /// About how much memory the key's previous state takes.
+    /// Estimates the memory needed to load the previous key-value pair.
     pub(crate) fn previous_cost(&self) -> u64 {
         self.previous.map_or(0, |_| EVENT_BYTES + self.kv.key.len() as u64 + u64::from(self.previous_bytes))
     }
 }
 
 impl View {
-    /// The changes of `from..=through`, as far as these exist, in whole revisions. Stops after the revision that brings
-    /// the total above `bytes_max`. With `previous`, the sizes of the previous states count as well; they are not read
-    /// here. Also returns the last revision that was looked at.
+    /// Reads the events of the revisions `from..=through`, up to the current revision. Returns the events and the last
+    /// revision that was covered.
+    ///
+    /// The result consists of whole revisions, and ends with the revision that takes the total size above `bytes_max`.
+    /// If `previous` is true, the sizes of the previous values count towards that limit, although this function does
+    /// not read them.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if `from` is below the floor.
+    /// [`Error::Compacted`] if `from` is below the compacted revision.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     pub fn history(
         &self,
         rows: &dyn Rows,
@@ -67,7 +70,8 @@ impl View {
                     last = Revision(main.0 - 1);
                     return ControlFlow::Break(());
                 }
-                // How many changes of the floor's own revision are kept depends on which store compacted: perhaps none.
+                // The floor's own revision may have lost some or all of its changes, depending on which store compacted
+                // it.
                 let next = found.last().map_or(whole, |events| events.revision.next());
                 assert!(main == next || main == self.floor, "a record of revision {next} is missing before {main}");
                 found.push(RevisionEvents { revision: main, events: Vec::new() });
@@ -89,11 +93,11 @@ impl View {
         Ok((found, last))
     }
 
-    /// A change without its value.
+    /// Builds the event for a record, without the value.
     fn event(&self, main: Revision, sub: u32, record: Record) -> Event {
         let Record { key, put, .. } = record;
         let previous = match self.index.get(&key) {
-            // A state below the floor is not given out, whether its rows still exist or not.
+            // A value below the floor is never returned, even if its rows still exist.
             Some(versions) if main > self.floor => versions.before(main, sub),
             _ => None,
         };
@@ -104,10 +108,11 @@ impl View {
         Event::of(kv, put.is_none(), sub, previous)
     }
 
-    /// The state of a key before `event`; `None` if it was created by it, or if compaction has removed the state.
+    /// Returns the key-value pair as it was before `event`. Returns `None` if the event created the key, or if the
+    /// previous value is compacted.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     #[must_use]
     pub fn previous(&self, rows: &dyn Rows, event: &Event) -> Option<KeyValue> {
         let (main, sub) = event.previous?;

@@ -1,8 +1,10 @@
-//! Builds a store's rows from the history that another store kept, such as an etcd snapshot file.
+//! Builds a store's rows from the history of another store, such as an etcd snapshot file.
 //!
-//! The rows are written in order of their keys, and the first one has totals over all the others. Only an index of the
-//! keys is held in memory. So the history is read three times: to build that index, to compute the totals and the state
-//! hash, and to write the records. Compacted revisions are left out, as if physical compaction had finished.
+//! The history is read three times: to build the key index, to compute the totals and the state hash, and to write the
+//! records. Several passes are needed because the rows are written in key order, the first row contains totals over all
+//! other rows, and only the key index is held in memory. A revision bump adds a pass to find the newest revision.
+//!
+//! Compacted revisions are omitted, as if physical compaction had finished.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -22,71 +24,74 @@ use crate::format::codec;
 use crate::request::Alarm;
 use crate::{Blob, FeatureLevel, LogIndex, NodeId, Revision, Term};
 
-/// The changes that another store kept. Every call gives the same ones.
+/// The history to import. It is read several times and must yield the same changes each time.
 pub trait History {
-    /// Why the history cannot be read or is wrong, or why its rows cannot be written.
+    /// The error for a history that is unreadable or invalid, or whose rows cannot be written.
     type Error: From<ImportError>;
 
-    /// Calls `visit` with every change, values included, in ascending order of (`kv.mod_revision`, `sub`).
+    /// Calls `visit` with every change, including its value, in ascending order of (`kv.mod_revision`, `sub`).
     ///
     /// # Errors
-    /// It cannot be read, or `visit` failed.
+    /// If the history cannot be read or `visit` fails.
     fn changes(&self, visit: &mut dyn FnMut(Change) -> Result<(), Self::Error>) -> Result<(), Self::Error>;
 
-    /// The value that the put at this revision stored.
+    /// Returns the value of the put at this main and sub revision.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// If the value cannot be read.
     fn value(&self, revision: Revision, sub: u32) -> Result<Blob, Self::Error>;
 }
 
-/// The imported state beside its history, and where its revisions and log are to go on.
+/// The state to import in addition to the [`History`], and the revision and log position at which the new store
+/// continues.
 #[derive(Clone, Debug)]
 pub struct Import {
     /// The leases.
     pub leases: Vec<LeaseRecord>,
-    /// The alarms that are on.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
     /// Users and roles.
     pub auth: AuthState,
-    /// The compaction floor; -1 if there never was a compaction.
+    /// The compacted revision, or -1 if the store was never compacted.
     pub floor: Revision,
-    /// Adds this to the store's revision, and compacts there. A client that saw a later state than the imported one
-    /// then never gets different changes under revisions that it knows. 0 changes nothing. (etcdutl: --bump-revision)
+    /// If not 0, the import adds this number to the store's revision and compacts at the new revision. A client that
+    /// saw a later state than the imported one then never sees a known revision reused for different changes. (etcdutl:
+    /// --bump-revision)
     pub bump: u64,
-    /// The applied index of the imported state, where the log goes on; not 0.
+    /// The applied index of the imported state. The log continues after it. Must not be 0.
     pub index: LogIndex,
-    /// Its term.
+    /// The term of the entry at `index`.
     pub term: Term,
 }
 
-/// The result of an import.
+/// A summary of a completed import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Imported {
     /// The store's revision.
     pub revision: Revision,
-    /// Its floor.
+    /// The compacted revision, or -1 if the store was never compacted.
     pub floor: Revision,
-    /// Keys that exist.
+    /// The number of live keys.
     pub keys: u64,
-    /// The running state hash: the same for every import of the same state.
+    /// The initial state hash. It is the same for every import of the same state.
     pub hash: u64,
-    /// Keys whose lease does not exist. They are imported without a lease.
+    /// The number of keys whose lease does not exist. They are imported without a lease.
     pub detached: usize,
 }
 
-/// Why a history cannot be imported.
+/// The reason why a history cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ImportError(pub String);
 
-/// Takes one row, key and value.
+/// A callback that receives the key and value of one row.
 type WriteRow<'a, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'a;
 
-/// Hands every row of the store that `import` and `history` describe to `write`, in ascending order of their keys.
+/// Builds the store that `history` and `import` describe, and passes each of its rows to `write` in ascending key
+/// order.
 ///
 /// # Errors
-/// Those of `history` and of `write`; [`ImportError`] if the history contradicts itself.
+/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
 pub fn import<H: History>(
     history: &H,
     import: &Import,
@@ -95,12 +100,14 @@ pub fn import<H: History>(
     write_rows(history, import, None, write)
 }
 
-/// Like [`import`], but the cluster of `members` goes on, with the log that it had in etcd. Its members may begin at
-/// different entries of that log, so the state hash begins at the same number for all of them: see
-/// [`Origin::in_etcd`](crate::command::Origin::in_etcd).
+/// Builds the store for a member that takes over from etcd and continues the log of the existing cluster of `members`.
+/// Passes each row to `write` in ascending key order.
+///
+/// Unlike with [`import`], the state hash starts at 0. The members may start from different entries of etcd's log, and
+/// their hashes must still agree. See [`Origin::in_etcd`](crate::command::Origin::in_etcd).
 ///
 /// # Errors
-/// As [`import`].
+/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
 pub fn import_member<H: History>(
     history: &H,
     import: &Import,
@@ -202,7 +209,7 @@ fn users(auth: &AuthState, state_rows: &mut Vec<(Blob, Blob)>) -> Result<(), Imp
     Ok(())
 }
 
-/// Writes the values of all kept puts, in order of their rows.
+/// Writes the values of all retained puts in row key order.
 fn values<H: History>(history: &H, store: &Store, write: &mut WriteRow<'_, H::Error>) -> Result<(), H::Error> {
     let (mut row, mut long) = (Vec::new(), BTreeSet::new());
     for (key, versions) in store.view.index.all() {
@@ -223,11 +230,11 @@ fn values<H: History>(history: &H, store: &Store, write: &mut WriteRow<'_, H::Er
 
 /// The result of the first pass over a history.
 struct IndexedHistory {
-    /// Its index has exactly the revisions that are imported.
+    /// A store whose index contains exactly the revisions to import.
     store: Store,
     revision: Revision,
     floor: Revision,
-    /// The current puts of keys whose lease does not exist.
+    /// The latest put of each key whose lease does not exist.
     detached: BTreeSet<(Revision, u32)>,
 }
 
@@ -264,7 +271,7 @@ impl IndexedHistory {
     }
 }
 
-/// The newest revision plus `bump`.
+/// Returns the newest revision plus `bump`.
 fn bumped<H: History>(history: &H, floor: Revision, bump: u64) -> Result<Revision, H::Error> {
     let mut newest = Revision(floor.0.max(1));
     history.changes(&mut |change| {
@@ -289,7 +296,7 @@ fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, 
         return if is_bump { Ok(()) } else { Err(format!("an empty key at revision {main}.{sub}")) };
     }
     if main <= floor {
-        // Of revisions at or below the floor only the newest one of a key is kept.
+        // At or below the floor, only the newest revision of each key is retained.
         let before = store.view.index.remove(&kv.key);
         store.view.leases.move_key(&kv.key, before.and_then(|(_, meta)| meta.lease), None);
         if *deleted && main < floor {
@@ -306,14 +313,15 @@ fn record(change: &Change, digest: u64, removable: u64) -> Record {
     Record { key: kv.key.clone(), put, removable }
 }
 
-/// Builds the records of the kept changes. Computes their logical size as applying them would have, and a state hash.
+/// Builds the records of the retained changes. Also computes a state hash, and the logical size that applying the
+/// changes would have produced.
 struct RecordBuilder<'a> {
     indexed: &'a IndexedHistory,
     logical_size: LogicalSize,
     hasher: StateHasher,
     hash: u64,
     main: Revision,
-    /// The kept changes of `main` so far, without their values, and the digests of these.
+    /// The retained changes of revision `main` so far, each with the digest of its value instead of the value.
     current: Vec<(Change, u64)>,
 }
 
@@ -383,7 +391,7 @@ impl<'a> RecordBuilder<'a> {
         self.hash = self.hasher.finish(self.hash);
     }
 
-    /// The logical size and the state hash after all changes.
+    /// Returns the logical size and the state hash after all changes.
     fn finish(mut self, record: &mut dyn FnMut(Revision, u32, &Record)) -> (LogicalSize, u64) {
         self.end_revision(record);
         (self.logical_size, self.hash)

@@ -1,4 +1,5 @@
-//! All keys in memory, without their values: enough for puts, compares of counters and lists of keys.
+//! The in-memory key index. It holds no values, but is enough for puts, keys-only ranges, and compares of versions,
+//! revisions and leases.
 
 use alloc::vec::Vec;
 
@@ -7,35 +8,35 @@ use crate::request::KeyRange;
 use crate::tree::{Item, Key, Run, Tree};
 use crate::{LeaseId, Revision};
 
-/// The kept revisions of every key that has any. Cloning is O(1) and a clone is a snapshot.
+/// The retained revisions of every key. Cloning is O(1), and a clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     keys: Tree<Newest>,
     replaced: Replaced,
 }
 
-/// One key: its newest revision in full, the older kept ones just as revisions. Copied with each leaf of the tree, so it
-/// holds no pointers.
+/// A key's entry in the index: its newest revision with metadata, and a handle to its older revisions. It contains no
+/// pointers, because it is copied whenever its leaf of the tree is copied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Newest {
-    /// The newest; `version` is 0 exactly if it is a tombstone.
+    /// The newest revision. `version` is 0 if and only if this is a tombstone.
     last: Rev,
     create: Revision,
     version: i64,
-    /// 0 is none.
+    /// The key's lease, or 0 if it has none.
     lease: LeaseId,
-    /// Older than `last`, ascending.
+    /// The retained revisions before `last`.
     older: Older,
 }
 
-/// All kept revisions of one key.
+/// All retained revisions of one key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Versions<'a> {
     newest: &'a Newest,
     replaced: &'a Replaced,
 }
 
-/// Counters of one revision of a key.
+/// The metadata of one revision of a key: create revision, version and lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) create: Revision,
@@ -44,24 +45,24 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// A deleted key has none.
+    /// The metadata of a deleted key.
     pub(super) const TOMBSTONE: Self = Self { create: Revision(0), version: 0, lease: None };
 }
 
 impl Item for Newest {
-    /// Counts keys that exist.
+    /// 1 for a live key and 0 for a deleted one, so the weight of a range is its key count.
     fn weight(&self) -> u64 {
         u64::from(!self.last.is_tombstone())
     }
 
-    /// When the key was created or deleted.
+    /// The revision at which the key was created or deleted.
     fn since(&self) -> Revision {
         if self.last.is_tombstone() { self.last.main() } else { self.create }
     }
 }
 
 impl Newest {
-    /// If the key exists.
+    /// Returns the newest revision and its metadata, unless the key is deleted.
     fn live(&self) -> Option<(Rev, Meta)> {
         (!self.last.is_tombstone()).then(|| (self.last, self.meta()))
     }
@@ -74,26 +75,27 @@ impl Newest {
         Meta { create: self.create, version: self.version, lease: (self.lease.0 != 0).then_some(self.lease) }
     }
 
-    /// `next` has no older ones yet. The index has no revision after `through`.
+    /// Makes `next`, which has no older revisions of its own, the newest revision. The index must contain no revision
+    /// after `through`.
     fn push(&mut self, next: Self, through: Revision, replaced: &mut Replaced) {
         assert!(self.last < next.last, "a key's revisions ascend: {:?}, {:?}", self.last, next.last);
         replaced.push(&mut self.older, self.last.replaced(self.lease.0 != 0), through);
         *self = Self { older: self.older, ..next };
     }
 
-    /// The only revision of a key.
+    /// Creates the entry for a key that has a single revision.
     pub(super) fn new(last: Rev, Meta { create, version, lease }: Meta) -> Self {
         Self { last, create, version, lease: lease.unwrap_or(LeaseId(0)), older: Older::default() }
     }
 }
 
 impl Versions<'_> {
-    /// The newest revision, if the key exists.
+    /// Returns the newest revision and its metadata, unless the key is deleted.
     pub(super) fn live(&self) -> Option<(Rev, Meta)> {
         self.newest.live()
     }
 
-    /// Counters of the newest revision.
+    /// Returns the metadata of the newest revision.
     pub(super) fn meta(&self) -> Meta {
         self.newest.meta()
     }
@@ -102,21 +104,21 @@ impl Versions<'_> {
         self.newest.last
     }
 
-    /// The newest revision at `main` or before it, if the key existed then.
+    /// Returns the newest revision at or before `main`, if the key existed then.
     pub(super) fn at(&self, main: Revision) -> Option<Rev> {
         let last = self.last();
         let rev = if last.main() <= main { last } else { self.older(|rev| rev.main() <= main)?.0 };
         (!rev.is_tombstone()).then_some(rev)
     }
 
-    /// The revision just before (`main`, `sub`), if it is kept and the key existed then.
+    /// Returns the revision just before (`main`, `sub`), if it is retained and the key existed then.
     pub(super) fn before(&self, main: Revision, sub: u32) -> Option<Rev> {
         let (rev, _) = self.older(|rev| (rev.main(), rev.sub()) < (main, sub))?;
         (!rev.is_tombstone()).then_some(rev)
     }
 
-    /// Counters of the replaced put at (`main`, `sub`), if they follow from the newest ones: it had no lease, and the key
-    /// was not deleted since. That saves reading its record.
+    /// Derives the metadata of the older put at (`main`, `sub`) from the newest revision, which saves reading its
+    /// record. Returns `None` if that put had a lease, or if the key has been deleted since.
     pub(super) fn former_meta(&self, main: Revision, sub: u32) -> Option<Meta> {
         let (rev, count) = self.older(|rev| (rev.main(), rev.sub()) <= (main, sub))?;
         let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
@@ -125,13 +127,13 @@ impl Versions<'_> {
         ((rev.main(), rev.sub()) == (main, sub) && is_same_generation && !rev.had_lease()).then_some(meta)
     }
 
-    /// The newest replaced revision before the first one for which `is_before` is false, and how many there are up to
+    /// Returns the newest replaced revision that satisfies `is_before`, and the number of revisions up to and including
     /// it.
     fn older(&self, is_before: impl Fn(Rev) -> bool) -> Option<(Rev, usize)> {
         self.replaced.newest(self.newest.older, is_before)
     }
 
-    /// Whether (`main`, `sub`) is here and visible from `floor` or later.
+    /// Whether (`main`, `sub`) is a revision of this key that is visible at `floor` or later.
     pub(super) fn is_kept(&self, main: Revision, sub: u32, floor: Revision) -> bool {
         let is_it = |rev: Rev| (rev.main(), rev.sub()) == (main, sub);
         let at = if is_it(self.last()) {
@@ -145,13 +147,13 @@ impl Versions<'_> {
         at >= self.removable(floor)
     }
 
-    /// All kept revisions, oldest first.
+    /// Returns all retained revisions, oldest first.
     pub(super) fn iter(self) -> impl Iterator<Item = Rev> {
         let Newest { last, older, .. } = *self.newest;
         (0..older.len()).map(move |at| self.replaced.at(older, at)).chain([last])
     }
 
-    /// How many of the oldest revisions no reader at `floor` or above can see.
+    /// Returns how many of the oldest revisions are invisible to all readers at `floor` or later.
     pub(super) fn removable(&self, floor: Revision) -> usize {
         let last = self.last();
         let (newest, below) = if last.main() <= floor {
@@ -162,13 +164,13 @@ impl Versions<'_> {
                 None => return 0,
             }
         };
-        // A tombstone exactly at the floor stays: a watch from there must still see it. (etcd#18089)
+        // A tombstone at exactly the floor is kept, because a watch that starts there must see it. (etcd#18089)
         if newest.is_tombstone() && newest.main() < floor { below } else { below - 1 }
     }
 }
 
 impl Index {
-    /// Keys with one revision each. All keys of a run are less than those of the next.
+    /// Builds an index of keys that have one revision each. All keys of a run must be less than those of the next run.
     pub(super) fn from_runs(runs: Vec<Run<Newest>>) -> Self {
         Self { keys: Tree::from_runs(runs), replaced: Replaced::default() }
     }
@@ -181,12 +183,12 @@ impl Index {
         Versions { newest, replaced: &self.replaced }
     }
 
-    /// The newest revision of `key`, if it exists.
+    /// Returns the newest revision of `key` and its metadata, if the key exists.
     pub(super) fn live(&self, key: &[u8]) -> Option<(Rev, Meta)> {
         self.keys.get(key)?.live()
     }
 
-    /// The keys of `range` that have any kept revision, in ascending order.
+    /// Returns the keys in `range` that have a retained revision, in ascending order.
     pub(super) fn iter<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = (Key<'a>, Versions<'a>)> {
         let (point, many) = match range {
             KeyRange::Key(key) => (self.keys.get(key).map(|newest| (Key::whole(key), newest)), None),
@@ -197,12 +199,12 @@ impl Index {
         found.map(|(key, newest)| (key, self.versions(newest)))
     }
 
-    /// How many keys exist.
+    /// Returns the number of live keys.
     pub(super) fn len(&self) -> u64 {
         self.keys.weight(&[], None)
     }
 
-    /// How many keys of `range` exist.
+    /// Returns the number of live keys in `range`.
     pub(super) fn count(&self, range: &KeyRange) -> u64 {
         match range {
             KeyRange::Key(key) => u64::from(self.live(key).is_some()),
@@ -211,7 +213,8 @@ impl Index {
         }
     }
 
-    /// How many keys of `range` existed at `revision`. Each page of a list asks that for all pages after it.
+    /// Returns the number of keys in `range` that existed at `revision`. This must be fast, because each page of a
+    /// paginated list counts the keys of all remaining pages.
     pub(super) fn count_at(&self, range: &KeyRange, revision: Revision) -> u64 {
         let existed = |newest: &Newest| u64::from(self.versions(newest).at(revision).is_some());
         match range {
@@ -221,7 +224,7 @@ impl Index {
         }
     }
 
-    /// Adds the put `rev` of `key`. Returns its counters and, if the key existed, the revision it replaces.
+    /// Adds the put `rev` to `key`. Returns the put's metadata and, if the key existed, the revision that it replaces.
     pub(super) fn put(&mut self, key: &[u8], rev: Rev, lease: Option<LeaseId>) -> (Meta, Option<(Rev, Meta)>) {
         let first = Meta { create: rev.main(), version: 1, lease };
         let added = self.keys.modify(key, |newest| {
@@ -239,7 +242,7 @@ impl Index {
         })
     }
 
-    /// Adds the tombstone `rev` of `key`, which exists. Returns the revision that it deletes.
+    /// Adds the tombstone `rev` to `key`, which must exist. Returns the revision that it deletes.
     pub(super) fn delete(&mut self, key: &[u8], rev: Rev) -> (Rev, Meta) {
         let removed = self.keys.modify(key, |newest| {
             let previous = newest.live().expect("only a key that exists is deleted");
@@ -249,22 +252,24 @@ impl Index {
         removed.expect("only a key that exists is deleted")
     }
 
-    /// Removes a key with all its revisions, and returns the newest if it existed.
+    /// Removes a key with all its revisions. Returns the newest revision if the key was live.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Rev, Meta)> {
         let live = self.live(key);
         self.keys.remove(key);
         live
     }
 
-    /// Adds a revision as it was stored. Revisions of a key must come in order. None so far is after `through`.
+    /// Adds a revision that was loaded from its record. A key's revisions must be added in order, and no revision added
+    /// so far may be after `through`.
     pub(super) fn restore(&mut self, key: &[u8], next: Newest, through: Revision) {
         if self.keys.modify(key, |newest| newest.push(next, through, &mut self.replaced)).is_none() {
             self.keys.insert(key, next);
         }
     }
 
-    /// Removes at most `max` revisions of `key` that no reader at `floor` or above needs, oldest first, and returns
-    /// them. All revisions above `floor` stay, and the newest one at or below it, unless that is a tombstone below it.
+    /// Removes and returns up to `max` revisions of `key` that no reader at `floor` or later needs, oldest first. All
+    /// revisions above `floor` are kept. The newest revision at or below `floor` is also kept, unless it is a tombstone
+    /// below `floor`.
     pub(super) fn compact(&mut self, key: &[u8], floor: Revision, max: usize) -> Vec<Rev> {
         let Some(versions) = self.get(key) else { return Vec::new() };
         let gone = versions.removable(floor);
@@ -280,17 +285,19 @@ impl Index {
         removed
     }
 
-    /// Frees memory after [`Index::compact`] of all keys that were changed before `main`, with a floor that was not below.
+    /// Frees the memory of the revisions that were replaced before `main`. Every key that changed before `main` must
+    /// have been passed to [`Index::compact`] with a floor of at least `main`.
     pub(super) fn free(&mut self, main: Revision) {
         self.replaced.free(main);
     }
 
-    /// All keys with any kept revision, in ascending order.
+    /// Returns all keys that have a retained revision, in ascending order.
     pub(super) fn all(&self) -> impl Iterator<Item = (Key<'_>, Versions<'_>)> {
         self.keys.range(&[], None).map(|(key, newest)| (key, self.versions(newest)))
     }
 
-    /// Asserts the invariants of all keys, in O(n), and that memory was freed up to the floor that was compacted last.
+    /// Asserts the invariants of all keys in O(n), and that memory was freed up to the last completed floor,
+    /// `compacted`.
     pub(super) fn check_deep(&self, compacted: Revision) {
         assert_eq!(self.replaced.freeable(compacted), None, "revisions replaced before {compacted} are in memory");
         self.keys.check_deep();

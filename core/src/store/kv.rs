@@ -1,4 +1,4 @@
-//! Executes writes of keys, which have passed all checks before.
+//! Executes puts, deletes and txns. A put or delete cannot fail here, because it has already passed all checks.
 
 use alloc::vec::Vec;
 
@@ -63,7 +63,7 @@ impl Builder<'_> {
         DeleteRangeResult { revision: self.current_revision(), deleted, prev_kvs }
     }
 
-    /// Deletes one key, which exists.
+    /// Deletes one key, which must exist.
     pub(super) fn delete(&mut self, key: Blob) {
         let (main, sub) = (self.next_revision(), self.sub());
         let (rev, meta) = self.store.view.index.delete(&key, Rev::tombstone(main, sub));

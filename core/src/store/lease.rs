@@ -1,5 +1,5 @@
-//! Leases and the keys attached to them. Expiry is not decided here: the leader's clock does that
-//! (`replica::lease_expiry`), and proposes the revocation.
+//! Leases and their attached keys. The store does not decide when a lease expires. The leader does that by its own
+//! clock and then proposes the revocation (see `replica::lease_expiry`).
 
 use alloc::vec::Vec;
 
@@ -10,17 +10,17 @@ use crate::request::Lease;
 use crate::tree::{Item, Tree};
 use crate::{Blob, LeaseId, Ttl};
 
-/// Longer leases are refused. (etcd)
+/// The maximum TTL of a lease, as in etcd.
 pub(super) const TTL_MAX: Ttl = Ttl(9_000_000_000);
 
-/// What a lease counts against the quota. (etcd: leaseOverhead)
+/// The bytes that each lease counts against the quota. (etcd: leaseOverhead)
 const LEASE_BYTES: u64 = 64;
 
 /// All leases. Cloning is O(1) and a clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     leases: Tree<LeaseRecord>,
-    /// Lease ID, then key.
+    /// The attachments, each encoded as the lease ID followed by the key.
     attached: Tree<()>,
 }
 
@@ -35,17 +35,17 @@ impl Leases {
         self.leases.get(&prefix(id))
     }
 
-    /// What all of them count against the quota.
+    /// Returns the bytes that all leases count against the quota.
     pub(super) fn bytes(&self) -> u64 {
         self.leases.weight(&[], None) * LEASE_BYTES
     }
 
-    /// In order of their IDs.
+    /// Returns all leases, ordered by ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = &LeaseRecord> {
         self.leases.range(&[], None).map(|(_, record)| record)
     }
 
-    /// The keys attached to `id`, in order.
+    /// Returns the keys that are attached to `id`, in key order.
     pub(super) fn keys(&self, id: LeaseId) -> Vec<Blob> {
         let (from, to) = (prefix(id), id.0.checked_add(1).map(|next| prefix(LeaseId(next))));
         let to = to.as_ref().map(|to| &to[..]);
@@ -61,12 +61,12 @@ impl Leases {
         self.leases.modify(&prefix(id), |record| record.remaining = remaining).is_some()
     }
 
-    /// Removes a lease whose keys are deleted.
+    /// Removes a lease. Its keys must already be deleted.
     pub(super) fn remove(&mut self, id: LeaseId) {
         self.leases.remove(&prefix(id));
     }
 
-    /// Moves `key` from lease `from`, if it has one, to lease `to`, if it gets one.
+    /// Detaches `key` from the lease `from` and attaches it to the lease `to`. `None` means no lease.
     pub(super) fn move_key(&mut self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
         if from == to {
             return;
@@ -79,7 +79,7 @@ impl Leases {
         }
     }
 
-    /// All attachments.
+    /// Returns every attached key with its lease.
     pub(super) fn attachments(&self) -> impl Iterator<Item = (LeaseId, Blob)> {
         self.attached.range(&[], None).map(|(key, ())| {
             let mut key = key.to_blob();
@@ -91,7 +91,7 @@ impl Leases {
 
 const SIGN: u64 = 1 << 63;
 
-/// The ID as bytes that sort like the number.
+/// Encodes the ID so that byte order matches numeric order.
 fn prefix(id: LeaseId) -> [u8; 8] {
     (id.0.cast_unsigned() ^ SIGN).to_be_bytes()
 }

@@ -21,7 +21,7 @@ pub(super) fn load(
     rows: &(dyn Rows + Sync),
     parallel: &impl Parallel,
 ) -> Result<Store, LoadError> {
-    // The feature level comes first: this build may not know the other rows of a newer one.
+    // Check the feature level first, because this build may not understand the other rows of a newer build.
     if let Some(row) = rows.get(&rows::totals())
         && let Ok(Totals { feature_level: level, .. }) = decode("the totals", &row)
         && level > supported

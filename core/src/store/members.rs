@@ -1,7 +1,8 @@
-//! The replicated records of the members, and the IDs of those that were removed. (etcd: package membership)
+//! The replicated member records, and the IDs of removed members. (etcd: package membership)
 //!
-//! These records are the *wanted* membership. Consensus changes its configuration to match them (`raft::membership`). A
-//! change is refused here, when its entry is applied, if the records alone say so: every member decides alike.
+//! The records describe the *target* membership, and Raft changes its configuration to match them (see
+//! `raft::membership`). A change is validated when its entry is applied. The validation uses only the records, so every
+//! member reaches the same decision.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -13,22 +14,23 @@ use crate::error::Error;
 use crate::raft::TargetMembership;
 use crate::request::{Member, MemberChange};
 
-/// All members, and all that were removed.
+/// The current members of the cluster, and the IDs of removed members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     by_id: BTreeMap<NodeId, Member>,
-    /// IDs that are never used again.
+    /// The IDs of removed members, which are never reused.
     removed: BTreeSet<NodeId>,
 }
 
 impl Members {
-    /// These members, after `removed` ones.
+    /// Creates a membership from the current members and the IDs of removed members.
     pub fn new(members: impl IntoIterator<Item = Member>, removed: impl IntoIterator<Item = NodeId>) -> Self {
         let by_id = members.into_iter().map(|member| (member.id, member)).collect();
         Self { by_id, removed: removed.into_iter().collect() }
     }
 
-    /// The members after `command`, if that is about them and the store would accept it.
+    /// Applies `command` as the store would. Does nothing if the command does not concern members, or if the store
+    /// would reject the change.
     pub fn apply(&mut self, command: &Command) {
         match command {
             Command::Members(change) => _ = self.change(change.clone()),
@@ -39,29 +41,29 @@ impl Members {
         }
     }
 
-    /// The member `id`.
+    /// Returns the member with this ID.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.by_id.get(&id)
     }
 
-    /// All members, by ID.
+    /// Returns all members, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Member> + Clone {
         self.by_id.values()
     }
 
-    /// Whether `id` was removed. It will never be a member again.
+    /// Whether the member with this ID was removed. A removed ID can never rejoin.
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// All removed members, by ID.
+    /// Returns the IDs of all removed members in ascending order.
     pub fn removed(&self) -> impl ExactSizeIterator<Item = NodeId> {
         self.removed.iter().copied()
     }
 
-    /// The membership that consensus should change its configuration to.
+    /// Returns the membership that Raft should change its configuration to.
     #[must_use]
     pub fn target(&self) -> TargetMembership {
         let ids = |learner| self.iter().filter(move |member| member.is_learner == learner).map(|member| member.id);
@@ -73,16 +75,16 @@ impl Members {
         self.iter().filter(|member| !member.is_learner)
     }
 
-    /// Checks that after `change` the voters that have started (published their name) can form a quorum. (etcd:
-    /// --strict-reconfig-check)
+    /// Checks that the started voters can still form a quorum after `change`. A member counts as started once it has
+    /// published its name. (etcd: --strict-reconfig-check)
     ///
     /// # Errors
-    /// [`Error::NotEnoughStarted`].
+    /// [`Error::NotEnoughStarted`] if they cannot.
     pub fn check_started(&self, change: &MemberChange) -> Result<(), Error> {
         let is_started = |member: &&Member| !member.name.is_empty();
         let (voters, started) = (self.voters().count(), self.voters().filter(is_started).count());
         let is_enough = match change {
-            // A single member may get a second one.
+            // A one-member cluster may always add a second voter.
             MemberChange::Add { member, .. } => {
                 member.is_learner || (voters, started) == (1, 1) || started > voters.div_ceil(2)
             }
@@ -100,10 +102,10 @@ impl Members {
         if is_enough { Ok(()) } else { Err(Error::NotEnoughStarted) }
     }
 
-    /// Applies `change`. Returns which members have a new record and which one was removed.
+    /// Applies `change`, and returns the records that it wrote or removed.
     ///
     /// # Errors
-    /// etcd's, in etcd's order; nothing is changed then.
+    /// The same errors as etcd, checked in the same order. A rejected change has no effect.
     pub(super) fn change(&mut self, change: MemberChange) -> Result<Changed, Error> {
         if change.is_strict() {
             self.check_started(&change)?;
@@ -132,7 +134,7 @@ impl Members {
             MemberChange::Remove { id, .. } => {
                 let member = self.get(id).ok_or(Error::MemberNotFound)?;
                 if !member.is_learner && self.voters().count() == 1 {
-                    return Err(Error::NotEnoughStarted); // Without a voter nothing can be committed.
+                    return Err(Error::NotEnoughStarted); // Nothing can commit without a voter.
                 }
                 self.by_id.remove(&id);
                 self.removed.insert(id);
@@ -153,8 +155,8 @@ impl Members {
         }
     }
 
-    /// Sets the name and client URLs that a member has published, and nothing else in its record. `None` if it is no
-    /// member.
+    /// Sets the name and client URLs that a member has published, and returns its updated record. Returns `None` if
+    /// `id` is not a member.
     pub(super) fn publish(&mut self, name: String, client_urls: Vec<String>, id: NodeId) -> Option<Member> {
         let member = self.by_id.get_mut(&id)?;
         (member.name, member.client_urls) = (name, client_urls);
@@ -185,7 +187,7 @@ impl Members {
     }
 }
 
-/// What a change did to the records.
+/// The records that a membership change wrote or removed.
 pub(super) struct Changed {
     pub(super) written: Vec<Member>,
     pub(super) removed: Option<NodeId>,

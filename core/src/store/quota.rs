@@ -1,34 +1,34 @@
-//! The logical size of all kept history, which the quota limits. It depends on the applied entries alone, so all
-//! members decide alike.
+//! The logical size of the retained history, which the quota limits. It depends only on the applied entries, so all
+//! members compute the same size.
 //!
-//! How much a compaction frees must not depend on how many rows a member has removed so far, and must be cheap to find
-//! out. So each revision stores the bytes that a compaction at this revision frees, counted since the store began: all
-//! puts that this or an earlier revision superseded, and all tombstones up to here. A compaction looks this one number
-//! up.
+//! The amount that a compaction frees must be cheap to compute, and must not depend on how many rows a member has
+//! physically deleted. Each revision therefore stores the total bytes that a compaction at that revision frees, counted
+//! since the store was created. The total covers all puts that were superseded and all tombstones that were written up
+//! to and including that revision. A compaction only looks up this number.
 //!
-//! The tombstones of the floor's own revision are kept until the floor moves on, for watchers that begin there. They do
-//! not count all the same. Otherwise a client that deletes everything since the quota is exceeded, and compacts at
-//! once, might still have no room for the put that makes the next revision.
+//! The tombstones at exactly the floor are kept for watchers that start there, until the floor rises again. They do not
+//! count against the quota. Otherwise a client that exceeds the quota, deletes everything and compacts immediately
+//! might still have no room for the put that creates the next revision.
 
 use bincode::{Decode, Encode};
 
 use crate::blob::Source;
 
-/// Sums of bytes since the store began.
+/// Cumulative byte counts since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct LogicalSize {
-    /// Of all records ever written.
+    /// The bytes of all changes ever written.
     written: u64,
-    /// Of puts that a later put or delete of their key superseded.
+    /// The bytes of puts that were superseded by a later put or delete of the same key.
     superseded: u64,
-    /// Of tombstones.
+    /// The bytes of all tombstones.
     tombstones: u64,
-    /// Freed by compaction: of records that no reader can see any more, and of the floor's own tombstones.
+    /// The bytes that compaction has freed: changes that no reader can see, and the tombstones at exactly the floor.
     freed: u64,
 }
 
-/// What a record counts beyond its key and value.
+/// The overhead that is counted for each change in addition to its key and value.
 const RECORD_BYTES: u64 = 64;
 
 fn cost(key: usize, value: usize) -> u64 {
@@ -36,12 +36,12 @@ fn cost(key: usize, value: usize) -> u64 {
 }
 
 impl LogicalSize {
-    /// Bytes of what is kept.
+    /// Returns the logical size of the retained history.
     pub(super) fn kept(&self) -> u64 {
         self.written - self.freed
     }
 
-    /// Whether such sums are possible.
+    /// Whether the counts are consistent with each other.
     pub(super) fn is_consistent(&self) -> bool {
         let removable = self.superseded.checked_add(self.tombstones);
         removable.is_some_and(|removable| self.freed <= removable && removable <= self.written)
@@ -51,13 +51,13 @@ impl LogicalSize {
         self.written += cost(key, value);
     }
 
-    /// A put of the key was superseded.
+    /// Counts a superseded put with these key and value sizes.
     pub(super) fn supersede(&mut self, key: usize, value: u32) {
         self.superseded += cost(key, value as usize);
     }
 
-    /// The bytes, since the store began, that a compaction at the next revision frees. To be called once all changes of
-    /// that revision were added.
+    /// Returns the cumulative bytes that a compaction at the next revision frees. Call it after all changes of that
+    /// revision have been counted.
     pub(super) fn removable(&self) -> u64 {
         self.superseded + self.tombstones
     }
@@ -67,7 +67,7 @@ impl LogicalSize {
         self.tombstones += cost(key, 0);
     }
 
-    /// The floor moved to a revision with this `removable`.
+    /// Counts a compaction at a revision whose [`LogicalSize::removable`] was `removable`.
     pub(super) fn compact(&mut self, removable: u64) {
         assert!(removable >= self.freed, "compaction gave back {} bytes, then {removable}", self.freed);
         assert!(removable <= self.written, "compaction gives back {removable} of {} bytes", self.written);

@@ -1,4 +1,4 @@
-//! Reads a range of keys, with limits, sorting and filters exactly as in etcd. (etcd: Range)
+//! Reads a range of keys, with the same limits, sorting and filters as etcd. (etcd: Range)
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -12,8 +12,9 @@ use crate::request::{KeyValue, RangeRequest, RangeResult, SortOrder, SortTarget}
 use crate::{Blob, Revision};
 
 impl View {
-    /// Refuses a range at a revision that is compacted or in the future. 0 is the newest revision. A negative one,
-    /// which only ranges in txns can have, is the newest too, unless it is below the floor. (etcd)
+    /// Returns an error if `revision` is compacted or in the future. As in etcd, 0 means the current revision. A
+    /// negative revision, which is possible only in a txn, also means the current revision unless it is below the
+    /// floor.
     pub(super) fn check_readable(&self, revision: Option<Revision>) -> Result<(), Error> {
         match revision.filter(|revision| revision.0 != 0) {
             Some(revision) if revision > self.revision => Err(Error::FutureRevision),
@@ -22,8 +23,8 @@ impl View {
         }
     }
 
-    /// Answers a range that has passed [`View::check_readable`]. `now` is the revision to answer with: the store's, or
-    /// the next one if it has changes already.
+    /// Executes a range that has passed [`View::check_readable`]. `now` is the revision for the response header: the
+    /// store's revision, or the next one if the enclosing txn has already changed a key.
     pub(super) fn read(&self, values: &Values, request: &RangeRequest, now: Revision) -> RangeResult {
         let at = request.revision.filter(|revision| revision.0 > 0 && *revision < now);
         if request.count_only {
@@ -52,14 +53,15 @@ impl View {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Blob::EMPTY;
-                // etcd answers these from its index, which knows no leases.
+                // etcd serves keys-only ranges from its index, which does not store leases.
                 kv.lease = kv.lease.filter(|_| by_value);
             }
         }
         RangeResult { revision: now, kvs, more, count }
     }
 
-    /// Up to `fetch` keys of the range, without their values but with their sub revisions; and how many there are.
+    /// Returns up to `fetch` keys of the range, with their sub revisions but without values, and the total number of
+    /// keys in the range.
     fn find(
         &self,
         values: &Values,
@@ -101,7 +103,7 @@ impl View {
     }
 }
 
-/// A state without its value.
+/// Builds a key-value pair with an empty value.
 pub(super) fn key_value(key: Blob, rev: Rev, meta: Meta) -> KeyValue {
     KeyValue {
         key,
@@ -123,7 +125,7 @@ fn passes(request: &RangeRequest, kv: &KeyValue) -> bool {
         && max(request.max_create_revision, created)
 }
 
-/// Keys that compare as equal, whose order etcd leaves open, stay in key order.
+/// Sorts `found` as requested. Ties stay in key order; etcd does not specify their order.
 fn sort(request: &RangeRequest, found: &mut [(KeyValue, u32)]) {
     let compare = |a: &KeyValue, b: &KeyValue| match request.sort_target {
         SortTarget::Key => a.key.cmp(&b.key),

@@ -1,9 +1,11 @@
-//! Builds the index of keys from records. Values are not read.
+//! Builds the key index from the records, without reading values.
 //!
-//! A store has millions of keys, and inserting one after the other takes microseconds each. So the oldest record of each
-//! key is loaded in bulk: first ranges of revisions are read and sorted, then ranges of keys are merged, each by itself,
-//! perhaps on several threads. After that the other records are added: in batches of consecutive revisions, and within a
-//! batch in order of their keys, so that each finds its place near that of the one before.
+//! A store can have millions of keys, and a single insert takes microseconds, so the index is built in two phases:
+//!
+//! 1. The oldest record of each key is bulk-loaded. Ranges of revisions are read and sorted, and then ranges of keys
+//!    are merged. Each range is an independent job, so the jobs can run on several threads.
+//! 2. The remaining records are added in batches of consecutive revisions. Each batch is added in key order, so that
+//!    every lookup lands close to the previous one.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,20 +21,21 @@ use crate::rows::Rows;
 use crate::tree::{Run, RunBuilder, divide, merge};
 use crate::{Blob, LeaseId, Revision};
 
-/// Where a record stands.
+/// The main and sub revision of a record.
 type Place = (Revision, u32);
 
-/// So many records are sorted at once, or fewer if their keys have so many bytes.
+/// The maximum number of records that are sorted at once.
 const CHUNK_RECORDS: usize = 1 << 15;
+/// A chunk is also full when its keys reach this many bytes.
 const CHUNK_BYTES: usize = 1 << 21;
 
-/// So many chunks of records that are not the oldest of their keys are read and sorted at the same time.
+/// The number of chunks that the second phase reads and sorts in parallel.
 const CHUNKS_AT_ONCE: usize = 8;
 
-/// With more other records than this between two that are wanted, another scan is faster.
+/// If this many unwanted records lie between two wanted ones, starting a new scan is faster than continuing.
 const PASSED_MAX: usize = 64;
 
-/// Loads all records into the index of `store`, which has its revision, its floor and its leases already.
+/// Loads all records into the index of `store`. The store's revision, floor and leases must already be loaded.
 pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl Parallel) -> Result<(), String> {
     let (revision, floor) = (store.view.revision, floor(store.view.floor));
     let ranges = parallel.map(rows::record_ranges(rows), &|(from, to)| Range::read(rows, &from, &to, revision, floor));
@@ -67,7 +70,7 @@ pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl 
     Ok(())
 }
 
-/// No change above it is missing.
+/// Returns the revision above which the history has no gaps.
 fn floor(floor: Revision) -> Revision {
     floor.max(Revision(1))
 }
@@ -75,9 +78,9 @@ fn floor(floor: Revision) -> Revision {
 /// The records of a range of revisions.
 #[derive(Default)]
 struct Range {
-    /// Of each key the first record that may be its oldest.
+    /// Sorted runs of the records that may be the oldest of their key.
     runs: Vec<Run<Newest>>,
-    /// Records with an older one of their key, as far as that is known.
+    /// The records that are known to have an older record of the same key.
     later: Vec<Place>,
     /// The first and the last record above the floor.
     complete: Option<(Place, Place)>,
@@ -120,11 +123,11 @@ impl Range {
     }
 }
 
-/// Records that are sorted by their keys at once.
+/// A group of records that is sorted by key in one step.
 #[derive(Default)]
 struct Chunk {
     keys: Vec<u8>,
-    /// For each record where its key begins and ends, and its place in `items`.
+    /// For each record, the start and end of its key in `keys`, and its index in `items`.
     order: Vec<(u32, u32, u32)>,
     items: Vec<Newest>,
 }
@@ -151,7 +154,7 @@ impl Chunk {
         self.order.iter().map(|&(start, end, at)| (&self.keys[start as usize..end as usize], self.items[at as usize]))
     }
 
-    /// The first record of each key; `later` gets the others. The chunk is empty afterwards.
+    /// Empties the chunk. Returns the first record of each key, and appends the other records to `later`.
     fn take_sorted(&mut self, later: &mut Vec<Place>) -> Run<Newest> {
         let mut run = RunBuilder::default();
         self.sort();
@@ -165,7 +168,8 @@ impl Chunk {
     }
 }
 
-/// Adds `item` unless there is an older record of its key, which came before it.
+/// Adds `item` to `run` if it is the first record of its key, and otherwise to `later`. Returns whether it is the
+/// first.
 fn add_first(run: &mut RunBuilder<Newest>, key: &[u8], item: Newest, later: &mut Vec<Place>) -> bool {
     let is_first = run.last() != Some(key);
     if is_first {
@@ -198,7 +202,7 @@ impl Part {
     }
 }
 
-/// Adds the records at `later`, which is in order.
+/// Adds the records at `later`, which must be sorted.
 fn add_later(
     store: &mut Store,
     rows: &(dyn Rows + Sync),
@@ -208,7 +212,7 @@ fn add_later(
     let floor = floor(store.view.floor);
     for places in later.chunks(CHUNKS_AT_ONCE * CHUNK_RECORDS) {
         for mut read in parallel.map(places.chunks(CHUNK_RECORDS).collect(), &|places| read_sorted(rows, places)) {
-            // A chunk of long keys is full before it has all its records.
+            // With long keys, a chunk fills up before it has read all its records.
             loop {
                 let (chunk, rest) = read?;
                 let Some(through) = chunk.items.last().map(|item| item.last().main()) else { break };
@@ -220,7 +224,7 @@ fn add_later(
     Ok(())
 }
 
-/// The first records at `later`, sorted by their keys, and the places of those that have no room.
+/// Reads as many of the records at `later` as fit in a chunk, sorted by key. Also returns the places that did not fit.
 fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), String> {
     let mut chunk = Chunk::default();
     while let Some(first) = later.first().filter(|_| !chunk.is_full()) {
@@ -245,16 +249,16 @@ fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'
     Ok((chunk, later))
 }
 
-/// Adds records to a store's index, in order of their revisions.
+/// Adds records to a store's index one at a time, in revision order.
 pub(super) struct RecordLoader {
     revision: Revision,
     floor: Revision,
-    /// The last one above the floor.
+    /// The last record that was added above the floor.
     last: Place,
 }
 
 impl RecordLoader {
-    /// For a store with this revision and this floor.
+    /// Creates a loader for a store with this revision and floor.
     pub(super) fn new(revision: Revision, floor: Revision) -> Self {
         let floor = self::floor(floor);
         Self { revision, floor, last: (floor, u32::MAX) }
@@ -283,7 +287,8 @@ fn check_revision(main: Revision, newest: Revision) -> Result<(), String> {
     Ok(())
 }
 
-/// No revision above the floor may be missing, nor any change but the last ones of a revision.
+/// Checks that `next` directly follows `last`. Above the floor, this detects every missing record except the last
+/// changes of a revision.
 fn check_order(last: Place, next: Place) -> Result<(), String> {
     let expected = if next.0 == last.0 { (last.0, last.1.wrapping_add(1)) } else { (last.0.next(), 0) };
     if next != expected {
@@ -292,17 +297,19 @@ fn check_order(last: Place, next: Place) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the record shows that there is an older one of its key. Above the floor none is missing.
+/// Whether the record implies an older record of the same key. This can be known only above the floor, where no records
+/// are missing.
 fn is_update(main: Revision, record: &Record, floor: Revision) -> bool {
     main > floor && record.put.is_none_or(|put| put.meta.version != 1)
 }
 
-/// Whether a key may begin to exist with this record. `is_complete`: compaction has not reached this revision, so all
-/// changes before it are known.
+/// Whether this record can be the first record of its key. `is_complete` means that compaction has not reached this
+/// revision, so all earlier changes are known.
 fn may_begin(main: Revision, put: Option<Meta>, is_complete: bool) -> bool {
     match put {
         Some(meta) if is_complete => meta.create == main && meta.version == 1,
-        // Every version is one change, so there are no more than revisions, and the next one is a number, too.
+        // Each version takes a revision, so the version cannot exceed the revision. This also ensures that incrementing
+        // it cannot overflow.
         Some(meta) => (1..=main.0).contains(&meta.version) && meta.create <= main,
         None => !is_complete,
     }
@@ -319,7 +326,7 @@ fn contradiction((main, sub): Place, key: &Blob) -> String {
     format!("{key:?} at revision {main}.{sub} does not follow from its state before")
 }
 
-/// Adds a record whose key has only older ones so far. No record that was added is newer than `through`.
+/// Adds a record that is newer than all added records of its key. No record added so far may be newer than `through`.
 fn add(store: &mut Store, key: &[u8], next: Newest, through: Revision, floor: Revision) -> Result<(), String> {
     let place = (next.last().main(), next.last().sub());
     let put = (!next.last().is_tombstone()).then(|| next.meta());

@@ -1,30 +1,32 @@
-//! The replaced revisions of all keys in one persistent list, about in the order in which they were replaced.
+//! One persistent list that holds the replaced revisions of all keys, roughly in the order in which they were replaced.
 //!
-//! A key only knows where its newest replaced revision is, and each leads to the one before it of the same key. So a put
-//! appends one element, however long the key's history is, and copying a key counts no references. Compaction frees the
-//! list from its beginning. In long histories elements also lead further back, in steps that double (Myers 1983, "An
-//! applicative random-access stack"), so any revision of a key is found in O(log n) steps.
+//! A key stores only the position of its newest replaced revision, and each element links to the previous revision of
+//! the same key. A put therefore appends one element regardless of the length of the key's history, and copying a key
+//! updates no reference counts. Compaction frees the list from its start.
+//!
+//! In a long history, elements also have skip links whose lengths double (Myers 1983, "An applicative random-access
+//! stack"), so any revision of a key is found in O(log n) steps.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::Revision;
 
-/// One kept change of a key, in 16 bytes: ordered by revision.
+/// One retained change to a key, in 16 bytes. Ordered by revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rev {
     main: i64,
     sub: u32,
-    /// Bytes of the value; the top bits are [`TOMBSTONE`] and [`LEASED`].
+    /// The size of the value in bytes. The top two bits are [`TOMBSTONE`] and [`LEASED`].
     size: u32,
 }
 
 const TOMBSTONE: u32 = 1 << 31;
-/// A replaced revision had a lease.
+/// Set on a replaced revision that had a lease.
 const LEASED: u32 = 1 << 30;
 
 impl Rev {
-    /// A put of a value of `bytes`.
+    /// A put whose value has `bytes` bytes.
     pub(super) fn put(main: Revision, sub: u32, bytes: usize) -> Self {
         let size = u32::try_from(bytes).ok().filter(|size| *size < LEASED);
         Self { main: main.0, sub, size: size.expect("a request is far smaller than 1 GiB") }
@@ -47,67 +49,68 @@ impl Rev {
         self.size & TOMBSTONE != 0
     }
 
-    /// Bytes of the value.
+    /// The size of the value in bytes.
     pub(super) fn value_bytes(self) -> u32 {
         self.size & !(TOMBSTONE | LEASED)
     }
 
-    /// As it is kept once it is replaced.
+    /// Returns the form in which this revision is stored after it has been replaced.
     pub(super) fn replaced(self, had_lease: bool) -> Self {
         Self { size: self.size | if had_lease { LEASED } else { 0 }, ..self }
     }
 
-    /// Of a [replaced](Rev::replaced) revision.
+    /// Whether this [replaced](Rev::replaced) revision had a lease.
     pub(super) fn had_lease(self) -> bool {
         self.size & LEASED != 0
     }
 }
 
-/// Elements of a chunk. Chunks of one level fill a chunk of the next: an append copies at most one chunk per level.
+/// The number of elements in a chunk, and of chunks in a chunk of the next level. An append copies at most one chunk
+/// per level.
 const CHUNK: usize = 32;
-/// A revision with fewer older ones of its key only leads to the previous one.
+/// An element gets a skip link only if its key has at least this many older revisions.
 const SHORT: u32 = 16;
 
-/// See the module's documentation. Cloning is O(1), and a clone never changes.
+/// The list of the replaced revisions of all keys. Cloning is O(1), and a clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replaced {
-    /// How many were ever appended, modulo 2^32. Elements are found by how far they are from this end.
+    /// The number of elements ever appended, modulo 2^32. Elements are addressed by their distance from this end.
     end: u32,
-    /// The newest, fewer than [`CHUNK`].
+    /// The newest elements. There are fewer than [`CHUNK`] of them.
     tail: Arc<Vec<Element>>,
-    /// What is older than those.
+    /// The elements that are older than `tail`.
     rest: Arc<Rest>,
 }
 
-/// The replaced revisions of one key that are kept, oldest first.
+/// A handle to the retained, replaced revisions of one key.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Older {
-    /// Where the newest is: [`Replaced::end`] before it was appended.
+    /// The position of the newest revision: the value of [`Replaced::end`] before it was appended.
     newest: u32,
     len: u32,
 }
 
-/// Distances count elements of the whole list.
+/// A replaced revision with links to older revisions of its key. Distances are counted in elements of the whole list.
 #[derive(Clone, Copy, Debug)]
 struct Element {
     rev: Rev,
-    /// The distance to the revision of the same key before this one; 0 if there was none.
+    /// The distance to the key's previous revision, or 0 if there is none.
     previous: u32,
-    /// The distance to that one or to an even older one of the same key; 0 if few are older.
+    /// The skip link: the distance to the previous or an older revision of the key. It is 0 in a short history.
     far: u32,
-    /// How many revisions of the key that is back: 1 for the previous one.
+    /// The number of revisions that `far` goes back: 1 for the previous revision.
     skipped: u32,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Rest {
-    /// Full chunks of `CHUNK^(level + 1)`, fewer than [`CHUNK`] a level; higher levels are older.
+    /// Each level holds fewer than [`CHUNK`] full chunks of `CHUNK^(level + 1)` elements. Higher levels are older.
     levels: Vec<Vec<Chunk>>,
 }
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    /// All in here were replaced at this revision or earlier.
+    /// All elements in this chunk were replaced at or before this revision.
     through: Revision,
     content: Content,
 }
@@ -123,7 +126,7 @@ impl Older {
         self.len as usize
     }
 
-    /// Cuts off the `count` oldest.
+    /// Drops the `count` oldest revisions.
     pub(super) fn cut(&mut self, count: usize) {
         let left = self.len().checked_sub(count).unwrap_or_else(|| panic!("cut {count} of {}", self.len));
         self.len = u32::try_from(left).expect("fewer than before");
@@ -131,7 +134,8 @@ impl Older {
 }
 
 impl Replaced {
-    /// Appends `rev` to a key's `older`. It, and all that were appended before, were replaced at `by` or earlier.
+    /// Appends `rev` to a key's `older` revisions. `rev` and all elements before it must have been replaced at or
+    /// before revision `by`.
     pub(super) fn push(&mut self, older: &mut Older, rev: Rev, by: Revision) {
         let previous = if older.len == 0 { 0 } else { self.end.wrapping_sub(older.newest) };
         let far = if older.len < SHORT { 0 } else { previous };
@@ -149,8 +153,9 @@ impl Replaced {
         }
     }
 
-    /// The newest of `older` for which `is_found` is true, and how many there are up to it. `is_found` is asked with
-    /// both, and is true for all that are older than one for which it is.
+    /// Returns the newest revision in `older` that satisfies `is_found`, and the number of revisions up to and
+    /// including it. `is_found` receives the same two values. If it is true for a revision, it must be true for all
+    /// older ones.
     fn find(&self, older: Older, is_found: impl Fn(Rev, u32) -> bool) -> Option<(Rev, u32)> {
         let (mut distance, mut count) = (self.end.wrapping_sub(older.newest) as usize, older.len);
         while count > 0 {
@@ -176,19 +181,21 @@ impl Replaced {
         found.unwrap_or_else(|| panic!("revision {at} of {}", older.len)).0
     }
 
-    /// The newest of `older` before the first one for which `is_before` is false, and how many there are up to it.
+    /// Returns the newest revision in `older` that satisfies `is_before`, and the number of revisions up to and
+    /// including it.
     pub(super) fn newest(&self, older: Older, is_before: impl Fn(Rev) -> bool) -> Option<(Rev, usize)> {
         self.find(older, |rev, _| is_before(rev)).map(|(rev, count)| (rev, count as usize))
     }
 
-    /// Frees what was replaced before the revision `by`, as far as whole chunks were. No key keeps any of it.
+    /// Frees the chunks whose elements were all replaced before revision `by`. No key may still refer to those
+    /// elements.
     pub(super) fn free(&mut self, by: Revision) {
         while let Some(level) = self.freeable(by) {
             Arc::make_mut(&mut self.rest).levels[level].remove(0);
         }
     }
 
-    /// The level whose first chunk [`Replaced::free`] frees next, if there is any.
+    /// Returns the level whose first chunk [`Replaced::free`] would free next, if any.
     pub(super) fn freeable(&self, by: Revision) -> Option<usize> {
         let level = self.rest.levels.iter().rposition(|level| !level.is_empty())?;
         (self.rest.levels[level][0].through < by).then_some(level)
@@ -199,7 +206,7 @@ impl Replaced {
     }
 }
 
-/// The element at `distance` from the end, which is at least 1; `None` if it was freed.
+/// Returns the element at `distance` (at least 1) from the end, or `None` if it was freed.
 fn get<'a>(tail: &'a [Element], rest: &'a Rest, distance: usize) -> Option<&'a Element> {
     match tail.len().checked_sub(distance) {
         Some(at) => tail.get(at),
@@ -207,8 +214,8 @@ fn get<'a>(tail: &'a [Element], rest: &'a Rest, distance: usize) -> Option<&'a E
     }
 }
 
-/// Lets element `at` of a full tail lead further back than to the previous one, if it may: two steps of the same length
-/// become one.
+/// Extends the skip link of element `at` in a full tail, if possible. Two consecutive links of equal length combine
+/// into one.
 fn link(tail: &mut [Element], rest: &Rest, at: usize) {
     if tail[at].far == 0 {
         return;
@@ -255,7 +262,7 @@ impl Rest {
 }
 
 impl Chunk {
-    /// Element `at`; each part of this chunk holds `size` of them.
+    /// Returns element `at`. Each child of this chunk holds `size` elements.
     fn get(&self, at: usize, size: usize) -> &Element {
         match &self.content {
             Content::Elements(elements) => &elements[at],

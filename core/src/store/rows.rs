@@ -1,26 +1,26 @@
-//! The rows of a store. They share one key space; the first byte of the key is the kind of row.
+//! The layout of a store's rows. All rows share one key space, and the first byte of a key identifies the kind of row.
 //!
 //! | key | value |
 //! |---|---|
-//! | `01` | [`Totals`]: where the state stands |
-//! | `02` | [`CompactionCursor`]: how far this member has removed rows below the floor |
+//! | `01` | [`Totals`]: the applied index, the revision and other global values |
+//! | `02` | [`CompactionCursor`]: this member's progress in physical compaction |
 //! | `03` lease ID | a [`LeaseRow`] |
 //! | `04` member ID | a `request::Member` |
 //! | `05` member ID, boot ID | a [`super::dedup::Window`]: which proposals of that boot were applied |
 //! | `06` member ID | [`super::dedup::Retired`] |
 //! | `07` name | a [`super::User`] |
 //! | `08` name | a [`super::auth::RoleRow`] |
-//! | `09` | a [`super::auth::AuthRow`]: whether authentication is on |
-//! | `0a` alarm kind, member ID; if excluded, incarnation | nothing: the alarm is on |
-//! | `0b` | the version that a downgrade under way goes down to |
-//! | `0c` `01` member ID | the same ID: that member was removed, and no other one will ever have it |
-//! | `10` main sub | a [`Record`]: one change of one key without its value |
-//! | `20` key main sub | the value a put stored, for keys that fit |
-//! | `21` main sub | the value a put stored, for longer keys |
+//! | `09` | a [`super::auth::AuthRow`]: whether authentication is enabled |
+//! | `0a` alarm kind, member ID; if excluded, incarnation | nothing: the row exists while the alarm is active |
+//! | `0b` | the target version of the downgrade in progress |
+//! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
+//! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
+//! | `20` key main sub | the value of a put, if its key fits in a row key |
+//! | `21` main sub | the value of a put whose key is longer |
 //!
-//! Numbers in keys are big endian, so rows stand in order of revision, and the values of a list of keys in the order
-//! of the list. A key within a row's key is escaped such that the order stays and no key is a prefix of another:
-//! `00` becomes `00 ff`, and `00 00` ends it.
+//! Numbers in row keys are big-endian, so records are sorted by revision. Values are sorted by key, the order in which a
+//! range reads them. A client's key is escaped within a row key, so that the order is preserved and no key is a prefix
+//! of another: `00` becomes `00 ff`, and `00 00` ends the key.
 
 use alloc::vec::Vec;
 
@@ -48,36 +48,36 @@ const CLUSTER: u8 = 0x0c;
 const RECORD: u8 = 0x10;
 const VALUE: u8 = 0x20;
 const LONG_VALUE: u8 = 0x21;
-/// Behind [`CLUSTER`].
+/// The second byte of a removed member's row key, after [`CLUSTER`].
 const REMOVED: u8 = 0x01;
 
-/// Where the state stands after the last applied batch.
+/// The global values of the state after the last applied batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct Totals {
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub(super) index: LogIndex,
-    /// Its term.
+    /// The term of the last applied entry.
     pub(super) term: Term,
     /// The store's revision.
     pub(super) revision: Revision,
-    /// The compaction floor; -1 before the first compaction.
+    /// The compacted revision, or -1 before the first compaction.
     pub(super) floor: Revision,
-    /// How many keys exist.
+    /// The number of live keys.
     pub(super) keys: u64,
     /// The running state hash.
     pub(super) hash: u64,
     pub(super) feature_level: FeatureLevel,
-    /// Logical bytes; see [`super::quota`].
+    /// The byte counts for the quota. See [`super::quota`].
     pub(super) logical_size: super::quota::LogicalSize,
 }
 
-/// How far this member's physical compaction has come. It is no part of the replicated state.
+/// This member's progress in physical compaction. It is not part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub(super) struct CompactionCursor {
-    /// Records before (`main`, `sub`) have been visited while the floor was at or above them, those of `main` itself
-    /// with this floor.
+    /// The floor with which the records of revision `main` were visited. Every record before (`main`, `sub`) has been
+    /// visited with a floor at or above its own revision.
     pub(super) floor: Revision,
     pub(super) main: Revision,
     pub(super) sub: u32,
@@ -91,18 +91,18 @@ pub(super) struct LeaseRow {
     pub(super) remaining: Option<Ttl>,
 }
 
-/// One change of one key.
+/// A put or delete of one key, without the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Blob,
-    /// `None` is a tombstone.
+    /// The put, or `None` for a tombstone.
     pub(super) put: Option<Put>,
-    /// In a revision's first record: the logical bytes that a compaction at this revision frees, since the store began
-    /// ([`super::quota`]). 0 in the others.
+    /// In the first record of a revision, the cumulative logical bytes that a compaction at this revision frees (see
+    /// [`super::quota`]). 0 in the other records.
     pub(super) removable: u64,
 }
 
-/// What a put stored, without the value itself.
+/// The metadata of a put, with the size and digest of its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Put {
     pub(super) meta: Meta,
@@ -111,14 +111,19 @@ pub(super) struct Put {
     pub(super) digest: u64,
 }
 
-/// The high half of a record's first byte is the format, the low half are flags.
+/// The high four bits of a record's first byte are the format version, and the low four bits are flags.
 const FORMAT: u8 = 0x10;
 const FLAG_PUT: u8 = 0x01;
 const FLAG_LEASE: u8 = 0x02;
 
 impl Record {
-    /// First byte; LEB128 removable; for a put: LEB128 create, version and value bytes, digest and, if it has one,
-    /// lease ID, both 8 bytes little endian; the key.
+    /// Encodes the record as:
+    ///
+    /// 1. One byte with the format and flags.
+    /// 2. `removable` as LEB128.
+    /// 3. For a put: the create revision, version and value size as LEB128, then the digest and the lease ID (if any)
+    ///    as 8 little-endian bytes each.
+    /// 4. The key.
     pub(super) fn encode(&self) -> Blob {
         let mut out = Vec::with_capacity(40 + self.key.len());
         let lease = self.put.and_then(|put| put.meta.lease);
@@ -137,7 +142,7 @@ impl Record {
         Blob::from(out)
     }
 
-    /// The record in `row`, unless that is not one. Its key shares `row`.
+    /// Decodes a record, or returns `None` if `row` is malformed. The record's key shares memory with `row`.
     pub(super) fn decode(mut row: Blob) -> Option<Self> {
         let mut rest = &row[..];
         let first = rest.try_get_u8().ok()?;
@@ -233,7 +238,7 @@ pub(super) fn auth() -> Blob {
     Blob(Bytes::from_static(&[AUTH]))
 }
 
-/// NOSPACE and CORRUPT have etcd's numbers.
+/// Returns an alarm's row key. NOSPACE and CORRUPT use etcd's numbers.
 pub(super) fn alarm(alarm: Alarm) -> Blob {
     let (kind, incarnation) = match alarm.kind {
         AlarmKind::NoSpace => (1, None),
@@ -258,15 +263,15 @@ pub(super) fn record(main: Revision, sub: u32) -> Blob {
     Blob::from(key)
 }
 
-/// The row of the value that the put of `key` at (`main`, `sub`) stored.
+/// Returns the row key for the value of the put of `key` at (`main`, `sub`).
 pub(super) fn value(key: &[u8], main: Revision, sub: u32) -> Blob {
     let mut row = Vec::with_capacity(1 + key.len() + 2 + 12);
     value_into(key, main, sub, &mut row);
     Blob::from(row)
 }
 
-/// Like [`value`], replacing what is in `row`. Returns whether the row stands in order of `key`: rows of long keys do
-/// not.
+/// Writes the row key of a put's value into `row`, replacing its contents. Returns whether the row is sorted by `key`,
+/// which is not the case for long keys.
 pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>) -> bool {
     row.clear();
     row.push(VALUE);
@@ -279,7 +284,7 @@ pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>
     fits
 }
 
-/// Appends `key` escaped. Gives up and returns false once that is too long for a row's key.
+/// Appends the escaped `key` to `row`. Stops and returns `false` if the result is too long for a row key.
 fn escape(key: &[u8], row: &mut Vec<u8>) -> bool {
     for part in key.split_inclusive(|byte| *byte == 0) {
         row.extend_from_slice(part);
@@ -306,7 +311,7 @@ fn tagged(tag: u8, rest: &[u8]) -> Blob {
     Blob::from(key)
 }
 
-/// What a scan should visit: rows of one kind.
+/// The kind of rows that [`all`] visits.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Leases,
@@ -320,7 +325,7 @@ pub(super) enum Kind {
     Any,
 }
 
-/// All rows of a kind: the key after its first byte, and the value.
+/// Calls `visit` for every row of a kind, with the row key (without its first byte) and the value.
 pub(super) fn all(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob) -> core::ops::ControlFlow<()>) {
     let (from, to) = match kind {
         Kind::Leases => (LEASE, LEASE + 1),
@@ -338,7 +343,7 @@ pub(super) fn all(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob
     rows.scan(&[from], &[to], &mut |key, value| visit(&key[1..], value));
 }
 
-/// Ranges of row keys with all records between them, in order, each with about as many as the others.
+/// Splits the records into consecutive row key ranges of roughly equal size.
 pub(super) fn record_ranges(rows: &dyn Rows) -> Vec<(Blob, Blob)> {
     let (from, to) = ([RECORD], [RECORD + 1]);
     let mut bounds = rows.divide(&from, &to);
@@ -347,7 +352,7 @@ pub(super) fn record_ranges(rows: &dyn Rows) -> Vec<(Blob, Blob)> {
     bounds.windows(2).map(|range| (range[0].clone(), range[1].clone())).collect()
 }
 
-/// All records from (`main`, `sub`) on.
+/// Calls `visit` for every record from (`main`, `sub`) onwards.
 pub(super) fn records_from(
     rows: &dyn Rows,
     (main, sub): (Revision, u32),
@@ -356,19 +361,19 @@ pub(super) fn records_from(
     rows.scan(&record(main, sub), &[RECORD + 1], visit);
 }
 
-/// The revision in a record row's key without its first byte.
+/// Parses the revision from a record's row key, given without its first byte.
 pub(super) fn parse_record(key: &[u8]) -> Option<(Revision, u32)> {
     let (main, sub) = key.split_first_chunk::<8>()?;
     Some((Revision(i64::from_be_bytes(*main)), u32::from_be_bytes(sub.try_into().ok()?)))
 }
 
-/// The member and the boot in a deduplication row's key without its first byte.
+/// Parses the member ID and boot ID from a deduplication window's row key, given without its first byte.
 pub(super) fn parse_window(key: &[u8]) -> Option<(NodeId, Incarnation)> {
     let (id, boot) = key.split_first_chunk::<8>()?;
     Some((NodeId(u64::from_be_bytes(*id)), Incarnation(parse_id(boot)?)))
 }
 
-/// The alarm in an alarm row's key without its first byte.
+/// Parses an alarm's row key, given without its first byte.
 pub(super) fn parse_alarm(key: &[u8]) -> Option<Alarm> {
     let (kind, rest) = key.split_first()?;
     let (member, incarnation) = rest.split_first_chunk()?;
@@ -381,12 +386,12 @@ pub(super) fn parse_alarm(key: &[u8]) -> Option<Alarm> {
     Some(Alarm { kind, member: NodeId(u64::from_be_bytes(*member)) })
 }
 
-/// The member in a removed row's key without its first byte.
+/// Parses the ID from a removed member's row key, given without its first byte.
 pub(super) fn parse_removed(key: &[u8]) -> Option<u64> {
     parse_id(key.strip_prefix(&[REMOVED])?)
 }
 
-/// The number in a lease, member or retired row's key without its first byte.
+/// Parses the ID from the row key of a lease, a member or a list of retired boots, given without its first byte.
 pub(super) fn parse_id(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.try_into().ok()?))
 }
@@ -445,7 +450,7 @@ mod tests {
             }
         }
 
-        /// Also where one key is a beginning of the other, and where they contain the escape itself.
+        /// Includes keys that are prefixes of each other, and keys that contain the escape bytes.
         #[test]
         fn value_rows_stand_in_the_order_of_key_then_revision(
             a in proptest::collection::vec(prop_oneof![Just(0_u8), Just(1), Just(0xfe), Just(0xff)], 1..5),

@@ -1,8 +1,10 @@
-//! Txns: compares choose a branch, whose operations are executed. (etcd: Txn)
+//! Transactions. The compares select a branch, and the operations of that branch are executed. (etcd: Txn)
 //!
-//! There are three passes. The first evaluates every compare, also those of nested txns, on the state before the txn.
-//! The second checks every operation of the chosen branches that might be refused. The third executes them, each on the
-//! state that the ones before it left.
+//! A txn runs in three passes:
+//!
+//! 1. Evaluate the compares, including those of nested txns, against the state before the txn.
+//! 2. Check every operation in the selected branches that could fail.
+//! 3. Execute the operations in order. Each one sees the effects of the earlier ones.
 
 use alloc::vec::Vec;
 
@@ -25,7 +27,7 @@ impl Path {
         if self.succeeded { &txn.success } else { &txn.failure }
     }
 
-    /// The chosen operations, each nested txn with its path.
+    /// Returns the selected operations. A nested txn is paired with its path.
     fn steps<'a>(&'a self, txn: &'a TxnRequest) -> impl Iterator<Item = (&'a RequestOp, Option<&'a Path>)> {
         let mut nested = self.nested.iter();
         self.ops(txn).iter().map(move |op| match op {
@@ -35,8 +37,8 @@ impl Path {
     }
 }
 
-/// Executes the chosen operations in order. `leaf` executes one that is no txn; without an operation, it only returns
-/// the store's revision.
+/// Executes the selected operations in order. `leaf` executes one operation that is not a txn. Called with `None`, it
+/// only returns the store's revision.
 pub(super) fn execute(txn: &TxnRequest, path: &Path, leaf: &mut dyn FnMut(Option<&RequestOp>) -> Done) -> TxnResult {
     let mut responses = Vec::with_capacity(path.ops(txn).len());
     for (op, nested) in path.steps(txn) {
@@ -48,7 +50,7 @@ pub(super) fn execute(txn: &TxnRequest, path: &Path, leaf: &mut dyn FnMut(Option
     TxnResult { revision: leaf(None).revision, succeeded: path.succeeded, responses }
 }
 
-/// What `leaf` of [`execute`] returns.
+/// The result of the `leaf` callback of [`execute`].
 pub(super) struct Done {
     pub(super) response: Option<ResponseOp>,
     /// The store's revision after the operation.
@@ -56,7 +58,7 @@ pub(super) struct Done {
 }
 
 impl View {
-    /// The branches that `txn` takes.
+    /// Evaluates the compares and returns the branches that `txn` takes.
     pub(super) fn decide(&self, values: &Values, txn: &TxnRequest, hasher: &mut StateHasher) -> Path {
         let succeeded = txn.compare.iter().all(|compare| self.holds(values, compare, hasher));
         hasher.effect(Effect::Branch).u64(u64::from(succeeded));
@@ -69,8 +71,8 @@ impl View {
         Path { succeeded, nested }
     }
 
-    /// Refuses the txn if an operation of the chosen branches has to be refused; the first one decides the error. (etcd
-    /// 3.7; older versions check all puts before the ranges)
+    /// Returns the error of the first selected operation that would fail. This matches etcd 3.7; older versions check
+    /// all puts before the ranges.
     pub(super) fn check_txn(&self, txn: &TxnRequest, path: &Path) -> Result<(), Error> {
         path.steps(txn).try_for_each(|(op, nested)| match (op, nested) {
             (RequestOp::Txn(txn), Some(path)) => self.check_txn(txn, path),
@@ -80,7 +82,7 @@ impl View {
         })
     }
 
-    /// Refuses a put, in or outside of a txn, whose lease or key has to exist and does not.
+    /// Returns an error if a put needs a lease or key that does not exist. Applies inside and outside of txns.
     pub(super) fn check_put(&self, put: &PutRequest) -> Result<(), Error> {
         self.check_lease(put)?;
         self.check_kept(put)
@@ -100,8 +102,8 @@ impl View {
         }
     }
 
-    /// Whether every key in the compare's range satisfies it. A range without keys counts as one key whose counters are
-    /// all 0.
+    /// Whether every key in the compare's range satisfies the compare. An empty range fails a value compare, and
+    /// otherwise counts as one key whose version, revisions and lease are 0.
     fn holds(&self, values: &Values, compare: &Compare, hasher: &mut StateHasher) -> bool {
         let mut none = true;
         for (key, versions) in self.index.iter(&compare.range) {

@@ -1,4 +1,4 @@
-//! Reads values: from the batch that is being built if it has written them, else from the backend.
+//! Reads values from the batch under construction if it contains them, and otherwise from the backend.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -10,32 +10,32 @@ use crate::request::KeyValue;
 use crate::rows::Rows;
 use crate::{Blob, Revision};
 
-/// Everything stored at one moment. A missing row of a kept revision means that the backend is corrupt: reading it
-/// panics.
+/// A reader for the stored values at one point in time. Reads panic if a row of a retained revision is missing, because
+/// the backend is then corrupt.
 #[derive(Clone, Copy)]
 pub(super) struct Values<'a> {
     pub(super) rows: &'a dyn Rows,
-    /// Revisions of the batch that is being built, ascending and without gaps. They are not in `rows` yet.
+    /// The completed revisions of the batch under construction, ascending and without gaps. They are not in `rows` yet.
     pub(super) recent: &'a [RevisionEvents],
-    /// The next revision, and its changes so far.
+    /// The revision in progress, and its changes so far.
     pub(super) current: (Revision, &'a [Event]),
 }
 
-/// From this many values on a scan is faster than single reads, unless it passes too many other rows.
+/// For at least this many values, one scan is faster than point reads, unless it skips too many rows.
 const SCAN_MIN: usize = 16;
-/// With more other rows than this passed for each wanted one, single reads are faster. (measured with fjall: a read
-/// costs as much as 14 rows of a scan)
+/// If a scan skips more than this many rows per wanted row, point reads are faster. With fjall, one point read was
+/// measured to cost as much as scanning 14 rows.
 const PASSED_MAX: usize = 8;
-/// A larger row counts as several: it is read from the disk, whether it is wanted or not.
+/// A skipped row counts as one more row per this many bytes, because it is read from disk even though it is not wanted.
 const ROW_BYTES: usize = 1024;
 
 impl<'a> Values<'a> {
-    /// The values of a published state, which are all in `rows`.
+    /// Returns a reader for a published state, whose values are all in `rows`.
     pub(super) fn stored(rows: &'a dyn Rows) -> Self {
         Self { rows, recent: &[], current: (Revision(i64::MAX), &[]) }
     }
 
-    /// The value that the put of `key` at (`main`, `sub`) stored.
+    /// Returns the value of the put of `key` at (`main`, `sub`).
     pub(super) fn value(&self, key: &[u8], main: Revision, sub: u32) -> Blob {
         match self.recent(main, sub) {
             Some(event) => event.kv.value.clone(),
@@ -43,7 +43,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// The counters that the put of `key` at (`main`, `sub`) stored.
+    /// Returns the metadata of the put of `key` at (`main`, `sub`).
     pub(super) fn meta(&self, key: &[u8], main: Revision, sub: u32) -> Meta {
         if let Some(Event { kv, .. }) = self.recent(main, sub) {
             return Meta { create: kv.create_revision, version: kv.version, lease: kv.lease };
@@ -52,7 +52,7 @@ impl<'a> Values<'a> {
         record.unwrap_or_else(|| panic!("the record of {key:?} at revision {main}.{sub} is missing or damaged")).meta
     }
 
-    /// The record at (`main`, `sub`), which is in the backend.
+    /// Reads the record at (`main`, `sub`) from the backend.
     pub(super) fn record(&self, main: Revision, sub: u32) -> Option<Record> {
         self.rows.get(&rows::record(main, sub)).and_then(Record::decode)
     }
@@ -79,8 +79,8 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Reads the values of `wanted`, which is in key order, by one scan. Stops if it passes too many other rows, or at
-    /// a key that is too long for its row to stand in key order. Returns how many values it read.
+    /// Reads the values of `wanted`, which must be in key order, with one scan. Stops early if it skips too many rows,
+    /// or at a key that is too long for its row to be sorted by key. Returns the number of values read.
     fn scan(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
         let row = |kv: &KeyValue, sub: u32, row: &mut Vec<u8>| rows::value_into(&kv.key, kv.mod_revision, sub, row);
         let (mut first, mut last) = (Vec::new(), Vec::new());
@@ -100,7 +100,7 @@ impl<'a> Values<'a> {
                 };
             }
             if *key > *next {
-                return ControlFlow::Break(()); // The row is missing: the single read that follows panics.
+                return ControlFlow::Break(()); // The row is missing. The point read that follows will panic.
             }
             found[wanted[read]].0.value = value;
             read += 1;

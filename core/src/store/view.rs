@@ -1,4 +1,4 @@
-//! Reads of the published state.
+//! The read operations of a [`View`].
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,45 +13,47 @@ use crate::rows::Rows;
 use crate::{FeatureLevel, LeaseId, Revision};
 
 impl View {
-    /// The store's revision.
+    /// Returns the store's revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The compaction floor; -1 before the first compaction.
+    /// Returns the compacted revision, or -1 before the first compaction.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.floor
     }
 
-    /// The cluster's feature level. Every member supports the commands of this level, and none above it are proposed.
-    /// An entry raises it; it is never lowered.
+    /// Returns the cluster's feature level. Every member supports the commands of this level, and commands of higher
+    /// levels are not proposed. The level is raised through the log and is never lowered.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
 
-    /// Answers a range. (etcd: Range) `rows` is the backend as published with this view, or later, if no row that this
-    /// view needs was removed since.
+    /// Executes a range request. (etcd: Range)
+    ///
+    /// `rows` is the backend snapshot that was published with this view. A later snapshot also works, provided that
+    /// compaction has not deleted any row that this view needs.
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`].
+    /// [`Error::Compacted`] or [`Error::FutureRevision`] if the requested revision is outside the retained history.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     pub fn range(&self, rows: &dyn Rows, request: &RangeRequest) -> Result<RangeResult, Error> {
         self.check_readable(request.revision)?;
         Ok(self.read(&Values::stored(rows), request, self.revision))
     }
 
-    /// Executes a txn that only reads.
+    /// Executes a read-only txn. `rows` is the backend snapshot that was published with this view.
     ///
     /// # Errors
-    /// As [`View::range`].
+    /// [`Error::Compacted`] or [`Error::FutureRevision`] if a range asks for a revision outside the retained history.
     ///
     /// # Panics
-    /// If it may write; and as [`View::range`].
+    /// If the selected branch contains a write, or if a row is missing because the backend is corrupt.
     pub fn txn(&self, rows: &dyn Rows, request: &TxnRequest) -> Result<TxnResult, Error> {
         let values = Values::stored(rows);
         let path = self.decide(&values, request, &mut StateHasher::default());
@@ -65,45 +67,46 @@ impl View {
         }))
     }
 
-    /// A lease with its attached keys in order. (etcd: LeaseTimeToLive's keys)
+    /// Returns a lease and its attached keys in key order, or `None` if the lease does not exist.
+    /// (etcd: LeaseTimeToLive)
     #[must_use]
     pub fn lease(&self, id: LeaseId) -> Option<(LeaseRecord, Vec<crate::Blob>)> {
         let record = self.leases.get(id)?.clone();
         Some((record, self.leases.keys(id)))
     }
 
-    /// All leases' IDs, ascending. (etcd: LeaseLeases)
+    /// Returns the IDs of all leases in ascending order. (etcd: LeaseLeases)
     #[must_use]
     pub fn lease_ids(&self) -> Vec<LeaseId> {
         self.leases.iter().map(|record| record.lease.id).collect()
     }
 
-    /// The members.
+    /// Returns the cluster's membership.
     #[must_use]
     pub fn members(&self) -> &Arc<Members> {
         &self.members
     }
 
-    /// Users, roles and permissions.
+    /// Returns the users, roles and permissions.
     #[must_use]
     pub fn auth(&self) -> &super::Auth {
         &self.auth
     }
 
-    /// How many keys exist.
+    /// Returns the number of live keys.
     #[must_use]
     pub fn keys(&self) -> u64 {
         self.index.len()
     }
 
-    /// The logical size of all kept history and all leases, which the quota limits.
+    /// Returns the logical size of the retained history and all leases, in bytes. The quota limits this size.
     #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         self.logical_bytes
     }
 }
 
-/// Any thread may read a view while the next batch is applied.
+/// Checks at compile time that any thread can read a view while the next batch is applied.
 const _: fn() = || {
     fn shared<T: Send + Sync>() {}
     shared::<View>();

@@ -8,19 +8,19 @@ use core::ops::Range;
 
 use crate::Blob;
 
-/// Ascending byte strings in one buffer, each found by its end. What all begin with is there once: neighbours in a large
-/// store have most of their bytes in common. A change builds the buffer anew; cloning is O(1).
+/// A sorted list of byte strings in one buffer. Their common prefix is stored once, because neighbouring keys in a
+/// large store share most of their bytes. Every change rebuilds the buffer, and cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     len: u32,
-    /// How many bytes at the beginning of all keys are there once. They may have more in common.
+    /// The length of the stored prefix. The keys may have a longer common prefix.
     shared: u32,
-    /// Those bytes; then where the rest of each key ends in what follows, as ascending 32-bit numbers; then the rests one
-    /// after another.
+    /// The prefix, then the end offset of each key's suffix as an ascending 32-bit number, then the concatenated
+    /// suffixes.
     packed: Arc<[u8]>,
 }
 
-/// A key in a tree. Its bytes are in two places.
+/// A key in a tree, borrowed as its node's shared prefix and its own suffix.
 #[derive(Clone, Copy)]
 pub(crate) struct Key<'a> {
     shared: &'a [u8],
@@ -28,7 +28,7 @@ pub(crate) struct Key<'a> {
 }
 
 impl<'a> Key<'a> {
-    /// A key that is in one place.
+    /// Wraps a contiguous key.
     pub(crate) fn whole(key: &'a [u8]) -> Self {
         Self { shared: &[], rest: key }
     }
@@ -41,14 +41,14 @@ impl<'a> Key<'a> {
         Blob::from(self.to_vec())
     }
 
-    /// Replaces what is in `buffer` by the key.
+    /// Replaces the contents of `buffer` with the key.
     pub(crate) fn copy_into(self, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.extend_from_slice(self.shared);
         buffer.extend_from_slice(self.rest);
     }
 
-    /// How the key compares with `other`.
+    /// Compares the key with `other`.
     pub(crate) fn cmp(self, other: &[u8]) -> Ordering {
         match other.split_at_checked(self.shared.len()) {
             Some((start, rest)) => self.shared.cmp(start).then_with(|| self.rest.cmp(rest)),
@@ -65,10 +65,10 @@ impl fmt::Debug for Key<'_> {
 
 const END: usize = size_of::<u32>();
 
-/// The rests of some successive keys.
+/// The suffixes of some consecutive keys.
 struct Run<'a> {
     ends: &'a [[u8; END]],
-    /// Where the first begins, in the terms of `ends`.
+    /// The offset at which the first suffix starts, on the same scale as `ends`.
     start: usize,
     bytes: &'a [u8],
 }
@@ -96,12 +96,12 @@ impl Keys {
         Run { ends: &ends[keys], start, bytes: &bytes[start..end] }
     }
 
-    /// What all keys begin with.
+    /// Returns the prefix that all keys share.
     fn shared(&self) -> &[u8] {
         &self.packed[..self.shared as usize]
     }
 
-    /// The ends of the rests, and their bytes.
+    /// Returns the end offsets of the suffixes, and their bytes.
     fn parts(&self) -> (&[[u8; END]], &[u8]) {
         let (ends, bytes) = self.packed[self.shared as usize..].split_at(self.len() * END);
         (ends.as_chunks().0, bytes)
@@ -111,7 +111,7 @@ impl Keys {
         self.len as usize
     }
 
-    /// The bytes that the keys take altogether.
+    /// Returns the number of bytes that the prefix and the suffixes occupy.
     pub(super) fn bytes(&self) -> usize {
         self.packed.len() - self.len() * END
     }
@@ -120,7 +120,7 @@ impl Keys {
         Key { shared: self.shared(), rest: find(self.parts(), at) }
     }
 
-    /// `Ok` with the position of `key`, or `Err` with where it would stand.
+    /// Returns `Ok` with the position of `key`, or `Err` with the position at which it would be inserted.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(rest) = key.strip_prefix(self.shared()) else {
             return Err(if *key < *self.shared() { 0 } else { self.len() });
@@ -167,7 +167,7 @@ impl Keys {
         right
     }
 
-    /// Adds the keys of `other`, which are greater.
+    /// Appends the keys of `other`, which must all be greater.
     pub(super) fn append(&mut self, other: &Self) {
         let mut keys = Packer::default();
         for from in [&*self, other] {
@@ -176,14 +176,14 @@ impl Keys {
         *self = keys.take();
     }
 
-    /// A position that leaves about half of the bytes on either side, and at least one key.
+    /// Returns a split position that leaves about half of the bytes, and at least one key, on each side.
     pub(super) fn middle(&self) -> usize {
         let (ends, bytes) = self.parts();
         ends.partition_point(|end| u32::from_ne_bytes(*end) as usize <= bytes.len() / 2).clamp(1, self.len() - 1)
     }
 }
 
-/// Takes the keys of a node one after the other, ascending.
+/// Builds [`Keys`] from keys that are pushed in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct Packer {
     bytes: Vec<u8>,
@@ -192,7 +192,7 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    /// The keys' bytes altogether.
+    /// Returns the total length of the keys.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -208,9 +208,9 @@ impl Packer {
         self.ends.push(self.bytes.len());
     }
 
-    /// All keys so far; begins anew.
+    /// Returns the keys pushed so far, and resets the packer.
     pub(super) fn take(&mut self) -> Keys {
-        // What the first and the last one begin with, all between them begin with, too.
+        // The keys are sorted, so all of them share the common prefix of the first and last key.
         let first = &self.bytes[..self.ends.first().copied().unwrap_or(0)];
         let shared = common(first, self.last().unwrap_or_default());
         let len = self.ends.len();
@@ -229,12 +229,12 @@ impl Packer {
     }
 }
 
-/// How many bytes both begin with.
+/// Returns the length of the common prefix of `a` and `b`.
 pub(super) fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Where key `at` begins.
+/// Returns the offset at which the suffix of key `at` starts.
 fn start(ends: &[[u8; END]], at: usize) -> usize {
     if at == 0 { 0 } else { u32::from_ne_bytes(ends[at - 1]) as usize }
 }
@@ -247,8 +247,8 @@ fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a node's keys are split long before 4 GiB")
 }
 
-/// Reserves room for `more` elements. A little more than needed, so that not every insert moves the vector; not twice
-/// as much, since that would never be freed.
+/// Reserves room for `more` elements and a little extra, so that not every insert reallocates. It does not double the
+/// capacity, because that memory would never be freed.
 pub(super) fn grow<T>(vec: &mut Vec<T>, more: usize) {
     if vec.capacity() - vec.len() < more {
         vec.reserve_exact(more * 4);

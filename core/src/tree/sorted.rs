@@ -1,5 +1,5 @@
-//! Trees of many entries that are sorted already. That takes a fraction of the time of single inserts, and leaves no room
-//! unused.
+//! Bulk-loads a tree from sorted entries. This takes a fraction of the time of single inserts, and fills the nodes
+//! completely.
 
 use alloc::boxed::Box;
 use alloc::collections::BinaryHeap;
@@ -11,17 +11,17 @@ use core::cmp::Ordering;
 use super::keys::{Keys, Packer};
 use super::{Child, INNER_MAX, Inner, Item, KEY_BYTES_MAX, LEAF_MAX, Leaf, Node, Tree, separator};
 
-/// Entries in ascending order of their keys, each once, in full leaves.
+/// Entries with distinct keys in ascending order, packed into full leaves.
 #[derive(Debug)]
 pub(crate) struct Run<V> {
     leaves: Vec<Leaf<V>>,
 }
 
-/// Takes the entries of a [`Run`] in order.
+/// Builds a [`Run`] from entries that are pushed in key order.
 #[derive(Debug)]
 pub(crate) struct RunBuilder<V> {
     leaves: Vec<Leaf<V>>,
-    /// The next leaf.
+    /// The keys of the leaf that is being filled.
     keys: Packer,
     items: Vec<V>,
 }
@@ -38,7 +38,7 @@ impl<V> RunBuilder<V> {
         self.keys.last()
     }
 
-    /// `key` is greater than the last one.
+    /// Appends an entry. `key` must be greater than the previous key.
     pub(crate) fn push(&mut self, key: &[u8], item: V) {
         let len = self.items.len();
         if len == LEAF_MAX || len > 0 && self.keys.bytes() + key.len() > KEY_BYTES_MAX {
@@ -64,9 +64,9 @@ impl<V> RunBuilder<V> {
 }
 
 impl<V: Item> Tree<V> {
-    /// The entries of `runs`: all keys of one are less than those of the next.
+    /// Builds a tree from `runs`. All keys of a run must be less than those of the next run.
     pub(crate) fn from_runs(runs: Vec<Run<V>>) -> Self {
-        // Each node with what stands before it: a key that is greater than everything in the one before.
+        // Each node is paired with its separator: a key that is greater than every key in the previous node.
         let (mut nodes, mut last) = (Vec::new(), Vec::new());
         for leaf in runs.into_iter().flat_map(|run| run.leaves) {
             let before = separator(&last, &leaf.keys.get(0).to_vec()).to_vec();
@@ -92,8 +92,8 @@ impl<V: Item> Tree<V> {
     }
 }
 
-/// Divides `runs` into groups: all keys of one group are less than those of the next. There is one group if there are few
-/// entries, and otherwise some of about the same size.
+/// Partitions `runs` by key, so that all keys of a group are less than those of the next group. Returns one group if
+/// there are few entries, and otherwise several groups of roughly equal size.
 pub(crate) fn divide<V>(runs: Vec<Run<V>>) -> Vec<Vec<Run<V>>> {
     const GROUPS: usize = 16;
     let leaves: usize = runs.iter().map(|run| run.leaves.len()).sum();
@@ -132,8 +132,8 @@ impl<V> Run<V> {
     }
 }
 
-/// Calls `visit` with all entries in ascending order of their keys, and those with one key in order of their runs. Frees
-/// memory on the way.
+/// Calls `visit` for all entries in ascending key order. Entries with equal keys are visited in the order of their
+/// runs. Frees the runs' memory as it proceeds.
 pub(crate) fn merge<V: Copy>(runs: Vec<Run<V>>, mut visit: impl FnMut(&[u8], V)) {
     let heads = runs.into_iter().enumerate().filter_map(|(run, Run { leaves })| {
         let mut rest = Rest { leaves: leaves.into_iter(), keys: Keys::default(), at: 0, items: Vec::new().into_iter() };
@@ -152,7 +152,7 @@ pub(crate) fn merge<V: Copy>(runs: Vec<Run<V>>, mut visit: impl FnMut(&[u8], V))
     }
 }
 
-/// The next entry of a run, and those that follow.
+/// A run that is being merged: its next entry and its remaining entries.
 struct Head<V> {
     key: Vec<u8>,
     run: usize,
@@ -162,14 +162,14 @@ struct Head<V> {
 
 struct Rest<V> {
     leaves: vec::IntoIter<Leaf<V>>,
-    /// Of the leaf that is being read.
+    /// The keys of the leaf that is being read.
     keys: Keys,
     at: usize,
     items: vec::IntoIter<V>,
 }
 
 impl<V> Rest<V> {
-    /// The next item; puts its key into `key`.
+    /// Returns the next item, and writes its key into `key`.
     fn next(&mut self, key: &mut Vec<u8>) -> Option<V> {
         loop {
             if let Some(item) = self.items.next() {
@@ -183,7 +183,7 @@ impl<V> Rest<V> {
     }
 }
 
-/// The greatest is the next: the least key, and of equal ones that of the first run.
+/// Reverses the order for the max-heap: the smallest key comes first, and the earlier run wins a tie.
 impl<V> Ord for Head<V> {
     fn cmp(&self, other: &Self) -> Ordering {
         (&other.key, other.run).cmp(&(&self.key, self.run))

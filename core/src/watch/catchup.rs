@@ -1,8 +1,8 @@
-//! Catching up: passes over the ring or over history serve many watchers at once that are behind.
+//! Catch-up for watchers that are behind. One pass over the ring or the history serves many watchers at once.
 //!
-//! A pass goes on where the last one ended, if a watcher waits there or after it. Only when none does, the next pass
-//! begins with the watcher that is furthest behind. Otherwise clients that keep starting watchers at old revisions
-//! would hold up all others forever.
+//! A pass continues where the previous pass ended, if any watcher waits at or after that revision. Only if there is no
+//! such watcher does it restart from the watcher that is furthest behind. Otherwise clients that keep creating watchers
+//! at old revisions could starve all other watchers.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -16,16 +16,17 @@ use crate::request::KeyValue;
 use crate::store::RevisionEvents;
 use crate::{JobId, Revision, StreamId, WatchId};
 
-/// Watchers that share one pass over the ring or one history read.
+/// The maximum number of watchers that share one pass over the ring or one history read.
 const GROUP_MAX: usize = 512;
 
-/// A history read under way.
+/// A history read in progress.
 #[derive(Clone, Debug)]
 pub(super) struct HistoryRead {
     job: JobId,
     from: Revision,
     through: Revision,
-    /// The watchers that wait for it. Those no longer in [`WatcherState::Reading`] were cancelled meanwhile.
+    /// The watchers that wait for the read. Any that are no longer in [`WatcherState::Reading`] were canceled in the
+    /// meantime.
     group: Vec<WatcherId>,
 }
 
@@ -70,13 +71,13 @@ impl WatchHub {
         }
     }
 
-    /// Whether another pass would do something.
+    /// Whether another pass would make progress.
     pub(super) fn wants_pass(&self) -> bool {
         let in_ring = (self.ring.from(), (StreamId(0), WatchId(i64::MIN)));
         (self.reading.is_none() && !self.ready.is_empty()) || self.ready.range(in_ring..).next().is_some()
     }
 
-    /// Answer to a history read.
+    /// Handles the result of a history read.
     pub(super) fn history(
         &mut self,
         job: JobId,
@@ -95,8 +96,8 @@ impl WatchHub {
         self.deliver_pass(group, &revisions, through, previous, out);
     }
 
-    /// The start of a history read is compacted: cancels the watchers that need compacted revisions; the others try
-    /// again.
+    /// Handles a history read whose start was compacted. Watchers that need compacted revisions are canceled, and the
+    /// others are retried.
     pub(super) fn history_compacted(&mut self, job: JobId, compacted: Revision, out: &mut Vec<Output>) {
         let reading = self.reading.take().expect("history is answered once");
         assert_eq!(job, reading.job, "history of another question");
@@ -119,8 +120,8 @@ impl WatchHub {
         }
     }
 
-    /// A snapshot moved the state to `revision`. The revisions between were not published, so synced watchers that want
-    /// them are behind now.
+    /// Handles a snapshot that moved the state to `revision`. The skipped revisions were never published, so the synced
+    /// watchers that need them fall behind.
     pub(super) fn restored(&mut self, revision: Revision, compacted: Revision, out: &mut Vec<Output>) {
         assert!(revision >= self.revision, "restored from {} back to {revision}", self.revision);
         if revision > self.revision {
@@ -145,7 +146,7 @@ impl WatchHub {
             self.set_state(id, WatcherState::Reading, next);
         }
         reach!(HistoryRead);
-        // The ring has the later revisions. Those it drops meanwhile are for the next read.
+        // The ring holds the later revisions. If it drops some in the meantime, the next read covers them.
         let through = Revision(self.ring.from().0 - 1);
         self.jobs = self.jobs.next();
         let (job, bytes_max, previous) = (self.jobs, self.config.history_bytes_max, self.want_previous(&group));
@@ -153,8 +154,9 @@ impl WatchHub {
         out.push(Output::ReadHistory { job, from, through, bytes_max, previous });
     }
 
-    /// The watchers for the next pass: ready ones that need a revision in `from..to`, lowest first, beginning at `next`
-    /// or, if there are none from there on, at `from`. Those whose stream is full are blocked instead.
+    /// Selects the watchers for the next pass: ready watchers that need a revision in `from..to`, lowest revision
+    /// first. The search starts at `next`, and wraps around to `from` if it finds none. Watchers whose stream is full
+    /// are blocked instead of selected.
     fn next_group(&mut self, (from, to): (Revision, Revision), next: Revision) -> Vec<WatcherId> {
         let lowest = (StreamId(0), WatchId(i64::MIN));
         let waiting = |from: Revision| self.ready.range((from, lowest)..(to, lowest)).take(GROUP_MAX).copied();
@@ -173,20 +175,21 @@ impl WatchHub {
         group
     }
 
-    /// Whether a pass for `group` also loads previous states.
+    /// Whether any watcher in `group` needs previous values.
     fn want_previous(&self, group: &[WatcherId]) -> bool {
         group.iter().any(|id| self.watchers[id].prev_kv)
     }
 
     fn still_reading(&self, mut group: Vec<WatcherId>) -> Vec<WatcherId> {
         let before = group.len();
-        // A new watcher with the ID of a cancelled one cannot be in this state, since there is one read at a time.
+        // A new watcher that reuses a canceled watcher's ID cannot be in this state, because only one read runs at a
+        // time.
         group.retain(|id| self.watchers.get(id).is_some_and(|watcher| watcher.state == WatcherState::Reading));
         reach!(WatcherGoneWhileReading if group.len() < before);
         group
     }
 
-    /// Delivers `revisions`, which are all changes up to `through`, to the watchers of `group`.
+    /// Delivers `revisions`, which must contain all changes up to `through`, to the watchers in `group`.
     fn deliver_pass(
         &mut self,
         group: Vec<WatcherId>,
@@ -221,7 +224,7 @@ impl WatchHub {
         self.send(id.0, response, out);
     }
 
-    /// The events of `revisions` that the watchers of `index` want, by watcher.
+    /// Returns the matching events in `revisions` for each watcher in `index`.
     fn match_events(
         &self,
         index: &Index,

@@ -1,4 +1,4 @@
-//! Which watchers want a key: exact keys in one ordered set, ranges in an interval tree.
+//! Finds the watchers of a key. Single keys are held in an ordered set, and ranges in an interval tree.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -8,8 +8,8 @@ use crate::request::KeyRange;
 use crate::rng::Rng;
 use crate::{Blob, StreamId, WatchId};
 
-/// Watchers by what they watch. Finding those of a key costs O(log n) for each distinct range found, and one for the
-/// exact key.
+/// Watchers, indexed by the keys that they watch. A lookup costs O(log n) for the exact key, plus O(log n) per distinct
+/// matching range.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
     exact: BTreeSet<(Blob, WatcherId)>,
@@ -22,17 +22,17 @@ const FIRST: WatcherId = (StreamId(0), WatchId(i64::MIN));
 const LAST: WatcherId = (StreamId(u64::MAX), WatchId(i64::MAX));
 
 impl Index {
-    /// An empty index; `seed` shapes its tree and nothing else.
+    /// Creates an empty index. `seed` affects only the shape of the tree.
     pub(super) fn new(seed: u64) -> Self {
         Self { exact: BTreeSet::new(), ranges: None, priorities: Rng::new(seed), len: 0 }
     }
 
-    /// Watchers held.
+    /// Returns the number of watchers.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Adds a watcher that is not held.
+    /// Adds a watcher, which must not be in the index.
     pub(super) fn insert(&mut self, range: &KeyRange, id: WatcherId) {
         let new = match range {
             KeyRange::Key(key) => self.exact.insert((key.clone(), id)),
@@ -43,7 +43,7 @@ impl Index {
         self.len += 1;
     }
 
-    /// Removes a watcher that is held.
+    /// Removes a watcher, which must be in the index.
     pub(super) fn remove(&mut self, range: &KeyRange, id: WatcherId) {
         let old = match range {
             KeyRange::Key(key) => self.exact.remove(&(key.clone(), id)),
@@ -54,7 +54,7 @@ impl Index {
         self.len -= 1;
     }
 
-    /// Calls `found` with every watcher that wants `key`, each once.
+    /// Calls `found` once for each watcher whose range contains `key`.
     pub(super) fn matches(&self, key: &Blob, found: &mut impl FnMut(WatcherId)) {
         for (_, id) in self.exact.range((key.clone(), FIRST)..=(key.clone(), LAST)) {
             found(*id);
@@ -93,7 +93,7 @@ impl Index {
     }
 }
 
-/// Where a range ends; an open end is after every key.
+/// The end of a range. `Open` sorts after every key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Blob),
@@ -109,15 +109,16 @@ impl End {
     }
 }
 
-/// A treap of distinct ranges, ordered by (start, end). Each node has the latest end in its subtree, so a search for a
-/// key skips subtrees that end before it. The expected depth is logarithmic whatever ranges clients choose.
+/// A treap of distinct ranges, ordered by (start, end). Each node stores the greatest end in its subtree, so a search
+/// skips subtrees that end before the key. The expected depth is logarithmic regardless of the ranges that clients
+/// choose.
 type Tree = Option<Box<Node>>;
 
 #[derive(Clone, Debug)]
 struct Node {
     at: (Blob, End),
     priority: u64,
-    /// The latest end in this subtree.
+    /// The greatest end in this subtree.
     latest: End,
     watchers: BTreeSet<WatcherId>,
     left: Tree,
@@ -172,7 +173,7 @@ fn split(tree: Tree, at: &(Blob, End)) -> (Tree, Tree) {
     }
 }
 
-/// Joins two trees. All of `left` is before all of `right`.
+/// Joins two trees. Every range in `left` must sort before every range in `right`.
 fn merge(left: Tree, right: Tree) -> Tree {
     match (left, right) {
         (None, tree) | (tree, None) => tree,
@@ -190,7 +191,7 @@ fn merge(left: Tree, right: Tree) -> Tree {
     }
 }
 
-/// The tree without the range `at`.
+/// Returns the tree without the range `at`.
 fn without(tree: Tree, at: &(Blob, End)) -> Tree {
     let mut node = tree?;
     match at.cmp(&node.at) {

@@ -1,8 +1,8 @@
-//! Progress notifications: they tell a client that a watcher has got every event up to a revision. (etcd:
-//! progress_notify, progress_request)
+//! Progress notifications, which tell a client that a watcher has received every event up to a revision.
+//! (etcd: progress_notify, progress_request)
 //!
-//! They are sent for synced watchers only. A stream is one queue, so they arrive after all events that were sent
-//! before.
+//! They are sent only for synced watchers. A stream is a single queue, so a notification arrives after all events that
+//! were sent before it.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,11 +11,12 @@ use super::watcher::{Watcher, WatcherState};
 use super::{Output, Response, WatchHub, WatcherId};
 use crate::{Instant, StreamId, WatchId};
 
-/// (etcd: the least `--watch-progress-notify-interval`)
+/// etcd's minimum for `--watch-progress-notify-interval`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl WatchHub {
-    /// Answers a progress request if all watchers of the stream are synced and have reached their start. (etcd)
+    /// Replies to a progress request. As in etcd, there is a reply only if the stream has watchers, and all of them are
+    /// synced and have reached their start revision.
     pub(super) fn request_progress(&mut self, id: StreamId, out: &mut Vec<Output>) {
         let all = (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX));
         let mut watchers = self.watchers.range(all).map(|(_, watcher)| watcher).peekable();
@@ -24,7 +25,7 @@ impl WatchHub {
         }
     }
 
-    /// Sends progress to watchers that were idle for an interval.
+    /// Sends progress notifications to the watchers that have been idle for an interval.
     pub(super) fn send_due_progress(&mut self, out: &mut Vec<Output>) {
         while let Some(&(at, id)) = self.timers.first()
             && at <= self.now
@@ -39,7 +40,7 @@ impl WatchHub {
         }
     }
 
-    /// Sets the watcher's progress timer to `since` plus an interval and 0 to 10% of it.
+    /// Sets the watcher's progress timer to one interval after `since`, plus up to 10% jitter.
     pub(super) fn arm_progress(&mut self, id: WatcherId, since: Instant) {
         let jitter = self.rng.below(self.interval().as_nanos() as u64 / 10 + 1);
         let at = since + self.interval() + Duration::from_nanos(jitter);

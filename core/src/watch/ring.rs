@@ -16,7 +16,7 @@ pub(super) struct SharedEvents {
 
 impl From<RevisionEvents> for SharedEvents {
     fn from(from: RevisionEvents) -> Self {
-        // `collect` would keep the memory of the events, which is some sixty times what one pointer needs.
+        // `collect` would reuse the events' allocation, which is about sixty times as large as the pointers need.
         let mut events = Vec::with_capacity(from.events.len());
         events.extend(from.events.into_iter().map(Arc::new));
         Self { revision: from.revision, events }
@@ -28,18 +28,18 @@ impl SharedEvents {
         self.events.iter().map(|event| event_bytes(event)).sum()
     }
 
-    /// What the previous states add, for a watcher that wants them.
+    /// Returns the additional bytes needed for a watcher with `prev_kv`.
     pub(super) fn previous_bytes(&self) -> u64 {
         self.events.iter().map(|event| event.previous_cost()).sum()
     }
 }
 
-/// About how much memory an event takes.
+/// Estimates an event's memory use in bytes.
 pub(super) fn event_bytes(event: &Event) -> u64 {
     (event.kv.key.len() + event.kv.value.len()) as u64 + 128
 }
 
-/// Every event of revisions `>= from`, up to the last one pushed.
+/// Holds every event from revision `from` up to the last revision that was pushed.
 #[derive(Clone, Debug)]
 pub(super) struct Ring {
     from: Revision,
@@ -49,17 +49,17 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// A ring that holds everything after `revision`.
+    /// Creates an empty ring that starts after `revision`.
     pub(super) fn new(bytes_max: u64, revision: Revision) -> Self {
         Self { from: revision.next(), revisions: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// The first revision from which on the ring has every event.
+    /// Returns the oldest revision from which the ring has every event.
     pub(super) fn from(&self) -> Revision {
         self.from
     }
 
-    /// Adds the next revision; drops the oldest ones while there are more than `bytes_max` bytes.
+    /// Adds the next revision, and then drops the oldest revisions until the ring fits in `bytes_max`.
     pub(super) fn push(&mut self, shared: Arc<SharedEvents>) {
         self.bytes += shared.bytes();
         self.revisions.push_back(shared);
@@ -70,14 +70,14 @@ impl Ring {
         }
     }
 
-    /// Drops everything: events up to `revision` are not in the ring.
+    /// Empties the ring and restarts it after `revision`.
     pub(super) fn reset(&mut self, revision: Revision) {
         *self = Self::new(self.bytes_max, revision);
     }
 
-    /// The revisions from `from` on, up to the one that brings the total above `bytes_max`. With `previous`, the sizes
-    /// of the previous states count as well. Also returns the last revision looked at, which is `end` if there are no
-    /// more.
+    /// Returns the revisions from `from` up to the one that takes the total size above `bytes_max`. If `previous` is
+    /// true, the sizes of previous values count too. Also returns the last revision covered, which is `end` if the
+    /// limit was not reached.
     pub(super) fn read(
         &self,
         from: Revision,

@@ -1,18 +1,19 @@
-//! A client's stream: chooses the IDs of its watchers, and limits the bytes under way to the client.
+//! A client's watch stream. It assigns watch IDs and limits the bytes that are waiting for the client.
 
 use alloc::collections::BTreeSet;
 
 use super::{Output, Response, WatchHub, WatcherId};
 use crate::{Revision, StreamId, WatchId};
 
-/// One stream.
+/// The state of one watch stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stream {
-    /// The next ID to try for a watcher whose client leaves the choice to us.
+    /// The next ID to try when the client does not choose one.
     next_id: i64,
-    /// Bytes sent and not yet taken.
+    /// The bytes that were sent but not yet consumed by the client.
     untaken: u64,
-    /// No events are sent. Set when `untaken` reaches the limit, cleared when it has fallen to half of that.
+    /// While this is set, no events are sent. It is set when `untaken` reaches the limit, and cleared when `untaken`
+    /// drops to half the limit.
     full: bool,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
@@ -38,10 +39,10 @@ impl WatchHub {
         self.streams.remove(&id);
     }
 
-    /// The client took `bytes`. Once there is enough room, the stream's blocked watchers go on.
+    /// Records that the client has consumed `bytes`. The stream's blocked watchers resume once there is enough room.
     pub(super) fn taken(&mut self, id: StreamId, bytes: u64) {
         let Some(stream) = self.streams.get_mut(&id) else {
-            return; // Closed meanwhile.
+            return; // The stream has been closed.
         };
         assert!(bytes <= stream.untaken, "{bytes} bytes taken of {}", stream.untaken);
         stream.untaken -= bytes;
@@ -54,8 +55,8 @@ impl WatchHub {
         }
     }
 
-    /// Sends `response` to the client. Answers to its own requests are sent even if the stream is full: the driver
-    /// reads no more requests until there is room.
+    /// Sends `response` to the client. Replies to the client's own requests are sent even if the stream is full. This
+    /// is bounded because the driver reads no more requests until there is room.
     pub(super) fn send(&mut self, id: StreamId, response: Response, out: &mut alloc::vec::Vec<Output>) {
         let stream = self.streams.get_mut(&id).expect("only open streams are sent to");
         stream.untaken += response.bytes();
@@ -63,8 +64,8 @@ impl WatchHub {
         out.push(Output::Send(id, response));
     }
 
-    /// An ID for a new watcher: the wanted one, else the smallest that was never chosen here and is not in use. `None`
-    /// if the wanted one is in use.
+    /// Returns the ID for a new watcher, or `None` if the `wanted` ID is in use. Without a wanted ID, it picks the
+    /// smallest ID that is not in use and that this stream has never assigned.
     pub(super) fn choose_id(&mut self, id: StreamId, wanted: Option<WatchId>) -> Option<WatchId> {
         let stream = self.streams.get_mut(&id)?;
         if let Some(wanted) = wanted {
@@ -77,7 +78,7 @@ impl WatchHub {
         Some(WatchId(stream.next_id - 1))
     }
 
-    /// The stream's watchers.
+    /// Returns the IDs of the stream's watchers.
     pub(super) fn watcher_ids(&self, id: StreamId) -> alloc::vec::Vec<WatcherId> {
         let all = (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX));
         self.watchers.range(all).map(|(&id, _)| id).collect()

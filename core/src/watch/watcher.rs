@@ -1,4 +1,4 @@
-//! One watcher: how it is created, synced or behind, and cancelled.
+//! The life cycle of a watcher: creation, the transitions between synced and behind, and cancellation.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,32 +13,33 @@ use crate::{Instant, Revision, StreamId, WatchId};
 #[derive(Clone, Debug)]
 pub(super) struct Watcher {
     pub(super) range: KeyRange,
-    /// The start revision that the client asked for; 0 is "from now on".
+    /// The start revision that the client asked for, or 0 to start after the current revision.
     pub(super) start: Revision,
-    /// The next revision it needs. While [`WatcherState::Synced`], this may be lower than the hub's next revision,
-    /// which counts then.
+    /// The next revision that the watcher needs. While the watcher is [`WatcherState::Synced`], this may be lower than
+    /// the hub's next revision, which then applies instead.
     pub(super) next: Revision,
     pub(super) state: WatcherState,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
-    /// When its progress timer fires, if the client wants progress notifications.
+    /// The deadline of the progress timer, if the client asked for progress notifications.
     pub(super) progress: Option<Instant>,
-    /// When it last got an event.
+    /// The time at which the watcher last received an event.
     pub(super) active: Instant,
 }
 
 /// Where a watcher gets its next events from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatcherState {
-    /// It has every event so far, and gets new ones as they are published. It is in the index.
+    /// The watcher has received every event so far, and receives new ones as they are published. It is in the hub's
+    /// `index`.
     Synced,
-    /// It is behind, and the next pass may serve it. It is in `ready`.
+    /// The watcher is behind, and the next pass may serve it. It is in the hub's `ready` set.
     Ready,
-    /// It is behind, and its stream is full. It is in the stream's `blocked`.
+    /// The watcher is behind, and its stream is full. It is in the stream's `blocked` set.
     Blocked,
-    /// It is behind, and waits for the history read that is under way.
+    /// The watcher is behind, and waits for the history read in progress.
     Reading,
 }
 
@@ -51,7 +52,7 @@ impl Watcher {
 impl WatchHub {
     pub(super) fn create(&mut self, stream: StreamId, create: Create, out: &mut Vec<Output>) {
         if !self.streams.contains_key(&stream) {
-            return; // Closed meanwhile.
+            return; // The stream has been closed.
         }
         if create.start.is_some_and(|start| start < Revision(0)) {
             let reason = Error::Compacted { oldest: self.compacted }.to_string();
@@ -96,7 +97,7 @@ impl WatchHub {
         }
     }
 
-    /// Answers a cancel request; an unknown watcher has none. (etcd)
+    /// Handles a cancel request. As in etcd, there is no reply if the watcher does not exist.
     pub(super) fn cancel(&mut self, id: WatcherId, out: &mut Vec<Output>) {
         if self.watchers.contains_key(&id) {
             self.remove_watcher(id);
@@ -127,7 +128,7 @@ impl WatchHub {
         self.send(stream, response, out);
     }
 
-    /// Puts a watcher into `state`; `next` is the next revision it needs.
+    /// Moves a watcher to `state`. `next` is the next revision that it needs.
     pub(super) fn set_state(&mut self, id: WatcherId, state: WatcherState, next: Revision) {
         self.leave_state(id);
         let watcher = self.watchers.get_mut(&id).expect("only held watchers are moved");
@@ -150,7 +151,7 @@ impl WatchHub {
         self.lagging.insert((next, id));
     }
 
-    /// The watcher's stream has room again.
+    /// Makes a blocked watcher ready, because its stream has room again.
     pub(super) fn unblock(&mut self, id: WatcherId, next: Revision) {
         let watcher = self.watchers.get_mut(&id).expect("a blocked watcher is held");
         assert_eq!((watcher.state, watcher.next), (WatcherState::Blocked, next), "watcher {id:?}");

@@ -1,8 +1,8 @@
-//! Authorization: [`View::authorize`] decides who may do what, for every request and every replicated command.
+//! Authorization. [`View::authorize`] checks the permissions for client requests and replicated commands.
 //!
-//! A request is checked against the state that answers it. A command is checked when it is applied, against the state
-//! that it changes: every member decides alike, and a permission that was revoked earlier in the log no longer counts.
-//! What alarms forbid is checked in `store/alarm.rs`.
+//! A read is checked against the state that serves it. A command is checked when it is applied, against the state that
+//! it changes. Every member therefore reaches the same decision, and a permission that was revoked earlier in the log
+//! no longer applies. Alarms are checked separately, in `store/alarm.rs`.
 
 use super::super::View;
 use super::{Auth, User, spans};
@@ -12,43 +12,46 @@ use crate::command::Command;
 use crate::error::Error;
 use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 
-/// The permission that a request needs.
+/// The permission that a request requires. See [`View::authorize`].
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
-    /// None: everybody may do it.
+    /// No permission is required.
     Nothing,
-    /// To be some user.
+    /// The caller must be an existing user.
     AnyUser,
-    /// To have the role root.
+    /// The caller must have the `root` role.
     Root,
-    /// To be this user, or to have the role root.
+    /// The caller must be this user or have the `root` role.
     User(&'a str),
-    /// To have this role, or the role root.
+    /// The caller must have this role or the `root` role.
     Role(&'a str),
-    /// To read these keys.
+    /// Read permission on these keys.
     Read(&'a KeyRange),
-    /// To put what it says.
+    /// Write permission on the key and on all keys of the put's lease. With `prev_kv`, also read permission on the key.
     Put(&'a PutRequest),
-    /// To delete what it says.
+    /// Write permission on the range. With `prev_kv`, also read permission.
     Delete(&'a DeleteRangeRequest),
-    /// To execute this txn: every compare and both branches, whichever will be taken.
+    /// The permissions for every compare and for both branches, regardless of which branch is taken.
     Txn(&'a TxnRequest),
-    /// To write every key that is attached to the lease.
+    /// Write permission on every key that is attached to this lease.
     WriteLease(LeaseId),
-    /// To read every key that is attached to the lease.
+    /// Read permission on every key that is attached to this lease.
     ReadLease(LeaseId),
-    /// To read every key that is attached to any lease.
+    /// Read permission on every key that is attached to any lease.
     ReadLeases,
-    /// Whatever the command needs.
+    /// The permission that this command requires.
     Command(&'a Command),
 }
 
 impl View {
-    /// Refuses `author` a request that needs what it does not have. While authentication is off, everything is allowed.
+    /// Checks that `author` has the permission `need`. While authentication is disabled, everything is allowed.
     ///
     /// # Errors
-    /// [`Error::UserEmpty`] without a user; [`Error::AuthOldRevision`] if the request is about keys and users or roles
-    /// have changed since the user was authenticated; [`Error::UserNotFound`], [`Error::PermissionDenied`].
+    /// - [`Error::UserEmpty`] if the client is not authenticated.
+    /// - [`Error::AuthOldRevision`] if the request accesses keys, and users or roles have changed since the client was
+    ///   authenticated.
+    /// - [`Error::UserNotFound`] if the user does not exist and the request does not access keys.
+    /// - [`Error::PermissionDenied`] in all other cases of a missing permission.
     pub fn authorize(&self, author: &Author, need: &Need) -> Result<(), Error> {
         let auth = &*self.auth;
         if !auth.enabled || *author == Author::Member || matches!(need, Need::Nothing) {
@@ -57,8 +60,8 @@ impl View {
         if let Need::Command(command) = need {
             return self.check_command(author, command);
         }
-        // As etcd has it: a txn without compares and operations needs no user, and neither does a look at the user with
-        // the empty name, who cannot exist.
+        // As in etcd, two requests need no user: a txn without compares and operations, and a lookup of the user with
+        // the empty name, which cannot exist.
         match need {
             Need::Txn(txn) if txn.is_void() => return Ok(()),
             Need::User("") if *author == Author::Nobody => return Ok(()),
@@ -86,7 +89,7 @@ impl View {
         if is_root || self.allows(&UserAccess { auth, user }, keys) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// There is no `_` arm: a new kind of command does not compile until its rule is here.
+    /// Authorizes a command. The match has no `_` arm, so that a new command does not compile until it has a rule.
     fn check_command(&self, author: &Author, command: &Command) -> Result<(), Error> {
         let need = match command {
             Command::Put(put) => Need::Put(put),
@@ -99,7 +102,7 @@ impl View {
             | Command::ClearAlarm(_)
             | Command::Downgrade(_)
             | Command::Members(_) => Need::Root,
-            // Members propose these, and may do everything.
+            // Members propose these commands themselves, and `Author::Member` passes every check.
             Command::LeaseExpire(_)
             | Command::LeaseCheckpoint(_)
             | Command::Publish(_)
@@ -122,7 +125,7 @@ impl View {
         self.authorize(author, &need)
     }
 
-    /// Whether the user's roles allow what `need` says about keys.
+    /// Whether the user's roles allow the key accesses in `need`.
     fn allows(&self, access: &UserAccess, need: &Need) -> bool {
         match need {
             Need::Read(range) => access.can_read(range),
@@ -148,8 +151,8 @@ impl View {
             })
     }
 
-    /// Attaching a key to a lease needs write access to all keys of the lease: whoever keeps the lease alive, or not,
-    /// decides about all of them.
+    /// Whether the user may execute `put`. Attaching a key to a lease requires write access to all keys of that lease,
+    /// because keeping the lease alive or letting it expire affects all of them.
     fn allows_put(&self, access: &UserAccess, put: &PutRequest) -> bool {
         let key = KeyRange::Key(put.key.clone());
         let may_return = !put.prev_kv || access.can_read(&key);
@@ -166,7 +169,7 @@ fn allows_delete(access: &UserAccess, delete: &DeleteRangeRequest) -> bool {
     access.can_write(&delete.range) && (!delete.prev_kv || access.can_read(&delete.range))
 }
 
-/// The keys that a user may access by its roles.
+/// The keys that a user's roles give access to.
 struct UserAccess<'a> {
     auth: &'a Auth,
     user: &'a User,
@@ -182,7 +185,7 @@ impl UserAccess<'_> {
     }
 
     fn roles(&self) -> impl Iterator<Item = &super::Role> + Clone {
-        // The role root is not looked up: it need not exist, and users who have it may access all keys.
+        // Skip the root role. It may not exist, and the caller has already allowed everything for its users.
         let names = self.user.roles.iter().filter(|name| *name != ROOT);
         names.filter_map(|name| self.auth.roles.get(name).map(|role| &**role))
     }

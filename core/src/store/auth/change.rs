@@ -1,4 +1,4 @@
-//! What commands do to users, roles and permissions. (etcd: service Auth)
+//! Applies the commands that change users, roles and permissions. (etcd: service Auth)
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -14,7 +14,7 @@ use crate::store::{SessionChange, rows};
 use crate::{Blob, LogIndex};
 
 impl Builder<'_> {
-    /// Entry `index` changes users or roles, or opens a session.
+    /// Applies the command of entry `index`, which changes users or roles or opens a session.
     pub(in crate::store) fn auth(&mut self, command: AuthCommand, index: LogIndex) -> Result<Outcome, Error> {
         match command {
             AuthCommand::Enable => self.enable()?,
@@ -37,8 +37,8 @@ impl Builder<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Entry `index` of etcd's log changes users or roles. etcd has no limit on their size, accepts a user without a
-    /// password, and has already decided whether a permission is valid.
+    /// Applies the auth command of entry `index` of etcd's log. etcd does not limit the size of users and roles,
+    /// accepts a user without a password, and has already validated permissions.
     pub(in crate::store) fn etcd_auth(&mut self, command: AuthCommand, index: LogIndex) -> Result<Outcome, Error> {
         match command {
             AuthCommand::UserChangePassword { name, password: None } => {
@@ -152,7 +152,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Removes a role, also from all users that have it.
+    /// Deletes a role and revokes it from all users.
     fn role_delete(&mut self, name: &str) -> Result<(), Error> {
         if self.state().enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
@@ -232,7 +232,7 @@ impl Builder<'_> {
         self.state().roles.get(name).map(|role| Role::clone(role)).ok_or(Error::RoleNotFound)
     }
 
-    /// Stores a user that may have become larger.
+    /// Stores a user, or returns an error if it is larger than `bytes_max`.
     fn put_user(&mut self, name: String, user: User, bytes_max: usize) -> Result<(), Error> {
         if user.bytes() > bytes_max {
             return Err(Error::RequestTooLarge);
@@ -257,7 +257,7 @@ impl Builder<'_> {
         self.change().roles.insert(name, Arc::new(role));
     }
 
-    /// Counts a change of users or roles.
+    /// Increments the auth revision after a change to users or roles.
     fn changed(&mut self) {
         let auth = self.change();
         auth.revision = AuthRevision(auth.revision.0 + 1);

@@ -1,18 +1,18 @@
-//! Sets of keys as spans, for permissions: whether the union of several sets covers a range.
+//! Represents permissions as sets of key spans, and checks whether the union of several sets covers a range.
 
 use alloc::vec::Vec;
 
 use crate::Blob;
 use crate::request::KeyRange;
 
-/// Keys `>= .0` and `< .1`; without an end, all from `.0` on.
+/// The keys `>= .0` and `< .1`. If the end is `None`, the span has no upper bound.
 pub(super) type Span = (Blob, Option<Blob>);
 
 /// Sorted spans that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Spans(Vec<Span>);
 
-/// The keys of a permission, from its form on the wire.
+/// Converts a permission's `key` and `range_end`, in etcd's wire form, to a span.
 pub(super) fn span(key: &Blob, range_end: &Blob) -> Span {
     let end = match &range_end[..] {
         [] => Some(after(key)),
@@ -36,7 +36,7 @@ impl Spans {
         let mut merged: Vec<Span> = Vec::with_capacity(sorted.len());
         for (start, end) in sorted {
             match merged.last_mut() {
-                Some((_, None)) => break, // Everything that follows is in it.
+                Some((_, None)) => break, // An unbounded span contains all the remaining spans.
                 Some((_, Some(last))) if start <= *last => {
                     if end.as_ref().is_none_or(|end| end > last) {
                         merged.last_mut().expect("just seen").1 = end;
@@ -48,7 +48,7 @@ impl Spans {
         Self(merged)
     }
 
-    /// The span that contains `key`.
+    /// Returns the span that contains `key`.
     fn around(&self, key: &[u8]) -> Option<&Span> {
         let before = self.0.partition_point(|(start, _)| &start[..] <= key).checked_sub(1)?;
         let span = &self.0[before];
@@ -56,7 +56,7 @@ impl Spans {
     }
 }
 
-/// Whether the union of all `sets` contains every key of `range`. For an empty range, the start must be in it.
+/// Whether the union of `sets` contains every key of `range`. For an empty range, the union must contain the start key.
 pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a Spans> + Clone, range: &KeyRange) -> bool {
     let mut from: &[u8] = range.start();
     loop {
@@ -120,20 +120,21 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model of sixteen keys, each allowed or not.
+        /// Compares `cover` with a model of sixteen keys, each of which is allowed or not.
         #[test]
         fn ranges_are_covered_if_each_of_their_keys_is(
             granted in proptest::collection::vec((0_u8..16, 0_u8..20, 0_usize..3), 0..8),
             (start, end) in (0_u8..16, 0_u8..20),
         ) {
-            // Two bytes a key, so that no key has another between it and the next: end 16 is the end, above it none.
+            // Each key has two bytes, and the model treats them as adjacent. An end of 16 is just past the last key,
+            // and a greater end is unbounded.
             let key = |n: u8| Blob::from(vec![b'k', n]);
             let range_end = |n: u8| if n > 16 { Blob::copy(&[0]) } else { key(n) };
             let mut sets = vec![Vec::new(); 3];
             let mut allowed = [false; 17];
             for (from, to, set) in granted {
                 if to <= 16 && to <= from {
-                    continue; // Nobody can grant that.
+                    continue; // An empty range cannot be granted.
                 }
                 sets[set].push(span(&key(from), &range_end(to)));
                 for n in from..17 {
