@@ -24,6 +24,16 @@ pub enum Error {
         /// The parser's error.
         source: Box<toml::de::Error>,
     },
+    /// A mutant's ID, name or description is invalid.
+    #[error("{table}: mutant {id}: {reason}")]
+    Entry {
+        /// The path of the table, relative to the workspace root.
+        table: String,
+        /// The mutant's ID.
+        id: String,
+        /// The rule that the entry breaks.
+        reason: &'static str,
+    },
     /// An edit does not fit the source.
     #[error("{}: mutant {}: {}: {problem}\n{}", edit.table, edit.id, edit.file, edit.original.trim_end())]
     Edit {

@@ -9,9 +9,11 @@
 mod copy;
 mod error;
 mod files;
+mod list;
 mod snippet;
 mod tables;
 
 pub use copy::build;
 pub use error::{Error, Problem};
-pub use tables::{Edit, Tables, workspace_root};
+pub use list::LIST_PATH;
+pub use tables::{Edit, Entry, Tables, workspace_root};

@@ -37,7 +37,6 @@ struct TableToml {
 struct MutantToml {
     id: String,
     name: String,
-    #[expect(dead_code)]
     description: Option<String>,
     edit: Vec<EditToml>,
 }
@@ -48,6 +47,25 @@ struct EditToml {
     file: String,
     original: String,
     replacement: String,
+}
+
+/// One `[[mutant]]` entry of a table, without its edits.
+#[derive(Debug)]
+pub struct Entry {
+    /// The path of the table, relative to the workspace root.
+    pub table: String,
+    /// The mutant's ID, such as `R01`.
+    pub id: String,
+    /// The mutant's variant of `quorate_core::mutant::Mutant`.
+    pub name: String,
+    /// A one-line description of the bug, unless the mutant's entry in another table has it.
+    pub description: Option<String>,
+}
+
+impl Entry {
+    pub(crate) fn error(&self, reason: &'static str) -> Error {
+        Error::Entry { table: self.table.clone(), id: self.id.clone(), reason }
+    }
 }
 
 /// The replacement of one snippet in one file.
@@ -68,6 +86,12 @@ pub struct Edit {
 }
 
 impl Edit {
+    /// Returns whether the replacement depends on the mutant's run-time switch.
+    #[must_use]
+    pub fn uses_switch(&self) -> bool {
+        snippet::split_at_word(&self.replacement, SWITCH).len() > 1
+    }
+
     pub(crate) fn error(&self, problem: Problem) -> Error {
         Error::Edit { edit: Box::new(self.clone()), problem }
     }
@@ -91,6 +115,7 @@ impl Edit {
 /// The contents of all tables.
 #[derive(Debug, Default)]
 pub struct Tables {
+    entries: Vec<Entry>,
     /// The edits in the order in which they are applied: by table name, then by position in the table.
     edits: Vec<Edit>,
 }
@@ -112,13 +137,20 @@ impl Tables {
     pub(crate) fn add(&mut self, table: String, text: &str) -> Result<(), Error> {
         let parsed: TableToml =
             toml::from_str(text).map_err(|source| Error::Syntax { table: table.clone(), source: Box::new(source) })?;
-        for MutantToml { id, name, edit, .. } in parsed.mutant {
+        for MutantToml { id, name, description, edit } in parsed.mutant {
             for EditToml { file, original, replacement } in edit {
                 let (table, id, name) = (table.clone(), id.clone(), name.clone());
                 self.edits.push(Edit { table, id, name, file, original, replacement });
             }
+            self.entries.push(Entry { table: table.clone(), id, name, description });
         }
         Ok(())
+    }
+
+    /// Returns the entries of all tables.
+    #[must_use]
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
     }
 
     /// Returns all edits in the order in which they are applied.

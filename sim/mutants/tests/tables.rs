@@ -1,13 +1,54 @@
 //! Checks the tables against the source tree without compiling the mutants.
 
-use quorate_mutants::{Error, Tables, workspace_root};
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use quorate_mutants::{Edit, Error, LIST_PATH, Tables, workspace_root};
 
 fn tables() -> Tables {
     Tables::read(&workspace_root()).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Returns the Rust files in `directory` and its subdirectories, except for build output and test programs.
+fn sources(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| !path.ends_with("target") && !path.ends_with("tests"));
+    let files = paths.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] });
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
 #[test]
 fn every_snippet_matches_once() {
     let errors: Vec<String> = tables().check(&workspace_root()).iter().map(Error::to_string).collect();
     assert!(errors.is_empty(), "\n{}\n", errors.join("\n\n"));
+}
+
+#[test]
+fn every_mutant_uses_its_switch() {
+    let tables = tables();
+    for entry in tables.entries() {
+        let mut edits = tables.edits().iter().filter(|edit| edit.id == entry.id);
+        assert!(edits.any(Edit::uses_switch), "{}: mutant {}: no replacement contains PLANTED", entry.table, entry.id);
+    }
+}
+
+#[test]
+fn the_generated_list_is_current() {
+    let (path, list) = (workspace_root().join(LIST_PATH), tables().list().unwrap_or_else(|error| panic!("{error}")));
+    if env::var_os("UPDATE").is_some() {
+        fs::write(&path, &list).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).unwrap() == list;
+    assert!(is_current, "{LIST_PATH} is out of date: run `UPDATE=1 cargo test -p quorate-mutants`");
+}
+
+#[test]
+fn no_source_file_contains_a_mutant() {
+    let root = workspace_root();
+    for file in
+        ["core/src", "node", "jepsen/src", "sim/src"].iter().flat_map(|directory| sources(&root.join(directory)))
+    {
+        let has_mutant = fs::read_to_string(&file).unwrap().contains("mutant::is_on");
+        assert!(!has_mutant, "{} calls mutant::is_on: move the mutant to a table in sim/mutants", file.display());
+    }
 }
