@@ -68,7 +68,12 @@ step "forbidden dependencies"
 # What is deterministic draws no entropy, reads no clock and starts no thread.
 forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
 # The simulator runs the real code without the real world.
-forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|quorate-cli'
+forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|quorate-cli|quorate-node'
+forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|quorate-etcd'
+forbid quorate-etcd 'tonic|tokio|fjall|rustix'
+forbid quorate-storage 'tonic|hyper|rustls'
+# The client does not compile the server.
+forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
 forbid quorate-jepsen 'tonic|tokio|fjall|madsim' --no-default-features
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must say #![no_std]"; exit 1; }

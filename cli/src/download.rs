@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::SnapshotResponse;
-use quorate_node::server::file_disk::sync_dir;
-use quorate_node::server::snapshot_file::{DiskFile, FileError};
-use quorate_node::snapshot::{has_checksum, status as read};
+use quorate_etcd::snapshot::{has_checksum, status as read};
+use quorate_storage::file_disk::sync_dir;
+use quorate_storage::snapshot_file::{DiskFile, FileError};
 use tokio::time::timeout;
 use tonic::Status;
 

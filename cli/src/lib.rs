@@ -23,7 +23,7 @@ pub mod watcher;
 pub mod web;
 pub mod words;
 
-pub use quorate_node::server::{flags, go};
+pub use quorate_etcd::{go, pflag as flags};
 
 /// The version of etcd whose behaviour this release claims.
 pub const ETCD_VERSION: &str = "3.7.5";

@@ -3,7 +3,7 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use quorate_node::server::argv;
+use quorate_system::argv;
 
 /// etcdctl's exit code for arguments that cannot be used.
 const BAD_ARGS: u8 = 128;

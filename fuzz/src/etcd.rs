@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::store::Members;
 use quorate_core::{LogIndex, Term};
-use quorate_node::etcd_dir::{DatabaseInfo, LogReader, snapshot_contents, takeover};
+use quorate_etcd::etcd_dir::{DatabaseInfo, LogReader, snapshot_contents, takeover};
 
 /// `bytes` are a file of etcd's write-ahead log, behind the last applied entry, and a snapshot file: whatever they are,
 /// they become a log of Quorate without gaps, or they are refused.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{Store, import};
 use quorate_core::{Blob, LogIndex, NodeId, Term};
-use quorate_node::snapshot::{EtcdFile, SnapshotError, status};
+use quorate_etcd::snapshot::{EtcdFile, SnapshotError, status};
 
 const PAGE_BYTES: usize = 4096;
 

@@ -17,7 +17,7 @@ case $(uname -m) in
   *) arch=$(uname -m) ;;
 esac
 triple=$(rustc -vV | sed -n 's/^host: //p')
-# node/build.rs keeps static programs from loading glibc's NSS plugins. ci/nss.sh checks that.
+# node/system/build.rs keeps static programs from loading glibc's NSS plugins. ci/nss.sh checks that.
 cargo build --release --locked --target "$triple" --config "target.$triple.rustflags=['-Ctarget-feature=+crt-static']" \
   --config 'profile.release.strip="symbols"' -p quorate-node --bin quorate -p quorate-cli --bin quoratectl
 

@@ -1,41 +1,18 @@
-//! A real Quorate member: quorate-core's machines over files, fjall, tokio and tonic.
+//! The `quorate` binary.
 //!
-//! Modules outside feature `server` touch nothing of the world by themselves; the simulator runs the same code.
+//! The code is in the packages below this directory. Each depends only on packages further down in the table.
+//!
+//! | package | contents |
+//! |---|---|
+//! | `quorate-server` | configuration, listeners, gRPC and HTTP, the peer transport, telemetry and the proxies |
+//! | `quorate-storage` | the data directory, the fjall backend, restore, takeover and offline tools |
+//! | `quorate-etcd` | etcd's file formats and flag syntax |
+//! | `quorate-member` | the member logic that both the server and the simulator run |
+//! | `quorate-api`, `quorate-system`, `quorate-tls` | protobuf types, operating-system services and TLS |
+//!
+//! This library only re-exports their items under the paths of earlier releases. New code should use the packages directly.
 
-// Cargo unifies features, so another package in the same build could enable quorate-core's planted bugs.
-#[cfg(feature = "server")]
-const _: () = assert!(!quorate_core::HAS_MUTANTS, "a server is never built with quorate-core's feature `mutants`");
-// Rare branches are counted there only.
-#[cfg(feature = "server")]
-const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built with quorate-core's feature `marks`");
+mod compat;
 
-#[cfg(not(feature = "mutants"))]
-pub mod applier;
-pub mod backend;
-pub mod bolt;
-#[cfg(not(feature = "mutants"))]
-pub mod boot;
-pub mod disk;
-pub mod driver;
-pub mod etcd_dir;
-pub mod lifecycle;
-#[cfg(not(feature = "mutants"))]
-pub mod log_writer;
-pub mod proxy;
-#[cfg(not(feature = "mutants"))]
-pub mod quorum_info;
-#[cfg(feature = "server")]
-pub mod server;
-#[cfg(not(feature = "mutants"))]
-pub mod service;
-pub mod snapshot;
-pub mod status;
-pub mod url;
-#[cfg(not(feature = "mutants"))]
-pub mod wal;
-#[cfg(not(feature = "mutants"))]
-pub mod wire;
-
-// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
-#[cfg(feature = "mutants")]
-include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
+#[doc(hidden)]
+pub use compat::*;

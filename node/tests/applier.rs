@@ -13,9 +13,9 @@ use quorate_core::request::{
 };
 use quorate_core::store::TooNew;
 use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, LogIndex, NodeId, Term, watch};
-use quorate_node::applier::{Applier, Config, Effects, FLUSH_BYTES, Input, OpenError, Slices};
-use quorate_node::backend::Backend as _;
-use quorate_node::server::fjall::{FjallBackends, Options};
+use quorate_member::applier::{Applier, Config, Effects, FLUSH_BYTES, Input, OpenError, Slices};
+use quorate_member::backend::Backend as _;
+use quorate_storage::fjall::{FjallBackends, Options};
 
 fn config() -> Config {
     let watch = watch::Config {

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 
-use quorate_api::authpb;
-use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
@@ -14,8 +12,9 @@ use quorate_api::v3electionpb::election_client::ElectionClient;
 use quorate_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_api::v3lockpb::lock_client::LockClient;
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_node::server::grpc::METHODS;
-use quorate_node::service::Method;
+use quorate_api::{authpb, etcdserverpb as pb};
+use quorate_member::service::Method;
+use quorate_server::grpc::METHODS;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
-use quorate_node::backend::{Backend, Backends, Filling};
-use quorate_node::server::fjall::{FjallBackend, FjallBackends, Options};
+use quorate_member::backend::{Backend, Backends, Filling};
+use quorate_storage::fjall::{FjallBackend, FjallBackends, Options};
 
 const GENERATION: Generation = Generation(3);
 const OPTIONS: Options = Options { memtable_bytes: 48 << 10, cache_bytes: 1 << 20 };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_node::server::config::{Config, Invocation};
+use quorate_server::config::{Config, Invocation};
 use serde_json::Value;
 
 use crate::process::{cluster, real_etcd, run};

@@ -14,7 +14,7 @@ mod support;
 use prost::Message as _;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::rng::Rng;
-use quorate_node::bolt::Writer;
+use quorate_etcd::bolt::Writer;
 use support::corpus;
 
 /// The pages of a file with `puts` puts of few keys, a delete, a lease, a user, a role and an alarm.

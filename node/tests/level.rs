@@ -8,11 +8,11 @@ use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload, Record, Recovered};
 use quorate_core::format::codec;
 use quorate_core::{FeatureLevel, Incarnation, watch};
-use quorate_node::applier::{Applier, Config, Effects, Input, Slices};
-use quorate_node::backend::Backend as _;
-use quorate_node::server::datadir::DataDir;
-use quorate_node::server::fjall::{FjallBackends, Options};
-use quorate_node::wal::{self, Wal};
+use quorate_member::applier::{Applier, Config, Effects, Input, Slices};
+use quorate_member::backend::Backend as _;
+use quorate_member::wal::{self, Wal};
+use quorate_storage::datadir::DataDir;
+use quorate_storage::fjall::{FjallBackends, Options};
 
 use crate::process::{Node, cluster};
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
-use quorate_node::server::grpc::METHODS;
-use quorate_node::service::Method as _;
+use quorate_member::service::Method as _;
+use quorate_server::grpc::METHODS;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 

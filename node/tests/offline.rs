@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use quorate_core::Revision;
-use quorate_node::server::config::InitialCluster;
-use quorate_node::server::datadir::{DataDir, DataDirError};
-use quorate_node::server::offline::{defragment, etcd_database, open, set_storage_version};
-use quorate_node::server::restore::{Restore, RestoreError, restore};
-use quorate_node::snapshot::{EtcdFile, STORAGE_VERSION_MIN, StorageVersion};
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_etcd::snapshot::{EtcdFile, STORAGE_VERSION_MIN, StorageVersion};
+use quorate_storage::datadir::{DataDir, DataDirError};
+use quorate_storage::offline::{defragment, etcd_database, open, set_storage_version};
+use quorate_storage::restore::{Restore, RestoreError, restore};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::process::unpack;

@@ -13,10 +13,10 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_core::store::Imported;
-use quorate_node::server::config::InitialCluster;
-use quorate_node::server::restore::{Restore, RestoreError, restore};
-use quorate_node::server::snapshot_file::DiskFile;
-use quorate_node::snapshot::status;
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_etcd::snapshot::status;
+use quorate_storage::restore::{Restore, RestoreError, restore};
+use quorate_storage::snapshot_file::DiskFile;
 use sha2::{Digest as _, Sha256};
 
 use crate::etcd::{Etcd, etcdctl, tool};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_node::server::dns::{Offer, offers};
+use quorate_system::dns::{Offer, offers};
 use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 

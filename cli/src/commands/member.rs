@@ -3,7 +3,7 @@
 use quorate_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
-use quorate_node::url::Url;
+use quorate_member::url::Url;
 
 use crate::commands::Context;
 use crate::failure::{Failure, Result};

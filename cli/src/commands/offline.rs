@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_core::Revision;
-use quorate_node::server::offline::{self, OfflineError};
-use quorate_node::server::snapshot_file::DiskFile;
-use quorate_node::snapshot::{EtcdFile, STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
+use quorate_etcd::snapshot::{EtcdFile, STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
+use quorate_storage::offline::{self, OfflineError};
+use quorate_storage::snapshot_file::DiskFile;
 
 use crate::commands::endpoint::CLUSTER;
 use crate::commands::{Context, Tool};

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use quorate_node::server::config::InitialCluster;
-use quorate_node::server::offline;
-use quorate_node::server::restore::{Restore, RestoreError, restore as make};
-use quorate_node::snapshot::status as read;
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_etcd::snapshot::status as read;
+use quorate_storage::offline;
+use quorate_storage::restore::{Restore, RestoreError, restore as make};
 
 use crate::commands::offline::{TIMEOUT, open, when_free};
 use crate::commands::{Context, Tool};

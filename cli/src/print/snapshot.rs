@@ -1,7 +1,7 @@
 //! What a snapshot file holds, and its hash.
 
 use quorate_core::store::KvHash;
-use quorate_node::snapshot::FileStatus;
+use quorate_etcd::snapshot::FileStatus;
 
 use crate::go;
 use crate::json::{Object, string};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_node::server::config::{Config, Invocation};
-use quorate_node::server::launch::{Running, launch};
+use quorate_server::config::{Config, Invocation};
+use quorate_server::launch::{Running, launch};
 
 pub(crate) struct Server {
     /// What `--endpoints` takes.

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_node::server::config::Invocation;
-use quorate_node::server::launch::launch;
+use quorate_server::config::Invocation;
+use quorate_server::launch::launch;
 
 /// Separates the flags in the variable that a member's process gets.
 const SEPARATOR: &str = "\n";

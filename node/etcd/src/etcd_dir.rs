@@ -12,17 +12,17 @@
 //! Everything here turns bytes into values. `server::takeover` has the files.
 
 mod access;
-mod log;
 mod members;
 mod request;
 mod roster;
 mod rules;
 mod txn;
+mod wal_reader;
 
-pub use log::{LogError, LogReader, RawEntry, WrittenLog, sequence};
 pub(crate) use members::parse_learners;
 pub use members::{SnapshotContents, parse_member, snapshot_contents, snapshot_learners};
 pub use request::Hash;
+pub use wal_reader::{LogError, LogReader, RawEntry, WrittenLog, sequence};
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,6 @@ pub struct Takeover {
 /// The flags and the stored state on which the effect of etcd's entries depends. The default is etcd's default flags and
 /// a database without users or alarms.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Replay {
     /// The value of `--max-learners`.
     pub learners_max: u32,

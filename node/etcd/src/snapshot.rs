@@ -24,6 +24,7 @@ mod hash;
 mod import;
 mod migration;
 mod status;
+pub mod stream;
 
 pub use export::{Export, RaftPosition};
 pub use hash::HashError;

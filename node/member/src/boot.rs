@@ -52,7 +52,7 @@ mod alone;
 mod conflict;
 mod log;
 mod restorable;
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests;
 
 use alone::go_on_alone;

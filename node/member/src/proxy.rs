@@ -1,4 +1,4 @@
-//! The decisions of the gRPC proxy, as state machines without I/O. `server/proxy/grpc` connects them to sockets, and the
+//! The decisions of the gRPC proxy, as state machines without I/O. `quorate_server::proxy` connects them to sockets, and the
 //! simulator puts them in front of simulated members.
 
 pub mod cache;

@@ -12,13 +12,13 @@ pub mod cluster;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
-pub mod snapshot;
 pub mod subject;
 pub mod watch;
 
 use std::time::{Duration, SystemTime};
 
 use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::Member;
@@ -246,6 +246,15 @@ pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error
         return Err(Error::NotSupportedForLearner);
     }
     Ok(())
+}
+
+/// Checks that `author` may download a snapshot of `published`. `quorate-etcd` writes the snapshot file.
+///
+/// # Errors
+/// [`Error::Stopped`] if the member's state has diverged, or an authorization error if the author lacks the root role.
+pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
+    check_not_diverged(status)?;
+    published.view.authorize(author, &Need::Root)
 }
 
 /// Refuses everything once this member's state has diverged: a client should turn to another member.

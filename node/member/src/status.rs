@@ -1,5 +1,8 @@
 //! The status of a failed call: etcd's code and text. Clients tell errors apart by the text.
 
+#[cfg(feature = "grpc")]
+mod grpc;
+
 use quorate_core::error::Error;
 
 /// A gRPC status code. The numbers are gRPC's.
@@ -228,7 +231,7 @@ mod tests {
     #[test]
     fn the_golden_table_lists_every_variant() {
         // The declaration is the list of variants; a new one without a golden row fails here.
-        let declared = include_str!("../../core/src/error.rs").matches("#[error(").count();
+        let declared = include_str!("../../../core/src/error.rs").matches("#[error(").count();
         assert_eq!(declared, GOLDEN.len());
     }
 }

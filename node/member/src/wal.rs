@@ -131,9 +131,9 @@ pub fn read<D: Disk>(disk: &mut D) -> Result<Recovered, WalError> {
 }
 
 /// A log that was read and has not been changed yet.
-pub(crate) struct Inspected {
+pub struct Inspected {
     /// What the log says.
-    pub(crate) contents: LogContents,
+    pub contents: LogContents,
     /// The bytes of the newest segment.
     bytes: Vec<u8>,
     /// Segments that no longer belong to the log.
@@ -142,7 +142,10 @@ pub(crate) struct Inspected {
 
 impl Inspected {
     /// Reads the log on `disk`.
-    pub(crate) fn read<D: Disk>(disk: &mut D) -> Result<Self, WalError> {
+    ///
+    /// # Errors
+    /// The log is damaged, or the file system failed.
+    pub fn read<D: Disk>(disk: &mut D) -> Result<Self, WalError> {
         let sequences = sequences(&disk.list()?);
         let (stale, chain) = sequences.split_at(chain_start(&sequences));
         let (contents, bytes) = recover(disk, chain)?;
@@ -454,4 +457,4 @@ fn reserve<D: Disk>(disk: &mut D, bytes: u64) -> io::Result<bool> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

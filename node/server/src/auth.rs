@@ -4,14 +4,12 @@ mod jwt;
 
 use std::sync::Arc;
 
+pub use jwt::{Jwt, JwtOptions, Signed};
 use quorate_core::auth::AuthRevision;
 use quorate_core::error::Error;
+use quorate_member::service::call::Token;
+use quorate_member::status::{Code, Status};
 use tokio::sync::Semaphore;
-
-use crate::service::call::Token;
-use crate::status::{Code, Status};
-
-pub use jwt::{Jwt, JwtOptions, Signed};
 
 /// Hashes passwords, and makes and verifies tokens.
 pub struct Authenticator {

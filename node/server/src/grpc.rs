@@ -2,6 +2,7 @@
 
 mod admission;
 mod any_call;
+mod awaited;
 mod caller;
 mod catch_up;
 mod election;
@@ -28,6 +29,12 @@ use prometheus::IntGauge;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::replica::{Request, Response};
 use quorate_core::rows::Rows;
+use quorate_member::applier::Published;
+use quorate_member::service::authenticate::{AUTHENTICATE, AuthenticateCall};
+use quorate_member::service::call::{Event, MethodCall, Step};
+use quorate_member::service::subject::Subject;
+use quorate_member::service::{MemberStatus, Method, ServerState, Settings};
+use quorate_member::status::{Code, Status};
 use tokio::sync::Semaphore;
 use tonic::codec::{Codec, CompressionEncoding};
 use tonic::server::Grpc;
@@ -39,17 +46,11 @@ pub use self::message::Reply;
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
 use self::timed::Timed;
-use crate::applier::Published;
-use crate::server::auth::Authenticator;
-use crate::server::listener::{leave_connection, not_found};
-use crate::server::member::Member;
-use crate::server::metrics::Metrics;
-use crate::server::spans::Spans;
-use crate::service::authenticate::{AUTHENTICATE, AuthenticateCall};
-use crate::service::call::{Event, MethodCall, Step};
-use crate::service::subject::Subject;
-use crate::service::{MemberStatus, Method, ServerState, Settings};
-use crate::status::{Code, Status};
+use crate::auth::Authenticator;
+use crate::listener::{leave_connection, not_found};
+use crate::runtime::Member;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::spans::Spans;
 
 /// What all handlers share.
 pub struct Server<S> {

@@ -19,18 +19,17 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::replica::Request::ReadIndex;
 use quorate_core::rows::Rows;
-
-use crate::lifecycle::Phase;
-use crate::server::gateway;
-use crate::server::grpc::{self, Caller, Server};
-use crate::server::listener::fallback::{get, plain_text};
-use crate::server::listener::{CommonName, PLAIN, Routes, not_found};
-use crate::service::maintenance::own_alarms;
-use crate::service::{CLUSTER_VERSION, ETCD_VERSION};
+use quorate_member::lifecycle::Phase;
+use quorate_member::service::maintenance::own_alarms;
+use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 
 pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
+use crate::grpc::{self, Caller, Server};
+use crate::json_gateway;
+use crate::listener::fallback::{get, plain_text};
+use crate::listener::{CommonName, PLAIN, Routes, not_found};
 
 /// The version of Quorate itself.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -70,7 +69,7 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     let mut router = metrics_router(server).route("/version", get(version));
     router = router.merge(debug::routes(server, options.debug_pages));
     if options.has_gateway {
-        let gateway = gateway::routes(grpc::router(Arc::clone(server)), server.message_bytes_max());
+        let gateway = json_gateway::routes(grpc::router(Arc::clone(server)), server.message_bytes_max());
         router = router.merge(gateway.layer(from_fn_with_state(Arc::clone(server), refuse_certificates)));
     }
     router

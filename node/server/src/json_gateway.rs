@@ -24,14 +24,14 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http_body_util::{BodyExt as _, Limited};
 use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::exchange::Exchange;
 use self::split::Splitter;
-use crate::server::listener::{ConnectionInfo, fallback};
-use crate::server::task;
-use crate::status::{Code, Status};
+use crate::listener::{ConnectionInfo, fallback};
+use crate::task;
 
 /// How many times larger than its message JSON may be: because of base64, escapes and names.
 const JSON_FACTOR_MAX: usize = 4;

@@ -11,6 +11,16 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
 use quorate_core::request::Member as MemberInfo;
+use quorate_etcd::initial_cluster::InitialMember;
+use quorate_member::backend::{Backend, BackendError};
+use quorate_member::boot::{BootError, Started};
+use quorate_member::lifecycle::Phase;
+use quorate_member::service::{Settings, WallClock};
+use quorate_member::url::{Address, Url};
+use quorate_member::wire::Responder;
+use quorate_storage::datadir::{DataDir, DataDirError};
+use quorate_storage::fjall::FjallBackend;
+use quorate_storage::takeover::{self, TakeoverError};
 use quorate_tls::TlsError;
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -18,27 +28,18 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
-use crate::backend::{Backend, BackendError};
-use crate::boot::{BootError, Started};
-use crate::lifecycle::Phase;
-use crate::server::auth::{Authenticator, Jwt, Tokens};
-use crate::server::config::{AuthToken, ClusterState, Config, InitialMember, Tls};
-use crate::server::datadir::{DataDir, DataDirError};
-use crate::server::fjall::FjallBackend;
-use crate::server::grpc::{self, Server, SlowRequests};
-use crate::server::http;
-use crate::server::listener::{self, Listener, Security, Tuning};
-use crate::server::member::{Member, Parts};
-use crate::server::metrics::Metrics;
-use crate::server::peer::{self, Directory, exclusion};
-use crate::server::quorum;
-use crate::server::spans::Spans;
-use crate::server::takeover::{self, TakeoverError};
-use crate::server::task;
-use crate::service::{Settings, WallClock};
-use crate::url::{Address, Url};
-use crate::wire::Responder;
+use crate::auth::{Authenticator, Jwt, Tokens};
+use crate::config::{AuthToken, ClusterState, Config, Tls};
+use crate::grpc::{self, Server, SlowRequests};
+use crate::listener::{self, Listener, Security, Tuning};
+use crate::peer::{self, Directory, exclusion};
+use crate::runtime::{Member, Parts};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::spans::Spans;
+use crate::{http, task};
 
+mod configure;
+mod leaderless;
 mod observer;
 mod recover;
 
@@ -192,7 +193,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let (mut servers, mut client_servers) = (JoinSet::new(), JoinSet::new());
     let mut helpers = vec![
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
-        task::spawn(quorum::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
+        task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
@@ -298,7 +299,7 @@ impl Running {
     }
 
     /// Hands leadership over, waiting at most `patience` for a successor. Then sends GOAWAY, finishes the calls in flight,
-    /// and syncs what was written. [`crate::lifecycle`] decides the order and the timeouts.
+    /// and syncs what was written. [`quorate_member::lifecycle`] decides the order and the timeouts.
     pub fn stop(mut self, patience: Duration) -> Boxed<'static, ()> {
         Box::pin(async move {
             self.helpers.iter().for_each(tokio::task::AbortHandle::abort);

@@ -33,6 +33,8 @@ use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
+use quorate_member::lifecycle::Gate;
+use quorate_system::fd_limits::ConnectionLimit;
 use quorate_tls::{Acceptor, Rejected, Stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -49,9 +51,7 @@ pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
-use crate::lifecycle::Gate;
-use crate::server::fd_limits::ConnectionLimit;
-use crate::server::task;
+use crate::task;
 
 /// The connection that a request came on: in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

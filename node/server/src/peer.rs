@@ -7,6 +7,7 @@
 mod accept;
 mod dial;
 mod directory;
+pub mod discovery;
 pub mod exclusion;
 pub mod join;
 mod probe;

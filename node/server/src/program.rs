@@ -1,26 +1,28 @@
-//! The server binary: etcd's command line around [`quorate_node::server::launch`].
+//! The `quorate` program: etcd's command line around [`launch`].
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_node::lifecycle::handover_timeout;
-use quorate_node::server::config::{Config, ConfigError, FLAGS_TEXT, Invocation, USAGE_TEXT};
-use quorate_node::server::launch::{self, LaunchError, Running};
-use quorate_node::server::service_manager::{self, State};
-use quorate_node::server::signals::{Signals, end_by};
-use quorate_node::server::{argv, http, log, proxy};
-use quorate_node::service::ETCD_VERSION;
-use quorate_node::url::Url;
+use quorate_etcd::config_error::ConfigError;
+use quorate_member::lifecycle::handover_timeout;
+use quorate_member::service::ETCD_VERSION;
+use quorate_member::url::Url;
+use quorate_system::argv;
+use quorate_system::service_manager::{self, State};
+use quorate_system::signals::{Signals, end_by};
 use tokio::signal::unix::SignalKind;
 use tokio::task::JoinSet;
 use tracing::{Level, error, info, warn};
 
-/// A put allocates in one thread and frees in another; the system's allocator spends a sixth of its CPU on that.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::config::{Config, FLAGS_TEXT, Invocation, USAGE_TEXT};
+use crate::launch::{self, LaunchError, Running};
+use crate::telemetry::logging;
+use crate::{http, proxy};
 
-fn main() -> ExitCode {
+/// Runs the program with the arguments and the environment of this process.
+#[must_use]
+pub fn main() -> ExitCode {
     // The heap of an idle member is small and scattered: in huge pages it takes four times the memory. If the system
     // refuses, nothing else changes.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -65,7 +67,7 @@ fn main() -> ExitCode {
 
 /// Says on stderr why the configuration cannot be used.
 fn refuse(why: &str) {
-    log::start_on_stderr(Level::INFO);
+    logging::start_on_stderr(Level::INFO);
     warn!(error = why, "failed to verify flags");
 }
 
@@ -98,7 +100,7 @@ enum End {
 }
 
 fn serve(config: &Config) -> ExitCode {
-    if let Err(why) = log::start(config.log_level, config.log_format, &config.log_outputs) {
+    if let Err(why) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
         refuse(&why);
         return ExitCode::FAILURE;
     }
@@ -126,7 +128,7 @@ fn serve(config: &Config) -> ExitCode {
             warn!(error = error.to_string(), "--memory-mlock failed: raise the limit of locked memory (ulimit -l)");
         }
     }
-    // One worker may be waiting for the disk, see `member`. Another one must serve meanwhile.
+    // One worker may be waiting for the disk, see `runtime`. Another one must serve meanwhile.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     // Threads that have read long lists keep the memory that these took until they end.

@@ -2,14 +2,15 @@
 
 mod command_line;
 mod discovery;
-mod gateway;
 mod grpc;
+mod tcp;
 
 use std::process::ExitCode;
 
+use quorate_system::service_manager;
+use quorate_system::signals::{Signals, end_by};
+
 use self::command_line::{Command, Request};
-use crate::server::service_manager;
-use crate::server::signals::{Signals, end_by};
 
 /// Why a proxy cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +32,7 @@ async fn until_signal() -> Result<ExitCode, StartError> {
 }
 
 /// The subcommands. Each has one subcommand itself, `start`.
-const COMMANDS: &[&Command] = &[&gateway::COMMAND, &grpc::COMMAND];
+const COMMANDS: &[&Command] = &[&tcp::COMMAND, &grpc::COMMAND];
 
 /// Runs the subcommand that `args` (without the program's name) begin with. `None`: there is none, and the arguments are
 /// a member's.

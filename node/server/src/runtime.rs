@@ -1,6 +1,6 @@
 //! A running member: its threads, and the handle that everyone else has.
 //!
-//! A member has three machines: consensus ([`Driver`]), the log ([`LogWriter`](crate::log_writer::LogWriter)) and the
+//! A member has three machines: consensus ([`Driver`]), the log ([`LogWriter`](quorate_member::log_writer::LogWriter)) and the
 //! applied state ([`Applier`]). Each belongs to a *worker* with a *queue*. A worker takes everything in its queue at
 //! once: under load each item costs less, and no write waits for more than one sync.
 //!
@@ -29,17 +29,17 @@ use quorate_core::error::Error;
 use quorate_core::replica::{self, Replica, Request, Response};
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
+use quorate_member::applier::{self, Applier, HistoryRead, Published};
+use quorate_member::backend::{Backend, BackendError, Backends};
+use quorate_member::disk::Disk;
+use quorate_member::driver::{Driver, Event, Frame};
+use quorate_member::lifecycle::{Gate, Phase};
+use quorate_member::quorum_info::QuorumInfo;
+use quorate_member::service::MemberStatus;
+use quorate_member::wal::Wal;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::applier::{self, Applier, HistoryRead, Published};
-use crate::backend::{Backend, BackendError, Backends};
-use crate::disk::Disk;
-use crate::driver::{Driver, Event, Frame};
-use crate::lifecycle::{Gate, Phase};
-use crate::quorum_info::QuorumInfo;
-use crate::server::listener::{after_neighbours, has_neighbours};
-use crate::service::MemberStatus;
-use crate::wal::Wal;
+use crate::listener::{after_neighbours, has_neighbours};
 
 mod apply_worker;
 mod combiner;

@@ -13,9 +13,3 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> JoinHa
     let future: Boxed = Box::pin(future);
     tokio::spawn(future)
 }
-
-/// Lowers the priority of the calling thread for good: it gets a third of the processor time that others get. (Linux)
-pub(crate) fn give_way_to_clients() {
-    const NICENESS: i32 = 5;
-    let _ = rustix::process::nice(NICENESS); // If the system refuses, nothing else changes.
-}

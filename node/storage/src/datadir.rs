@@ -19,17 +19,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_core::{Generation, NodeId};
+use quorate_etcd::etcd_dir;
+use quorate_member::backend::BackendError;
+use quorate_member::boot::{Inventory, Stamp, Storage};
+use quorate_member::wal;
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
 use tracing::warn;
 
-use crate::backend::BackendError;
-use crate::boot::{Inventory, Stamp, Storage};
-use crate::etcd_dir;
-use crate::server::file_disk::{FileDisk, sync_dir};
-use crate::server::fjall::{FjallBackends, Options};
-use crate::server::takeover;
-use crate::wal;
+use crate::file_disk::{FileDisk, sync_dir};
+use crate::fjall::{FjallBackends, Options};
 
 mod inventory;
 mod log_dir;
@@ -416,7 +415,7 @@ fn check_no_etcd_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
 
 /// A folder without a format file must be a new one.
 fn check_empty(path: &Path, member: &Path) -> Result<(), DataDirError> {
-    if takeover::is_etcd(path) {
+    if is_etcd(path) {
         return Err(DataDirError::Etcd(path.to_owned()));
     }
     let io = |error| DataDirError::Io { path: member.to_owned(), error };
@@ -443,17 +442,25 @@ fn write_atomically(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     fs::rename(temporary, folder.join(name))
 }
 
+/// Whether the data directory at `path` is etcd's.
+#[must_use]
+pub fn is_etcd(path: &Path) -> bool {
+    let member = path.join("member");
+    member.join("snap").is_dir() && !member.join("format").exists() && !member.join("kv").exists()
+}
+
 /// Whether the data directory at `path` holds a log, or etcd's. It is not locked for that.
 #[must_use]
 pub fn has_log(path: &Path) -> bool {
-    if takeover::is_etcd(path) {
+    if is_etcd(path) {
         return true;
     }
     holds_log(&path.join("member/wal"))
 }
 
 /// Whether `folder` holds a log of Quorate.
-pub(super) fn holds_log(folder: &Path) -> bool {
+#[must_use]
+pub fn holds_log(folder: &Path) -> bool {
     let names = fs::read_dir(folder).into_iter().flatten().flatten();
     names.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| wal::begins_log(&name))
 }

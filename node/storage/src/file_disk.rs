@@ -2,16 +2,14 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File, OpenOptions};
-use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
+use quorate_member::disk::Disk;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-
-use crate::disk::Disk;
 
 /// A folder of the file system. Subfolders in it are not listed.
 #[derive(Debug)]
@@ -202,9 +200,9 @@ mod tests {
 
     use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
     use quorate_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
+    use quorate_member::wal::{Options, Wal, exists};
 
     use super::*;
-    use crate::wal::{Options, Wal, exists};
 
     /// Regression: all space stayed allocated to a file that could not be used.
     #[test]

@@ -29,15 +29,15 @@ use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
+use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 
 use self::damage::failed;
 use self::memtable::Memtable;
 use self::open::{clean, open, remove, sync_tree};
 use self::tables::LAST;
 use self::tree::{Tree, View, Workers};
-use crate::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
-use crate::server::file_disk::sync_dir;
-use crate::server::parallel::Threads;
+use crate::file_disk::sync_dir;
+use crate::parallel::Threads;
 
 mod compaction;
 mod damage;

@@ -11,15 +11,15 @@ use quorate_core::entry::Recovered;
 use quorate_core::rows::{RowWrite, Rows};
 use quorate_core::store::{self, LoadError, Store, TooNew};
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
+use quorate_etcd::snapshot::{EtcdFile, Export, RaftPosition, SnapshotError, StorageVersion};
+use quorate_member::backend::{Backend as _, BackendError, Backends as _};
+use quorate_member::boot::Conflict;
+use quorate_member::wal::{self, Inspected, WalError};
 
-use crate::backend::{Backend as _, BackendError, Backends as _};
-use crate::boot::Conflict;
-use crate::server::datadir::{DataDir, DataDirError};
-use crate::server::file_disk::sync_dir;
-use crate::server::fjall::{FjallBackend, FjallBackends, Options};
-use crate::server::snapshot_file::{DiskFile, FileError};
-use crate::snapshot::{EtcdFile, Export, RaftPosition, SnapshotError, StorageVersion};
-use crate::wal::{self, Inspected, WalError};
+use crate::datadir::{DataDir, DataDirError};
+use crate::file_disk::sync_dir;
+use crate::fjall::{FjallBackend, FjallBackends, Options};
+use crate::snapshot_file::{DiskFile, FileError};
 
 /// Why nothing was done.
 #[derive(Debug, thiserror::Error)]

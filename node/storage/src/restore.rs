@@ -5,25 +5,25 @@
 //! those that come later start over and are given the cluster's state. The data is made in a folder of its own, and
 //! moved into its place once all of it is durable.
 
-use std::fs;
-use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quorate_core::entry::RESTORED_LOG_START;
 use quorate_core::store::{Imported, import};
 use quorate_core::{ClusterId, Incarnation};
+use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
+use quorate_member::backend::{BackendError, Backends as _, Filling as _};
+use quorate_member::boot::{BootError, BootOptions, create_restored_log};
+use quorate_member::wal;
 
-use crate::backend::{BackendError, Backends as _, Filling as _};
-use crate::boot::{BootError, BootOptions, create_restored_log};
-use crate::server::config::{ConfigError, InitialCluster};
-use crate::server::datadir::{DataDir, DataDirError, RESTORING};
-use crate::server::file_disk::sync_dir;
-use crate::server::fjall::{FjallBackends, Options};
-use crate::server::offline::{self, OfflineError};
-use crate::server::snapshot_file::{DiskFile, FileError};
-use crate::snapshot::{EtcdFile, SnapshotError};
-use crate::wal;
+use crate::datadir::{DataDir, DataDirError, RESTORING};
+use crate::file_disk::sync_dir;
+use crate::fjall::{FjallBackends, Options};
+use crate::offline::{self, OfflineError};
+use crate::snapshot_file::{DiskFile, FileError};
 
 /// What to restore, and to where. (etcdutl: snapshot restore)
 #[derive(Clone, Debug)]

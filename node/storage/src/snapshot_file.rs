@@ -6,13 +6,12 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_etcd::bolt::Source;
+use quorate_etcd::go;
+use quorate_etcd::snapshot::{CHECKSUM_BYTES, has_checksum};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
-
-use crate::bolt::Source;
-use crate::server::go;
-use crate::snapshot::{CHECKSUM_BYTES, has_checksum};
 
 /// The bbolt file at the beginning of a file.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Makes a data directory of etcd one of Quorate. What the files say: [`crate::etcd_dir`].
+//! Makes a data directory of etcd one of Quorate. What the files say: [`quorate_etcd::etcd_dir`].
 //!
 //! ```text
 //! <data-dir>/member            etcd's, until Quorate's is complete
@@ -26,22 +26,23 @@ use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
 use quorate_core::store::{Change, History, Import, import_member};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
-use tracing::{info, warn};
-
-use crate::backend::{BackendError, Backends as _, Filling as _};
-use crate::boot::create_log_of;
-use crate::etcd_dir::{
+use quorate_etcd::etcd_dir::{
     DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, WrittenLog, sequence,
     snapshot_contents, snapshot_learners, takeover_with,
 };
-use crate::server::datadir::{DataDir, DataDirError, unused_name, when_free};
-use crate::server::file_disk::sync_dir;
-use crate::server::fjall::{FjallBackends, Options};
-use crate::server::restore::awaited;
-use crate::server::service_manager::{self, State};
-use crate::server::snapshot_file::{DiskFile, FileError};
-use crate::snapshot::{EtcdFile, SnapshotError};
-use crate::wal::{self, WalError};
+use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
+use quorate_member::backend::{BackendError, Backends as _, Filling as _};
+use quorate_member::boot::create_log_of;
+use quorate_member::wal::{self, WalError};
+use quorate_system::service_manager::{self, State};
+use tracing::{info, warn};
+
+pub use crate::datadir::is_etcd;
+use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
+use crate::file_disk::sync_dir;
+use crate::fjall::{FjallBackends, Options};
+use crate::restore::awaited;
+use crate::snapshot_file::{DiskFile, FileError};
 
 /// Why etcd's data directory was not taken over. It is as it was.
 #[derive(Debug, thiserror::Error)]
@@ -121,19 +122,15 @@ const SNAPSHOT_FILE_BYTES_MAX: u64 = 256 << 20;
 const MARK_TEXT: &str =
     "Quorate has taken over this data directory of etcd. docs/guides/migration.md says how to go back.\n";
 
-/// Whether the data directory at `path` is etcd's.
-#[must_use]
-pub fn is_etcd(path: &Path) -> bool {
-    let member = path.join("member");
-    member.join("snap").is_dir() && !member.join("format").exists() && !member.join("kv").exists()
-}
-
 /// The flags that decide what the entries in etcd's log do. They are expected to be the ones that etcd ran with.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Flags {
-    pub(crate) bcrypt_cost: u32,
-    pub(crate) learners_max: u32,
-    pub(crate) ttl_min: Ttl,
+pub struct Flags {
+    /// The value of `--bcrypt-cost`.
+    pub bcrypt_cost: u32,
+    /// The value of `--max-learners`.
+    pub learners_max: u32,
+    /// The shortest lease TTL, which is derived from `--election-timeout`.
+    pub ttl_min: Ttl,
 }
 
 /// Takes over the data directory at `path` if it is etcd's, with the log in `wal_dir` if it is there. Waits for as long as
@@ -147,7 +144,10 @@ pub async fn take_over(path: &Path, wal_dir: Option<&Path>, bcrypt_cost: u32) ->
 }
 
 /// Does the work of [`take_over`] for an etcd that ran with `flags`.
-pub(crate) async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -> Result<(), TakeoverError> {
+///
+/// # Errors
+/// See [`TakeoverError`].
+pub async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -> Result<(), TakeoverError> {
     const LINE_INTERVAL: Duration = Duration::from_secs(10);
     let attempt = async || {
         let changes = Arc::new(AtomicU64::new(0));

@@ -8,7 +8,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// The file cannot be read, or is larger than `mebibytes_max` MiB.
-pub(crate) fn read(path: &Path, mebibytes_max: u32) -> io::Result<Vec<u8>> {
+pub fn read(path: &Path, mebibytes_max: u32) -> io::Result<Vec<u8>> {
     let bytes_max = u64::from(mebibytes_max) << 20;
     let mut bytes = Vec::new();
     if File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {

@@ -68,7 +68,8 @@ pub enum ConnectionLimit {
 
 impl ConnectionLimit {
     /// The slots for connections: each holds one.
-    pub(crate) fn slots(self) -> Arc<Semaphore> {
+    #[must_use]
+    pub fn slots(self) -> Arc<Semaphore> {
         static CLIENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(budget().clients)));
         match self {
             Self::Clients => Arc::clone(&CLIENTS),

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::Path;
 
-use quorate_node::server::config::InitialCluster;
-use quorate_node::server::restore::{Restore, RestoreError, restore};
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_storage::restore::{Restore, RestoreError, restore};
 
 use super::flag;
 use crate::process::Node;

@@ -8,12 +8,12 @@ use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange};
 use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl};
+use quorate_member::wire::{Limits, request};
 use sha2::{Digest as _, Sha256};
 
 use super::members::{parse_attributes, parse_change, parse_member};
 use super::rules::Release;
 use super::{RawEntry, Unsupported, txn};
-use crate::wire::{Limits, request};
 
 /// Hashes a password with a salt. etcd 3.4 replicates passwords themselves, and has each member hash them.
 pub type Hash<'a> = dyn Fn(&str, [u8; 16]) -> String + 'a;

@@ -6,7 +6,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::entry::HardState;
 use quorate_core::request::{Member, MemberChange};
 
-use super::log::{Writer, kind};
+use super::wal_reader::{Writer, kind};
 use super::*;
 
 const METADATA: &[u8] = &[8, 7, 16, 9]; // member 7 of cluster 9

@@ -8,9 +8,9 @@ use quorate_core::Revision;
 use quorate_core::blob::NESTING_MAX;
 use quorate_core::error::Error;
 use quorate_core::request::{RangeRequest, RequestOp, TxnRequest};
+use quorate_member::wire::request;
 
 use super::request::LIMITS;
-use crate::wire::request;
 
 /// One level of a txn. (etcd: TxnRequest)
 #[derive(Clone, PartialEq, prost::Message)]

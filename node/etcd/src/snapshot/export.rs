@@ -14,11 +14,11 @@ use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
 use quorate_core::store::{AuthState, Change, LeaseRecord, User, View};
 use quorate_core::{LogIndex, NodeId, Revision, Term};
+use quorate_member::wire::response;
 use sha2::{Digest as _, Sha256};
 
 use super::{LeaseValue, names, revision_key};
 use crate::bolt::{Plan, Writer};
-use crate::wire::response;
 
 /// A snapshot file that is being written.
 pub struct Export<R> {

@@ -8,11 +8,11 @@ use quorate_core::auth::{AuthRevision, local_hash};
 use quorate_core::request::{Alarm, AlarmKind, KeyValue, Lease, Member};
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, LeaseRecord, Members, User};
 use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_member::wire::request;
 
 use super::{LeaseValue, names, parse_revision_key, revision_key};
 use crate::bolt::{BoltError, Bucket, Reader, Source};
 use crate::etcd_dir::{DatabaseInfo, parse_learners, parse_member};
-use crate::wire::request;
 
 /// Why a file is no snapshot, or cannot be made a state of.
 #[derive(Debug, thiserror::Error)]

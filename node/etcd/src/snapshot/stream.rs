@@ -9,10 +9,9 @@ use quorate_core::Blob;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
-use quorate_core::store::Need;
+use quorate_member::applier::Published;
+use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
 
-use super::{CLUSTER_VERSION, MemberStatus, check_not_diverged};
-use crate::applier::Published;
 use crate::snapshot::{CHECKSUM_BYTES, Export, RaftPosition};
 
 /// Bytes of the file in one message. (etcd)
@@ -46,8 +45,7 @@ impl<S: Rows> SnapshotStream<S> {
     /// # Errors
     /// [`Error::Stopped`] if the member's state has diverged; the author does not have the role root.
     pub fn new(author: &Author, published: Arc<Published<S>>, status: &MemberStatus) -> Result<Self, Error> {
-        check_not_diverged(status)?;
-        published.view.authorize(author, &Need::Root)?;
+        check_snapshot(author, &published, status)?;
         let voters = status.raft.config.voters.keys().copied().collect();
         let position = RaftPosition { applied: published.applied, term: status.raft.term, voters };
         let export = Export::new(published.view.clone(), Pinned(published), &position);

@@ -42,7 +42,6 @@ pub struct Inventory {
 
 /// A reason not to start although no file is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Conflict {
     /// There is no log, but other data shows that a member has run here.
     #[error("the write-ahead log is missing, but other files show that a member has run here before")]

@@ -14,7 +14,6 @@ use quorate_core::{Blob, ClusterId, Incarnation, LeaseId, NodeId};
 use super::authenticate::AuthenticateCall;
 use super::call::{Call, Event, MethodCall, Step};
 use super::kv::RangeStream;
-use super::snapshot::SnapshotStream;
 use super::*;
 
 const OWN: NodeId = NodeId(1);
@@ -150,7 +149,7 @@ fn a_diverged_member_answers_nothing_but_its_status() {
     for mut stream in [under_way, range_stream(&member)] {
         assert_eq!(member.with_state(|state| stream.next(&Author::Nobody, state)).err(), Some(stopped.clone()));
     }
-    let snapshot = SnapshotStream::new(&Author::Nobody, member.published(), &member.status);
+    let snapshot = check_snapshot(&Author::Nobody, &member.published(), &member.status);
     assert_eq!(snapshot.err(), Some(Error::Stopped));
     let mut authenticate = AuthenticateCall::new(pb::AuthenticateRequest::default());
     assert_eq!(member.step(&mut authenticate, Event::Received), Err(stopped));
@@ -176,8 +175,8 @@ fn a_stream_is_authorized_by_the_state_that_it_reads() {
     let first = member.with_state(|state| early.next(&reader, state)).unwrap().unwrap().range_response.unwrap();
     assert_eq!(first.kvs.len(), 10);
     let mut late = range_stream(&member);
-    assert!(SnapshotStream::new(&root, member.published(), &member.status).is_ok());
-    assert_eq!(SnapshotStream::new(&reader, member.published(), &member.status).err(), Some(Error::PermissionDenied));
+    assert!(check_snapshot(&root, &member.published(), &member.status).is_ok());
+    assert_eq!(check_snapshot(&reader, &member.published(), &member.status).err(), Some(Error::PermissionDenied));
 
     let revoke = AuthCommand::UserRevokeRole { name: "reader".to_owned(), role: "r".to_owned() };
     member.apply(Command::Auth(revoke));
@@ -187,7 +186,7 @@ fn a_stream_is_authorized_by_the_state_that_it_reads() {
     assert_eq!(refused.err(), Some(Error::PermissionDenied.into()), "revoked before the first read");
     let rest = member.with_state(|state| early.next(&reader, state)).unwrap().unwrap().range_response.unwrap();
     assert_eq!(rest.kvs.len(), 20, "a stream under way reads one revision and is authorized once");
-    let anonymous = SnapshotStream::new(&Author::Nobody, member.published(), &member.status);
+    let anonymous = check_snapshot(&Author::Nobody, &member.published(), &member.status);
     assert_eq!(anonymous.err(), Some(Error::UserEmpty));
 }
 

@@ -14,7 +14,7 @@ const SECTOR: usize = 512;
 
 /// A folder whose unsynced bytes and names survive a power cut as chance has it.
 #[derive(Clone, Debug, Default)]
-struct CrashDisk {
+pub(crate) struct CrashDisk {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use quorate_etcd::config_error::ConfigError;
 use quorate_tls::{Files, Trust};
 
-use super::ConfigError;
 use super::flags::Flags;
-use crate::server::discovery::{Discovery, Registry};
+use crate::peer::discovery::{Discovery, Registry};
 
 /// Who says which members found the cluster, unless the command line lists them.
 pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, ConfigError> {

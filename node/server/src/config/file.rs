@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::ConfigError;
+use quorate_etcd::config_error::ConfigError;
+use quorate_system::bounded;
+
 use super::flags::{Flags, Kind};
 use super::yaml::{Node, parse};
-use crate::server::bounded;
 
 /// The size limit of the file in MiB. It is also the limit of a ConfigMap in Kubernetes.
 const MEBIBYTES_MAX: u32 = 1;
@@ -181,7 +182,7 @@ fn text(value: &Node, kind: Kind) -> Result<Option<String>, String> {
 
 /// A number without a fraction, also if it is written as `1e9`.
 fn whole_number(text: &str) -> Option<String> {
-    if let Ok(number) = crate::server::go::parse_int(text, 0) {
+    if let Ok(number) = quorate_etcd::go::parse_int(text, 0) {
         return Some(number.to_string());
     }
     let number = text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && number.abs() < 9e15)?;

@@ -10,16 +10,19 @@
 //! 3. Add a field to [`Config`](super::Config), and fill it in `Config::from_flags`: `flags.uint("my-flag")` reads the
 //!    value, which has been checked by its kind. Refuse what makes no sense with [`ConfigError`], in etcd's words if
 //!    etcd refuses it too.
-//! 4. Use the field in `server::launch`, which starts the member. What requests need goes on from there into
-//!    [`Settings`](crate::service::Settings).
+//! 4. Use the field in `launch`, which starts the member. What requests need goes on from there into
+//!    [`Settings`](quorate_member::service::Settings).
 //! 5. Test it in `config/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{ConfigError, gates, legacy};
-use crate::server::go;
-use crate::url::Url;
+use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::go;
+use quorate_etcd::initial_cluster::{parse_url, parts};
+use quorate_member::url::Url;
+
+use super::{gates, legacy};
 
 /// The form of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -614,11 +617,6 @@ fn number_error(why: String) -> String {
     if why.ends_with("out of range") { "value out of range".to_owned() } else { "parse error".to_owned() }
 }
 
-/// The parts between commas. Templates leave empty ones at the end.
-pub(super) fn parts(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty())
-}
-
 /// Without the quotation marks that `docker run --env-file` does not remove.
 fn unquoted(value: &str) -> &str {
     let inner = |mark: char| value.strip_prefix(mark)?.strip_suffix(mark);
@@ -630,19 +628,6 @@ fn parse_bool(text: &str) -> Result<bool, String> {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
         _ => Err("parse error".to_owned()),
-    }
-}
-
-/// A URL as people write it. Templates put a slash too many before or behind the address.
-///
-/// # Errors
-/// etcd's text.
-pub(super) fn parse_url(text: &str) -> Result<Url, String> {
-    match text.split_once("://") {
-        Some((scheme @ ("http" | "https" | "HTTP" | "HTTPS"), rest)) => {
-            format!("{scheme}://{}", rest.trim_matches('/')).parse()
-        }
-        _ => text.parse(),
     }
 }
 

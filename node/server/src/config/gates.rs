@@ -1,7 +1,7 @@
 //! `--feature-gates`: etcd's switches for what it tries out.
 
-use super::flags::parts;
-use crate::server::go;
+use quorate_etcd::go;
+use quorate_etcd::initial_cluster::parts;
 
 const KNOWN: [&str; 11] = [
     "AllAlpha",

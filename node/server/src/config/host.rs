@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::url::{Address, Url};
+use quorate_member::url::{Address, Url};
 
 /// URLs that a member listens on and those that it advertises for them.
 pub(super) struct Advertised<'a> {

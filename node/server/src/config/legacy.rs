@@ -3,7 +3,6 @@
 //! These flags are parsed like any other, from the command line, the environment or the configuration file. [`apply`]
 //! then copies their values to their successors, so no other code has to know the old names.
 
-use super::ConfigError;
 use super::flags::{self, Flags, Kind};
 
 /// What became of a flag.
@@ -20,6 +19,7 @@ enum Successor {
 }
 
 use Successor::{DebugLevel, Flag, Gate};
+use quorate_etcd::config_error::ConfigError;
 
 #[rustfmt::skip]
 const LEGACY: &[(&str, Successor)] = &[

@@ -1,9 +1,13 @@
+use quorate_etcd::config_error::ConfigError;
+use quorate_system::fd_limits::ConnectionLimit;
+
 use super::*;
+use crate::http::BrowserAccess;
 
 fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let env = env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Invocation::parse(&args, &env)
+    Invocation::parse_with(&args, &env, |_, _| false)
 }
 
 fn config(args: &[&str]) -> Config {

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_etcd::config_error::ConfigError;
+use quorate_member::url::{Address, Url};
 use quorate_tls::{
     Acceptor, AllowedNames, CipherSuites, Connector, Files, Options, TlsError, TlsVersion, Trust, self_signed,
 };
 
+use super::Config;
 use super::flags::Flags;
-use super::{Config, ConfigError};
-use crate::url::{Address, Url};
 
 /// TLS on one of the two ports.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use axum::extract::Request;
 use axum::middleware::{self, Next};
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::service;
+use quorate_member::status::Status;
 
 use super::{Server, health, stream, wants_leader};
-use crate::service;
-use crate::status::Status;
 
 /// `routes`, behind [`service::admit`].
 pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: &Arc<Server<S>>) -> Router {

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
+use quorate_member::service::ServerState;
+use quorate_member::service::call::{Call, Event, Step};
+use quorate_member::status::Status;
 
 use super::message::Reply;
 use super::status::unreadable;
-use crate::service::ServerState;
-use crate::service::call::{Call, Event, Step};
-use crate::status::Status;
 
 /// Looks up who the caller is.
 type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;

@@ -6,14 +6,14 @@ use axum::http::Extensions;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::service::Access;
+use quorate_member::service::authorization::{Authorization, Authorizer, Next, session_author};
+use quorate_member::status::Status;
 use tonic::metadata::MetadataMap;
 
 use super::{Server, StateSnapshot};
-use crate::server::auth::{Signed, Tokens};
-use crate::server::listener::{CommonName, ConnectionInfo, RemoteAddress};
-use crate::service::Access;
-use crate::service::authorization::{Authorization, Authorizer, Next, session_author};
-use crate::status::Status;
+use crate::auth::{Signed, Tokens};
+use crate::listener::{CommonName, ConnectionInfo, RemoteAddress};
 
 /// The credentials of a caller. The certificate is verified, the token not yet.
 #[derive(Clone, Debug, Default)]

@@ -2,10 +2,10 @@
 
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::lifecycle::{self, Admission, Gate, StreamKind};
 use tokio::sync::watch::Receiver;
 
 use super::Server;
-use crate::lifecycle::{self, Admission, Gate, StreamKind};
 
 /// Follows a member's [`Gate`], which stays closed until the member has caught up.
 #[derive(Debug)]

@@ -10,13 +10,13 @@ use quorate_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use quorate_core::rows::Rows;
+use quorate_member::status::{Code, Status};
 use tonic::{Request, Response};
 
 use super::election_observer::ElectionObserver;
 use super::queue::{self, QueuedKey, created_at, op, prefix, without_code};
 use super::stream::Replies;
 use super::{Caller, Server, wants_leader};
-use crate::status::{Code, Status};
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(mut router: Router, server: &Arc<Server<S>>) -> Router {
     let service = ElectionServer::new(Elections(Arc::clone(server)));

@@ -8,13 +8,13 @@ use quorate_core::error::Error;
 use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
+use quorate_member::service::Access;
+use quorate_member::status::{Code, Status};
+use quorate_member::wire::response::key_value;
 
 use super::queue::{oldest, prefix_end, watch_from};
 use super::stream::Sender;
 use super::{Caller, Server};
-use crate::service::Access;
-use crate::status::{Code, Status};
-use crate::wire::response::key_value;
 
 /// One client's view of an election.
 pub(super) struct ElectionObserver<'a, S> {

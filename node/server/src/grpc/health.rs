@@ -8,11 +8,11 @@ use quorate_api::grpc::health::v1::health_check_response::ServingStatus;
 use quorate_api::grpc::health::v1::health_server::{Health, HealthServer};
 use quorate_api::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
 use quorate_core::rows::Rows;
+use quorate_member::lifecycle::Gate;
 use tonic::{Request, Response, Status};
 
 use super::stream::Replies;
 use super::{Server, wants_leader};
-use crate::lifecycle::Gate;
 
 /// The paths of the health service begin with this.
 pub(super) const PREFIX: &str = "/grpc.health.v1.Health/";

@@ -8,11 +8,11 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::v3lockpb::lock_server::{Lock, LockServer};
 use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use quorate_core::rows::Rows;
+use quorate_member::status::{Code, Status};
 use tonic::{Request, Response};
 
 use super::queue::{QueuedKey, without_code};
 use super::{Caller, Server};
-use crate::status::{Code, Status};
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let service = LockServer::new(Locks(Arc::clone(server))).max_decoding_message_size(server.message_bytes_max());

@@ -10,12 +10,12 @@ use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
 use quorate_core::watch::{Create, Input};
 use quorate_core::{Blob, Revision};
+use quorate_member::lifecycle::StreamKind;
+use quorate_member::status::{Code, Status};
 
 use super::{Caller, Server};
-use crate::lifecycle::StreamKind;
-use crate::server::member::WatchStream;
-use crate::server::task;
-use crate::status::{Code, Status};
+use crate::runtime::WatchStream;
+use crate::task;
 
 /// Seconds. The TTL of a lease that the client did not grant itself. (etcd: concurrency.NewSession)
 const LEASE_TTL: i64 = 60;

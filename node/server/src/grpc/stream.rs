@@ -12,6 +12,12 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
+use quorate_etcd::snapshot::stream::SnapshotStream;
+use quorate_member::lifecycle::StreamKind;
+use quorate_member::service::kv::RangeStream;
+use quorate_member::service::{Access, Method as _};
+use quorate_member::status::{Code, Status};
+use quorate_system::priority;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -20,14 +26,8 @@ use tonic_prost::ProstCodec;
 
 use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, messages, wants_leader};
-use crate::lifecycle::StreamKind;
-use crate::server::listener::{leave_connection, spawn_neighbour};
-use crate::server::metrics::MethodMetrics;
-use crate::server::task;
-use crate::service::kv::RangeStream;
-use crate::service::snapshot::SnapshotStream;
-use crate::service::{Access, Method as _};
-use crate::status::{Code, Status};
+use crate::listener::{leave_connection, spawn_neighbour};
+use crate::telemetry::metrics::MethodMetrics;
 
 pub(super) const KEEP_ALIVE: &str = pb::LeaseKeepAliveRequest::PATH;
 pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -199,7 +199,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let super::StateSnapshot { status, published, .. } = snapshot;
         let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
         let read = move || {
-            task::give_way_to_clients();
+            priority::give_way_to_clients();
             // Sending fails once the stream has ended.
             let _ = match SnapshotStream::new(&author, published, &status) {
                 Ok(mut stream) => {

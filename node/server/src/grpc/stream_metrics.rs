@@ -9,10 +9,10 @@ use axum::http::HeaderMap;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use http_body_util::BodyExt as _;
+use quorate_member::status::Code;
 
-use crate::server::listener::deadline::Deadline;
-use crate::server::metrics::{Metrics, StartedCall};
-use crate::status::Code;
+use crate::listener::deadline::Deadline;
+use crate::telemetry::metrics::{Metrics, StartedCall};
 
 /// `routes`, with metrics for those that have some. Calls that are refused or cancelled count too.
 pub(super) fn measured(routes: Router, metrics: &Arc<Metrics>) -> Router {

@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::replica::Request;
+use quorate_etcd::go::{format_duration, quote};
+use quorate_member::service::Method as _;
+use quorate_member::service::subject::Subject;
+use quorate_member::status::Status;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tracing::{Level, debug, warn};
 
 use super::message::Reply;
 use super::{Caller, METHODS};
-use crate::server::go::{format_duration, quote};
-use crate::server::listener::RemoteAddress;
-use crate::server::metrics::{Metrics, observe};
-use crate::server::slow::{READ_INDEX_MAX, SlowLimits, Throttle};
-use crate::service::Method as _;
-use crate::service::subject::Subject;
-use crate::status::Status;
+use crate::listener::RemoteAddress;
+use crate::telemetry::metrics::{Metrics, observe};
+use crate::telemetry::slow::{READ_INDEX_MAX, SlowLimits, Throttle};
 
 /// Logs slow requests.
 #[derive(Debug)]

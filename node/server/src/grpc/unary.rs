@@ -11,17 +11,17 @@ use axum::routing::post_service;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_core::rows::Rows;
+use quorate_member::service::Method;
+use quorate_member::service::call::MethodCall;
+use quorate_member::service::subject::Subject;
+use quorate_member::status::{Code, Status};
 
 use super::any_call::{AnyCall, decode};
 use super::message::Reply;
 use super::status::transport_error;
 use super::{Caller, METHODS, Server, exchange, method_index, wants_leader};
-use crate::server::listener::deadline::Deadline;
-use crate::server::metrics::MethodMetrics;
-use crate::service::Method;
-use crate::service::call::MethodCall;
-use crate::service::subject::Subject;
-use crate::status::{Code, Status};
+use crate::listener::deadline::Deadline;
+use crate::telemetry::metrics::MethodMetrics;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 

@@ -12,6 +12,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
+use quorate_member::service::Access;
+use quorate_member::service::watch::{self, Encoder, REPLIES_AHEAD, Stream, WatchReply};
+use quorate_member::status::{Code, Status};
 use tonic::Streaming;
 use tonic::server::StreamingService;
 use tonic_prost::ProstCodec;
@@ -19,10 +22,7 @@ use tonic_prost::ProstCodec;
 use super::status::transport_error;
 use super::stream::{Replies, Sender, StreamFuture};
 use super::{Caller, GaugeGuard, Server, messages, wants_leader};
-use crate::server::metrics::{MethodMetrics, Metrics, observe};
-use crate::service::Access;
-use crate::service::watch::{self, Encoder, REPLIES_AHEAD, Stream, WatchReply};
-use crate::status::{Code, Status};
+use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 

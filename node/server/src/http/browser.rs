@@ -10,8 +10,8 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 
 use super::drain::DrainedBody;
-use crate::server::gateway::websocket;
-use crate::server::listener::ConnectionInfo;
+use crate::json_gateway::websocket;
+use crate::listener::ConnectionInfo;
 
 /// Which origins and host names are accepted; `*` stands for all.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,9 +12,9 @@ use quorate_core::rows::Rows;
 use serde_json::{Value, json};
 
 use super::{profile, query};
-use crate::server::grpc::Server;
-use crate::server::listener::PLAIN;
-use crate::server::listener::fallback::{get, plain_text};
+use crate::grpc::Server;
+use crate::listener::PLAIN;
+use crate::listener::fallback::{get, plain_text};
 
 /// Which of these pages are served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

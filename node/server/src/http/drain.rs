@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
 
-use crate::server::task;
+use crate::task;
 
 /// How long, and how many bytes, a client may go on sending after its request is answered.
 const TIME_MAX: Duration = Duration::from_secs(1);

@@ -8,10 +8,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use quorate_core::raft::Role;
 use quorate_core::rows::Rows;
+use quorate_member::service::maintenance::alarms;
 
-use crate::server::grpc::Server;
-use crate::server::metrics::Metrics;
-use crate::service::maintenance::alarms;
+use crate::grpc::Server;
+use crate::telemetry::metrics::Metrics;
 
 /// All metrics, compressed if the request's `headers` accept that.
 pub(super) fn page<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> Response {

@@ -6,10 +6,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use http_body_util::BodyExt as _;
 use prost_reflect::MethodDescriptor;
+use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
 
-use crate::server::listener::{ConnectionInfo, deadline};
-use crate::status::{Code, Status};
+use crate::listener::{ConnectionInfo, deadline};
 
 /// Before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;

@@ -4,10 +4,10 @@
 use axum::body::Bytes;
 use prost_reflect::prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use quorate_member::status::{Code, Status};
 use serde::de::DeserializeSeed as _;
 
 use super::message::MessageReader;
-use crate::status::{Code, Status};
 
 /// The first JSON value in `text`, encoded as a message; nothing at all is a message without fields.
 pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes, Status> {

@@ -2,8 +2,7 @@
 
 use axum::body::Bytes;
 use bytes::{Buf as _, BytesMut};
-
-use crate::status::{Code, Status};
+use quorate_member::status::{Code, Status};
 
 /// Finds where objects end. The parser checks whether they are valid.
 ///

@@ -26,8 +26,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{Framing, Gateway};
-use crate::server::listener::Successor;
-use crate::server::listener::fallback::plain_text;
+use crate::listener::Successor;
+use crate::listener::fallback::plain_text;
 
 /// How long a client may take to close the connection after the call has ended.
 const LINGER: Duration = Duration::from_secs(5);

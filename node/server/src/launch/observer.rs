@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::{NodeId, raft, replica};
+use quorate_etcd::go::format_duration;
+use quorate_member::applier::Figures;
 use tracing::{error, info, warn};
 
 use self::applied::AppliedReporter;
 use self::transfers::Transfers;
-use crate::applier::Figures;
-use crate::server::go::format_duration;
-use crate::server::member::Observer;
-use crate::server::metrics::{Metrics, observe};
-use crate::server::peer::Directory;
-use crate::server::slow::{SYNC_MAX, SlowLimits, Throttle};
+use crate::peer::Directory;
+use crate::runtime::Observer;
+use crate::telemetry::metrics::{Metrics, observe};
+use crate::telemetry::slow::{SYNC_MAX, SlowLimits, Throttle};
 
 /// The observer of a server's member.
 pub(super) struct Reporter {

@@ -1,27 +1,26 @@
 //! From the command line, the data directory and the other members to a member that is ready to run: see
-//! [`crate::boot`].
+//! [`quorate_member::boot`].
 
 use std::io;
 use std::time::Duration;
 
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::format::wal::Damage;
-use quorate_core::replica;
 use quorate_core::request::Member as MemberInfo;
-use quorate_core::{Incarnation, Instant, LogIndex, NodeId, raft, watch};
+use quorate_core::{Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
+use quorate_etcd::initial_cluster::InitialMember;
+use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
+use quorate_member::url::Url;
+use quorate_member::{applier, wal};
+use quorate_storage::datadir::DataDir;
+use quorate_storage::file_disk::FileDisk;
+use quorate_storage::fjall::FjallBackends;
 use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
-use crate::applier;
-use crate::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
-use crate::server::config::{ClusterState, Config, InitialMember};
-use crate::server::datadir::DataDir;
-use crate::server::file_disk::FileDisk;
-use crate::server::fjall::FjallBackends;
-use crate::server::peer::join::{self, Joined};
-use crate::url::Url;
-use crate::wal;
+use crate::config::{ClusterState, Config};
+use crate::peer::join::{self, Joined};
 
 /// The other members, and where each is reached.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
@@ -208,7 +207,7 @@ fn applier_config(config: &Config, member: NodeId, seed: u64) -> applier::Config
         member,
         watch: watch::Config {
             progress_interval: config.progress_interval,
-            stream_bytes_max: 64 * crate::server::member::TAKEN_BYTES_MIN,
+            stream_bytes_max: 64 * crate::runtime::TAKEN_BYTES_MIN,
             ring_bytes_max: 8 << 20,
             history_bytes_max: 1 << 20,
             seed,

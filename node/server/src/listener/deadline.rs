@@ -10,10 +10,9 @@ use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use hyper::body::{Frame, SizeHint};
+use quorate_member::status::{Code, Status};
 use tokio::time::{Instant, Sleep};
 use tower_service::Service as _;
-
-use crate::status::{Code, Status};
 
 /// Until when the client waits: in the extensions of a request that says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_member::lifecycle::Gate;
 use quorate_tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch::Receiver;
@@ -15,7 +16,6 @@ use tokio_util::io::InspectReader;
 
 use super::frame::{HEADER_BYTES, HEADERS, PREFACE};
 use super::opening;
-use crate::lifecycle::Gate;
 
 /// How long a stopping member waits for a client that sends nothing. GOAWAY comes with a ping, so an HTTP/2 client that
 /// stays silent for this long is stuck or gone.

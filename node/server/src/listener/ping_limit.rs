@@ -256,7 +256,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::server::listener::frame::frame;
+    use crate::listener::frame::frame;
 
     fn limited(min_interval: Duration) -> PingLimit<()> {
         let mut limited = PingLimit::new((), min_interval);

@@ -1,18 +1,16 @@
 //! Sockets that members listen on: TCP ports and unix sockets.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fmt, io};
 
+use quorate_member::url::Address;
 use quorate_tls::Stream;
 use rustix::net::{RecvFlags, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-
-use crate::url::Address;
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::server::task;
+use crate::task;
 
 /// The future that continues a connection after its last HTTP response. It is in the extensions of requests with an `Upgrade`
 /// header.

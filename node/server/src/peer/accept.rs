@@ -12,17 +12,17 @@ use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::request::Member;
 use quorate_core::rows::Rows;
 use quorate_core::{Incarnation, LogIndex, NodeId};
+use quorate_member::service::cluster;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::{Directory, HelloError, MESSAGE_BYTES_MAX};
-use crate::server::grpc::Server;
-use crate::server::http;
-use crate::server::listener::ConnectionInfo;
-use crate::server::listener::fallback::{self, get};
-use crate::service::cluster;
+use crate::grpc::Server;
+use crate::http;
+use crate::listener::ConnectionInfo;
+use crate::listener::fallback::{self, get};
 
 /// Everything on the peer port: the streams of the other members, whose frames go to the member, and plain HTTP.
 pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, directory: &Arc<Directory>) -> Router {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
+use quorate_member::url::{Address, Url};
 use quorate_tls::Connector;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -21,7 +22,6 @@ use tracing::{info, warn};
 
 use super::probe::probe;
 use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED};
-use crate::url::{Address, Url};
 
 /// Pauses between attempts: short at first, since peers often start together.
 const RETRY_MIN: Duration = Duration::from_millis(50);

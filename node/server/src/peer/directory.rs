@@ -9,6 +9,8 @@ use prometheus::{Histogram, IntCounter, IntGauge};
 use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
+use quorate_member::driver::Frame;
+use quorate_member::url::Url;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
@@ -16,9 +18,7 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 use super::{Identity, Lane, REMOVED, dial};
-use crate::driver::Frame;
-use crate::server::metrics::Metrics;
-use crate::url::Url;
+use crate::telemetry::metrics::Metrics;
 
 /// The streams to a removed member stay open for so long: it may not know yet that it was removed, and the last entries
 /// tell it.
@@ -304,7 +304,7 @@ impl Peer {
     }
 }
 
-impl crate::server::member::Peers for Network {
+impl crate::runtime::Peers for Network {
     fn send(&mut self, frames: &mut Vec<Frame>) {
         let mut batches: BTreeMap<(NodeId, bool), Vec<Bytes>> = BTreeMap::new();
         for frame in frames.drain(..) {
@@ -341,8 +341,8 @@ mod tests {
 
     use super::super::QUEUE_BYTES_MAX;
     use super::*;
-    use crate::server::member::Peers as _;
-    use crate::server::metrics::Detail;
+    use crate::runtime::Peers as _;
+    use crate::telemetry::metrics::Detail;
 
     fn directory() -> Arc<Directory> {
         let identity = Identity { cluster: ClusterId(1), member: NodeId(2), incarnation: Incarnation(3) };

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::rows::Rows;
+use quorate_member::url::Url;
 use tracing::{info, warn};
 
 use super::{Directory, join};
-use crate::server::member::Member;
-use crate::url::Url;
+use crate::runtime::Member;
 
 /// Between two rounds in which all others are asked.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);

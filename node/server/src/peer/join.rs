@@ -3,11 +3,11 @@
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::{ClusterId, NodeId};
+use quorate_etcd::initial_cluster::{InitialMember, are_equal_once_resolved};
+use quorate_member::url::Url;
 use quorate_tls::Connector;
 
 use super::dial::{chain, open_channel};
-use crate::server::config::{InitialMember, are_equal_once_resolved};
-use crate::url::Url;
 
 /// What the cluster says to a member that starts.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower_service::Service as _;
 
-use crate::server::metrics::observe;
+use crate::telemetry::metrics::observe;
 
 /// Between two probes. Dashboards look at the last minutes.
 const INTERVAL: Duration = Duration::from_secs(5);

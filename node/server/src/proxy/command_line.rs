@@ -4,8 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::process::ExitCode;
 
+use quorate_etcd::pflag::{Args, Flag, help_lines};
+
 use super::StartError;
-use crate::server::flags::{Args, Flag, help_lines};
 
 /// A subcommand of the server binary, started by its own subcommand `start`.
 pub(super) struct Command {

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use quorate_etcd::pflag::Args;
+use quorate_system::dns::{Offer, ServiceRecord, offers};
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use tokio::time::timeout;
 use tower_service::Service as _;
 use tracing::{info, warn};
 
 use super::StartError;
-use super::gateway::CONNECT_TIMEOUT;
-use crate::server::dns::{Offer, ServiceRecord, offers};
-use crate::server::flags::Args;
+use super::tcp::CONNECT_TIMEOUT;
 
 /// An endpoint as its record has it.
 #[derive(Clone, Debug)]

@@ -21,6 +21,10 @@ use axum::routing::post;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_core::Instant;
+use quorate_etcd::pflag::Args;
+use quorate_member::proxy::cache::Cache;
+use quorate_member::proxy::namespace::Namespace;
+use quorate_member::proxy::watch::Config;
 use tokio::net::TcpListener;
 use tracing::{Level, info, warn};
 
@@ -33,13 +37,10 @@ use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
 use super::{StartError, until_signal};
-use crate::proxy::cache::Cache;
-use crate::proxy::namespace::Namespace;
-use crate::proxy::watch::Config;
-use crate::server::flags::Args;
-use crate::server::http::profiles;
-use crate::server::listener::{self, Routes, Tuning, not_found};
-use crate::server::{log, task};
+use crate::http::profiles;
+use crate::listener::{self, Routes, Tuning, not_found};
+use crate::task;
+use crate::telemetry::logging;
 
 pub(super) const COMMAND: Command =
     Command { name: "grpc-proxy", about: "grpc proxy", flags: FLAGS, start: |flags| Box::pin(start(flags)) };
@@ -94,7 +95,7 @@ impl Proxy {
 }
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
-    log::start_on_stderr(if flags.bool("debug") { Level::DEBUG } else { Level::INFO });
+    logging::start_on_stderr(if flags.bool("debug") { Level::DEBUG } else { Level::INFO });
     let options = Options::new(&flags, discover(&flags, "cacert").await?)?;
     options.warnings.iter().for_each(|warning| warn!("{warning}"));
     let address = &options.listen_addr;

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_etcd::go;
+use quorate_etcd::pflag::{Args, Flag};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -13,8 +14,8 @@ use tracing::{info, warn};
 use super::command_line::Command;
 use super::discovery::{Discovered, discover};
 use super::{StartError, until_signal};
-use crate::server::flags::{Args, Flag};
-use crate::server::{go, log, task};
+use crate::task;
+use crate::telemetry::logging;
 
 /// An endpoint that does not even refuse a connection for this long is taken for dead.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ pub(super) const COMMAND: Command = Command {
 };
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
-    log::start_on_stderr(tracing::Level::INFO);
+    logging::start_on_stderr(tracing::Level::INFO);
     let discovered = discover(&flags, "trusted-ca-file").await?;
     let mut endpoints: Vec<Endpoint> = discovered
         .into_iter()

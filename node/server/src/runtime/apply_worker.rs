@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use quorate_core::rows::Rows;
 use quorate_core::{Revision, StreamId, watch};
+use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Output, Published};
+use quorate_member::backend::{Backend, BackendError, Backends};
+use quorate_member::driver::Event;
 use tokio::sync::{mpsc, oneshot};
 
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
 use super::{Observer, deadline, since, spawn};
-use crate::applier::{self, Applier, HistoryRead, OpenError, Output, Published};
-use crate::backend::{Backend, BackendError, Backends};
-use crate::driver::Event;
 
 /// What the applier shows to readers, watchers and those who wait for one of its jobs.
 pub(super) struct ReadSide<S> {

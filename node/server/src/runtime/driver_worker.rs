@@ -8,14 +8,14 @@ use std::time::Duration;
 use quorate_core::error::Error;
 use quorate_core::replica::{self, Response};
 use quorate_core::{Instant, RequestId, WriteId, raft};
+use quorate_member::applier;
+use quorate_member::driver::{Driver, Effects, Event};
+use quorate_member::lifecycle::Gate;
 use tokio::sync::{oneshot, watch};
 
 use super::queue::Queue;
 use super::worker::{DriverItem, LogItem, Wakeups, Worker};
 use super::{Observer, Peers, deadline, since};
-use crate::applier;
-use crate::driver::{Driver, Effects, Event};
-use crate::lifecycle::Gate;
 
 /// Tells others about this member's condition.
 pub(super) struct StatusSenders {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_core::replica;
+use quorate_member::disk::Disk;
+use quorate_member::driver::Event;
+use quorate_member::log_writer::LogWriter;
+use quorate_member::wal::Wal;
 
 use super::Observer;
 use super::worker::{DriverItem, LogItem, Worker};
-use crate::disk::Disk;
-use crate::driver::Event;
-use crate::log_writer::LogWriter;
-use crate::wal::Wal;
 
 /// After so long without a write the log is marked, see [`LogWriter::mark`].
 const LOG_IDLE: Duration = Duration::from_millis(100);

@@ -6,9 +6,8 @@ use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
+use quorate_member::driver::Event;
 use tokio::sync::oneshot;
-
-use crate::driver::Event;
 
 /// Owns one of the member's machines and does what waits in its queue. Two things run a worker: a
 /// [`Combiner`](super::combiner::Combiner) or a [`WorkerThread`](super::worker_thread::WorkerThread).

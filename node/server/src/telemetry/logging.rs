@@ -23,7 +23,14 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 pub use self::output::LogOutput;
 use self::output::Outputs;
 pub use self::rotation::Rotation;
-use crate::server::config::LogFormat;
+
+/// The format of log lines. (etcd: `--log-format`)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum LogFormat {
+    Json,
+    Console,
+}
 
 /// Starts logging. Call once.
 ///

@@ -12,10 +12,10 @@ use prometheus::{
     Encoder as _, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, TextEncoder,
 };
+use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 
 pub use self::calls::{ClientVersions, MethodMetrics, RequestMetrics, StartedCall};
 pub(crate) use self::process::process_figures;
-use crate::service::{CLUSTER_VERSION, ETCD_VERSION};
 
 /// How much is measured. (etcd: `--metrics`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -408,10 +408,10 @@ fn doubling(name: &str, help: &str, first: f64, buckets: usize) -> HistogramOpts
 
 #[cfg(test)]
 mod tests {
+    use quorate_member::status::Code;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::status::Code;
 
     const METHODS: &[(&str, &str)] = &[("/etcdserverpb.KV/Put", "unary"), ("/etcdserverpb.KV/Txn", "unary")];
 

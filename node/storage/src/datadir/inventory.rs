@@ -1,16 +1,15 @@
-//! Lists the parts of a data directory for [`crate::boot`], and tells the operator how to resolve a conflict among them.
+//! Lists the parts of a data directory for [`quorate_member::boot`], and tells the operator how to resolve a conflict among them.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quorate_core::{Generation, Incarnation, LogIndex};
+use quorate_etcd::etcd_dir;
+use quorate_member::boot::{BootError, Conflict, Inventory, Stamp};
 use tracing::warn;
 
 use super::{DataDir, DataDirError, names, write_atomically};
-use crate::boot::{BootError, Conflict, Inventory, Stamp};
-use crate::etcd_dir;
-use crate::server::file_disk::sync_dir;
+use crate::file_disk::sync_dir;
 
 /// The file that holds the [`Stamp`].
 const STAMP: &str = "log-stamp";
@@ -73,7 +72,8 @@ impl DataDir {
     }
 
     /// Returns the error for a start that `error` prevents, with the paths involved and the ways out.
-    pub(crate) fn refusal(&self, error: &BootError) -> DataDirError {
+    #[must_use]
+    pub fn refusal(&self, error: &BootError) -> DataDirError {
         const RECOVER: &str = "A member of a cluster with three or more voters recovers by itself if a quorum of the \
                                others is running and --initial-cluster lists them";
         let (log, state, stamp) = (self.log_path(), self.kv(), self.member.join(STAMP));

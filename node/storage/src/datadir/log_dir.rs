@@ -2,7 +2,7 @@
 //!
 //! | `member/wal` | `--wal-dir` | result |
 //! |---|---|---|
-//! | no log | anything | the link is set; [`crate::boot`] checks the log that it finds there |
+//! | no log | anything | the link is set; [`quorate_member::boot`] checks the log that it finds there |
 //! | a log | no log, or identical copies of some or all segments | the missing segments are copied, and the link is set |
 //! | an outdated or foreign log | the member's latest log | the link is set |
 //! | a log | any other log | refused |
@@ -14,11 +14,11 @@ use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use quorate_member::wal::{self, Inspected, WalError};
 use tracing::warn;
 
 use super::{DataDir, DataDirError, Lock, names, unused_name};
-use crate::server::file_disk::{FileDisk, sync_dir};
-use crate::wal::{self, Inspected, WalError};
+use crate::file_disk::{FileDisk, sync_dir};
 
 impl DataDir {
     /// Keeps the log in `folder` from now on, and copies it there if it is elsewhere. Later starts find it through the

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lsm_tree::Table;
 
 use super::BackendError;
-use crate::server::file_disk::sync_dir;
+use crate::file_disk::sync_dir;
 
 /// Folders of fjall's own keyspace and of ours.
 pub(super) const KEYSPACES: [&str; 2] = ["0", "1"];

@@ -11,7 +11,7 @@ use lsm_tree::table::Writer;
 use lsm_tree::{Cache, DescriptorTable, InternalValue, Table, TreeId};
 
 use super::tables::{LAST, LEVELS, Tables};
-use crate::server::file_disk::sync_dir;
+use crate::file_disk::sync_dir;
 
 /// Where tables are, and what they share.
 pub(super) struct Files {

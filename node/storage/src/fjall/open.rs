@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
 use lsm_tree::Table;
+use quorate_system::fd_limits;
 
 use super::compaction::Policy;
 use super::damage::failed;
@@ -15,8 +16,7 @@ use super::files::{Files, Manifest};
 use super::tables::{Run, Tables};
 use super::tree::Tree;
 use super::{BackendError, Options};
-use crate::server::fd_limits;
-use crate::server::file_disk::{free_in_background, sync_dir};
+use crate::file_disk::{free_in_background, sync_dir};
 
 const KEYSPACE: &str = "rows";
 

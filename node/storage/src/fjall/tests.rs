@@ -74,7 +74,7 @@ fn a_start_frees_what_an_interrupted_merge_left_and_nothing_else() {
 
     let backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
     assert!(!path.exists());
-    if crate::server::fd_limits::budget().removed_tables > 0 {
+    if quorate_system::fd_limits::budget().removed_tables > 0 {
         let mut waits = (0..60_000).map(|_| std::thread::sleep(WAIT));
         assert!(waits.any(|()| left.metadata().unwrap().len() < BYTES), "it is cut in pieces");
     }

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use lsm_tree::{InternalValue, Table, ValueType};
 use quorate_core::{Blob, LogIndex};
+use quorate_member::backend::BackendError;
+use quorate_system::priority;
 
 use super::compaction::{self, Defragmentation, Policy};
 use super::damage::{self, failed};
@@ -19,9 +21,7 @@ use super::memtable::{Memtable, hash};
 use super::merge::Merge;
 use super::open::{Folder, free_space};
 use super::tables::Tables;
-use crate::backend::BackendError;
-use crate::server::file_disk::free_gradually;
-use crate::server::task;
+use crate::file_disk::free_gradually;
 
 /// Commits wait while so many memtables are not written out yet.
 const FROZEN_MAX: usize = 3;
@@ -305,7 +305,7 @@ impl Tree {
 
     /// Merges tables, and deletes those that nobody needs any more.
     fn compact(&self) -> lsm_tree::Result<()> {
-        task::give_way_to_clients();
+        priority::give_way_to_clients();
         let mut replaced = Vec::new();
         let mut job: Option<(u64, Defragmentation)> = None;
         loop {

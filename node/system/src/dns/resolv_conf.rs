@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::server::bounded;
+use crate::bounded;
 
 const PATH: &str = "/etc/resolv.conf";
 /// The size limit of the file in MiB.

@@ -9,12 +9,12 @@ use quorate_core::command::Outcome;
 use quorate_core::error::Error;
 use quorate_core::replica::Input;
 use quorate_core::store::{Applied, LeaseChange};
+use quorate_etcd::go::format_duration;
+use quorate_member::applier::Figures;
 use tracing::warn;
 
-use crate::applier::Figures;
-use crate::server::go::format_duration;
-use crate::server::metrics::{Metrics, observe};
-use crate::server::slow::{SlowLimits, Throttle};
+use crate::telemetry::metrics::{Metrics, observe};
+use crate::telemetry::slow::{SlowLimits, Throttle};
 
 pub(super) struct AppliedReporter {
     limits: SlowLimits,

@@ -6,7 +6,7 @@ use std::time::Instant;
 use quorate_core::NodeId;
 use quorate_core::replica::{Input, SnapshotId};
 
-use crate::server::metrics::{Metrics, observe};
+use crate::telemetry::metrics::{Metrics, observe};
 
 /// When each transfer under way began.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ mod tests {
     use quorate_core::{Incarnation, LogIndex, Term};
 
     use super::*;
-    use crate::server::metrics::Detail;
+    use crate::telemetry::metrics::Detail;
 
     #[test]
     fn a_snapshot_counts_as_sent_with_its_last_chunk_and_as_failed_if_another_follows() {

@@ -9,7 +9,7 @@
 use bytes::BytesMut;
 
 use super::hpack::{BLOCK_BYTES_MAX, Fields};
-use crate::server::listener::frame::{
+use crate::listener::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADER_BYTES, HEADERS, Header, PADDED, PAYLOAD_BYTES_MAX, PRIORITY,
 };
 
@@ -150,7 +150,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::server::listener::frame::{PING, frame};
+    use crate::listener::frame::{PING, frame};
 
     /// Returns the output for `bytes`, which arrive `step` at a time.
     fn processed(bytes: &[u8], step: usize) -> Vec<u8> {

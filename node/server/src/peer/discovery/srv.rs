@@ -2,15 +2,14 @@
 
 use std::net::SocketAddr;
 
+use quorate_member::url::{Address, Url};
+use quorate_system::dns::{Offer, ServiceRecord, offers};
 use tokio::net::lookup_host;
 use tracing::warn;
 
-use crate::server::dns::{Offer, ServiceRecord, offers};
-use crate::url::{Address, Url};
-
 /// The members as `--initial-cluster` would list them. The one that is reached where `advertised` leads to is `name`; the
 /// others have numbers until they tell their names.
-pub(super) async fn founders(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, String> {
+pub(crate) async fn founders(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, String> {
     let (mut members, mut errors, mut unnamed) = (Vec::new(), Vec::new(), 0);
     for Offer { scheme, service, records } in offers("etcd-server", suffix, domain).await {
         match records {

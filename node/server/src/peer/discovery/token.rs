@@ -13,13 +13,12 @@ use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::NodeId;
+use quorate_member::url::Url;
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tracing::{info, warn};
-
-use crate::url::Url;
 
 /// The cluster that keeps the token, and how to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +46,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 
 impl Registry {
     /// Registers a member, and waits for the others. Returns all of them as `--initial-cluster` would list them.
-    pub(super) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, String> {
+    pub(crate) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, String> {
         let folder = format!("/_etcd/registry/{}", self.token);
         let members = format!("{folder}/members");
         let own_key = format!("{members}/{:x}", member.0);

@@ -11,6 +11,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
+use quorate_member::proxy::Token;
+use quorate_member::proxy::cache::{Change, revision_of_reply};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
@@ -19,10 +21,8 @@ use tracing::info;
 use super::Proxy;
 use super::kv::PendingChange;
 use super::upstream::lost;
-use crate::proxy::Token;
-use crate::proxy::cache::{Change, revision_of_reply};
-use crate::server::grpc::{messages, transport_error};
-use crate::server::listener::not_found;
+use crate::grpc::{messages, transport_error};
+use crate::listener::not_found;
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;

@@ -10,14 +10,14 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use http_body_util::BodyExt as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_member::proxy::watch::{Connect, NEVER};
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::Proxy;
-use crate::proxy::watch::{Connect, NEVER};
-use crate::server::listener::PLAIN;
-use crate::server::metrics;
+use crate::listener::PLAIN;
+use crate::telemetry::metrics;
 
 /// (etcd: `/health` is the cluster's, `/proxy/health` the proxy's, and so are the metrics)
 pub(super) fn routes() -> Router<Arc<Proxy>> {

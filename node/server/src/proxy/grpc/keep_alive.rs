@@ -16,8 +16,8 @@ use tonic_prost::ProstCodec;
 use super::Proxy;
 use super::forward::{onward, unary};
 use super::upstream::{Upstream, with_failover};
-use crate::server::grpc::messages;
-use crate::server::task;
+use crate::grpc::messages;
+use crate::task;
 
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 

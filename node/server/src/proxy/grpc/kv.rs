@@ -6,6 +6,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_member::proxy::cache::{Change, Lookup};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -14,8 +15,7 @@ use tonic_prost::ProstCodec;
 use super::Proxy;
 use super::forward::{onward, token, unary};
 use super::upstream::{Upstream, with_failover};
-use crate::proxy::cache::{Change, Lookup};
-use crate::server::grpc::messages;
+use crate::grpc::messages;
 
 /// A call that may change cached data. Dropping it updates the cache, so that also happens if the client cancels the call.
 pub(super) struct PendingChange<'a> {

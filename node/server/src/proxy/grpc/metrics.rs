@@ -3,8 +3,7 @@
 use std::sync::Mutex;
 
 use prometheus::{IntCounter, IntGauge, Registry, TextEncoder};
-
-use crate::proxy::watch::Savings;
+use quorate_member::proxy::watch::Savings;
 
 pub(super) struct Metrics {
     registry: Registry,
@@ -45,7 +44,7 @@ impl Metrics {
         let events = self.events_coalescing.lock().expect("nobody panics with it");
         events.inc_by(savings.responses.saturating_sub(events.get()));
         let mut text = TextEncoder::new().encode_to_string(&self.registry.gather()).expect("all metrics have names");
-        text.push_str(&crate::server::metrics::process_figures());
+        text.push_str(&crate::telemetry::metrics::process_figures());
         text
     }
 }

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_etcd::pflag::{Args, Flag};
+use quorate_system::fd_limits::ConnectionLimit;
 use quorate_tls::{
     Acceptor, CipherSuites, Connector, Files, Options as TlsOptions, TlsError, TlsVersion, Trust, self_signed,
 };
 
 use super::members::{Advertised, Registry};
 use super::upstream::Dial;
-use crate::server::fd_limits::ConnectionLimit;
-use crate::server::flags::{Args, Flag};
-use crate::server::listener::{Security, Tuning};
-use crate::server::proxy::StartError;
-use crate::server::proxy::discovery::Discovered;
+use crate::listener::{Security, Tuning};
+use crate::proxy::StartError;
+use crate::proxy::discovery::Discovered;
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::string(

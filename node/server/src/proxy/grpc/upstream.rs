@@ -21,7 +21,7 @@ use tonic::body::Body;
 use tower_service::Service;
 use tracing::{info, warn};
 
-use crate::server::task;
+use crate::task;
 
 /// How long an attempt to connect may take, and how long a call waits for a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,6 +10,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
+use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
+use quorate_member::service::watch::WatchReply;
+use quorate_member::status::{self, Code};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,11 +24,8 @@ use tonic_prost::ProstCodec;
 use super::Proxy;
 use super::forward::token;
 use super::upstream::{Turn, is_lost};
-use crate::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
-use crate::server::grpc::messages;
-use crate::server::task;
-use crate::service::watch::WatchReply;
-use crate::status::{self, Code};
+use crate::grpc::messages;
+use crate::task;
 
 /// A client may have this many bytes of unread replies before its watchers are paused.
 pub(super) const UNREAD_BYTES_MAX: u64 = 4 << 20;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use prometheus::{DEFAULT_BUCKETS, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
+use quorate_member::status::Code;
 use tokio::time::Instant;
 
 use super::{Detail, Registrar, observe};
-use crate::status::Code;
 
 /// The metrics of one gRPC method.
 #[derive(Debug)]

@@ -1,0 +1,41 @@
+//! The logic of a Quorate member, shared by the server and the simulator.
+//!
+//! This package connects the state machines of `quorate-core` to a log, a storage backend and etcd's API. It opens no files or
+//! sockets and starts no threads. The caller supplies a [`disk::Disk`], a [`backend::Backend`] and the current time, and carries
+//! out the effects that each step returns. `quorate-server` does this with real resources, and `quorate-sim` with simulated ones.
+//!
+//! A write passes through these modules in order:
+//!
+//! 1. [`service`] checks the request, and [`wire`] converts it from protobuf to a command.
+//! 2. [`driver`] proposes the command to Raft.
+//! 3. [`log_writer`] appends the entry to the write-ahead log ([`wal`]) and syncs it.
+//! 4. [`applier`] applies the committed entry, publishes the new state and notifies watchers.
+//!
+//! [`boot`] recovers a member from its disk, and [`lifecycle`] decides when it starts and stops serving clients. [`proxy`] holds
+//! the state machines of the gRPC proxy.
+
+#[cfg(not(feature = "mutants"))]
+pub mod applier;
+pub mod backend;
+#[cfg(not(feature = "mutants"))]
+pub mod boot;
+pub mod disk;
+pub mod driver;
+pub mod lifecycle;
+#[cfg(not(feature = "mutants"))]
+pub mod log_writer;
+pub mod proxy;
+#[cfg(not(feature = "mutants"))]
+pub mod quorum_info;
+#[cfg(not(feature = "mutants"))]
+pub mod service;
+pub mod status;
+pub mod url;
+#[cfg(not(feature = "mutants"))]
+pub mod wal;
+#[cfg(not(feature = "mutants"))]
+pub mod wire;
+
+// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/mutated.rs"));

@@ -1,0 +1,103 @@
+//! Combines the command line, the environment and the configuration file, and collects warnings about them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use quorate_etcd::config_error::ConfigError;
+
+use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
+use super::{Config, HoldsMember, file, flags, legacy, tls};
+
+/// What the command line asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Invocation {
+    /// Serve.
+    Serve(Box<Config>),
+    /// Print the version.
+    Version,
+    /// Print the flags.
+    Help,
+}
+
+impl Invocation {
+    /// Reads `args` (without the program's name) and the environment, without looking at the data directory.
+    ///
+    /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies `holds_member`.
+    pub(crate) fn parse_with(
+        args: &[String],
+        env: &BTreeMap<String, String>,
+        holds_member: HoldsMember,
+    ) -> Result<Self, ConfigError> {
+        let mut flags = flags::Flags::default();
+        match flags.parse_args(args)? {
+            flags::Action::Help => return Ok(Self::Help),
+            flags::Action::Version => return Ok(Self::Version),
+            flags::Action::Serve => {}
+        }
+        let file = match flags.text("config-file") {
+            "" => env.get("ETCD_CONFIG_FILE").map_or("", |path| path.trim()),
+            path => path,
+        };
+        let config_file = Some(PathBuf::from(file)).filter(|path| path != Path::new(""));
+        let mut warnings = match &config_file {
+            Some(path) => {
+                let (in_file, warnings) = file::read(path)?;
+                flags = in_file;
+                warnings
+            }
+            None => {
+                legacy::check_command_line(&flags)?;
+                flags.parse_env(env)?
+            }
+        };
+        warnings.extend(flags.without_effect());
+        let config = legacy::apply(&mut flags).and_then(|deprecation| {
+            warnings.extend(deprecation);
+            let config = Config::from_flags(&flags, holds_member)?;
+            legacy::check_discovery(&flags, holds_member(&config.data_dir, config.wal_dir.as_deref()))?;
+            Ok(config)
+        });
+        let mut config = config.map_err(|error| match &config_file {
+            Some(path) => ConfigError { message: format!("{}: {}", path.display(), error.message), ..error },
+            None => error,
+        })?;
+        config.config_file = config_file;
+        if u64::from(config.bcrypt_cost) != flags.uint("bcrypt-cost") {
+            warnings.push(format!("--bcrypt-cost is not in 4..31, using {BCRYPT_COST}"));
+        }
+        if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
+            warnings.push(format!("--metrics={} is neither basic nor extensive, using basic", flags.text("metrics")));
+        }
+        if flags.text("auto-compaction-mode").is_empty()
+            && !["", "0"].contains(&flags.text("auto-compaction-retention"))
+        {
+            warnings
+                .push("--auto-compaction-retention has no effect because --auto-compaction-mode is empty".to_owned());
+        }
+        warnings.extend(request_bytes_warning(flags.uint("max-request-bytes")));
+        if config.is_unsafe_without_fsync {
+            warnings.push("--unsafe-no-fsync: a power cut can lose acknowledged writes".to_owned());
+        }
+        if config.name == "default" {
+            warnings.push("'initial-cluster' and 'name' are at their defaults: data is in default.etcd".to_owned());
+        }
+        warnings.extend(tls::warnings(&config, &flags));
+        config.warnings.extend(warnings);
+        Ok(Self::Serve(Box::new(config)))
+    }
+}
+
+/// Requests of this size are sent to the other members fast enough not to hold up heartbeats. (etcd)
+const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
+
+fn request_bytes_warning(bytes: u64) -> Option<String> {
+    if bytes > REQUEST_BYTES_MAX {
+        return Some(format!("--max-request-bytes={bytes} is more than this server takes, using {REQUEST_BYTES_MAX}"));
+    }
+    (bytes > REQUEST_BYTES_RECOMMENDED).then(|| {
+        format!(
+            "exceeded recommended request limit: --max-request-bytes={bytes}, recommended are up to \
+             {REQUEST_BYTES_RECOMMENDED}"
+        )
+    })
+}

@@ -1,0 +1,26 @@
+//! Names the members that a new cluster is waiting for, for logs and health checks.
+
+use quorate_core::NodeId;
+use quorate_core::raft::Raft;
+use quorate_core::rows::Rows;
+
+use super::Server;
+
+impl<S: Rows + Send + Sync + 'static> Server<S> {
+    /// For whom this member waits before its cluster begins; `None` if it has begun.
+    pub(crate) fn awaited_members(&self) -> Option<String> {
+        let missing = self.member.with_raft(Raft::missing_initial_members);
+        (!missing.is_empty()).then(|| format!("waiting for initial members to start: {}", self.names(&missing)))
+    }
+
+    /// Members by name, as far as they have told one, or their IDs.
+    pub(crate) fn names(&self, ids: &[NodeId]) -> String {
+        let published = self.member.published();
+        let name = |id: &NodeId| {
+            let published = published.view.members().get(*id).map(|member| member.name.clone());
+            let initial = || self.settings.initial_cluster.iter().find(|it| it.id == *id).map(|it| it.name.clone());
+            published.filter(|name| !name.is_empty()).or_else(initial).unwrap_or_else(|| format!("{:x}", id.0))
+        };
+        ids.iter().map(name).collect::<Vec<_>>().join(", ")
+    }
+}

@@ -1,0 +1,59 @@
+//! Completes the configuration with facts that the flags do not contain: whether the member has data, and the result of discovery.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_storage::datadir::{has_log, holds_log, is_etcd};
+use tracing::info;
+
+use crate::config::{Config, Invocation};
+use crate::peer::discovery::{Discovery, srv};
+
+impl Invocation {
+    /// Reads `args` (without the program's name) and the environment. If the data directory already contains a member, some errors
+    /// in the bootstrap flags are ignored, as in etcd.
+    ///
+    /// # Errors
+    /// A [`ConfigError`] with etcd's text and exit code.
+    pub fn parse(args: &[String], env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+        Self::parse_with(args, env, holds_member)
+    }
+}
+
+impl Config {
+    /// Whether there is a member in the data directory already.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        holds_member(&self.data_dir, self.wal_dir.as_deref())
+    }
+}
+
+fn holds_member(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    has_log(data_dir) || is_etcd(data_dir) || wal_dir.is_some_and(holds_log)
+}
+
+impl Discovery {
+    /// The configuration of the member `config` with all founding members. Waits until they are known.
+    ///
+    /// # Errors
+    /// etcd's text: this member is none of them, or the discovery is not set up.
+    pub async fn find(&self, config: &Config) -> Result<Config, String> {
+        let (members, token) = match self {
+            Self::Srv { domain, suffix } => {
+                let members = srv::founders(domain, suffix, &config.name, &config.advertise_peer_urls).await?;
+                (members, config.initial_cluster_token.as_str())
+            }
+            Self::Token(registry) => (
+                registry.join(config.member, &config.name, &config.advertise_peer_urls).await?,
+                registry.token.as_str(),
+            ),
+        };
+        info!(initial_cluster = members, "discovery found the members of the cluster");
+        let InitialCluster { members, member, cluster } =
+            InitialCluster::new(&config.name, &members, token, &config.advertise_peer_urls)
+                .map_err(|error| error.to_string())?;
+        Ok(Config { initial_cluster: members, member, cluster, ..config.clone() })
+    }
+}

@@ -1,0 +1,33 @@
+//! The Quorate server. It runs the member logic of `quorate-member` on threads, sockets and the disk.
+//!
+//! Start reading at [`program`], which is the `quorate` binary, or at [`launch`], which starts a member in the current process.
+//! Each module imports only from the rows below its own:
+//!
+//! | modules | purpose |
+//! |---|---|
+//! | [`program`] | the process: arguments, signals and exit codes |
+//! | [`launch`], [`proxy`] | start and stop a member or a proxy |
+//! | [`config`] | parse and validate flags, environment variables and the configuration file |
+//! | [`peer`] | discover other members, join them and exchange Raft messages |
+//! | [`http`] | health checks, metrics and debug pages |
+//! | [`grpc`], `json_gateway` | etcd's API, over gRPC and as JSON |
+//! | [`runtime`] | the threads that run the driver, the log writer and the applier |
+//! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
+
+// Cargo unifies features, so another package in the same build could enable these simulator features of quorate-core.
+const _: () = assert!(!quorate_core::HAS_MUTANTS, "a server is never built with quorate-core's feature `mutants`");
+const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built with quorate-core's feature `marks`");
+
+pub mod auth;
+pub mod config;
+pub mod grpc;
+pub mod http;
+mod json_gateway;
+pub mod launch;
+pub mod listener;
+pub mod peer;
+pub mod program;
+pub mod proxy;
+pub mod runtime;
+mod task;
+pub mod telemetry;

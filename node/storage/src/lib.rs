@@ -1,0 +1,20 @@
+//! A member's data on a real disk.
+//!
+//! [`datadir`] locks and checks the data directory. Inside it, [`file_disk`] holds the files of the write-ahead log, and
+//! [`fjall`](mod@fjall) holds the applied state. These two implement the storage traits of `quorate-member`, which the simulator
+//! implements in memory.
+//!
+//! The other modules work on the data of a member that is not running:
+//!
+//! - [`restore`] creates a data directory from a snapshot file ([`snapshot_file`]).
+//! - [`takeover`] converts etcd's data directory to Quorate's.
+//! - [`offline`] implements the other `etcdutl` commands, such as `defrag`.
+
+pub mod datadir;
+pub mod file_disk;
+pub mod fjall;
+pub mod offline;
+mod parallel;
+pub mod restore;
+pub mod snapshot_file;
+pub mod takeover;
