@@ -9,7 +9,7 @@ use quorate_core::format::codec;
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{Blob, ClusterId, Incarnation, LeaseId, NodeId};
+use quorate_core::{Blob, ClusterId, Incarnation, LeaseId, NodeId, Term};
 
 use super::authenticate::AuthenticateCall;
 use super::call::{Call, Event, MethodCall, Step};
