@@ -22,31 +22,20 @@ compile_error!(
      environment (or another `build.rustflags`) replaces that setting: unset it"
 );
 
-pub mod backend;
-pub mod call;
-pub mod causality;
 #[cfg(not(feature = "mutants"))]
 pub mod check;
-pub mod clock;
 pub mod cluster;
-pub mod disk;
-pub mod member;
+mod devices;
+mod env;
+mod explain;
 #[cfg(feature = "mutants")]
 pub mod mutants;
-pub mod network;
-pub mod page;
+mod plan;
 pub mod report;
 pub mod run;
-pub mod schedule;
-pub mod script;
-pub mod shrink;
-pub mod swarm;
 pub mod text_file;
 pub mod time;
-pub mod timeline;
 pub mod trace;
-pub mod wire;
-pub mod workload;
 #[cfg(not(feature = "mutants"))]
 pub mod world;
 
@@ -55,3 +44,7 @@ pub mod world;
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
 pub use cluster::Cluster;
+pub use devices::{backend, clock, disk, network};
+pub use env::{member, timeline};
+pub use explain::{causality, page, shrink};
+pub use plan::{call, schedule, script, swarm, wire, workload};

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use quorate_core::mutant::{self, Mutant};
 
+use crate::plan::swarm::Setup;
 use crate::run::{cpu_seconds, run};
-use crate::swarm::Setup;
 
 mod ledger;
 
@@ -83,7 +83,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     (
         "K10",
         "the only time in core is a monotonic core/src/time.rs::Instant: core is no_std and has no clock (ci/check.sh). The \
-         sim/src/clock.rs::WallClock of each simulated machine is wrong and jumps",
+         sim/src/devices/clock.rs::WallClock of each simulated machine is wrong and jumps",
     ),
     (
         "P20",

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use crate::check::{Violation, audit, cache, lock, proxy};
-use crate::schedule::ScheduledFault;
-use crate::script::ClientAction;
+use crate::env::timeline::Timeline;
+use crate::plan::schedule::ScheduledFault;
+use crate::plan::script::ClientAction;
 use crate::time::SECOND;
-use crate::timeline::Timeline;
 
 /// Defines [`Totals`]: each counter's field and label, in the order in which they are printed. `/ UNIT` divides the
 /// value that is printed. Counters that an oracle keeps itself stand in a group under the oracle's own type.

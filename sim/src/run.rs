@@ -5,8 +5,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Once};
 
 use crate::check::Violation;
+use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
-use crate::swarm::Setup;
 use crate::world::World;
 
 thread_local! {

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use quorate_core::rng::Rng;
 
-/// Nanoseconds of true time since the simulation began. Members never see it: they have a [`crate::clock::Clock`].
+/// Nanoseconds of true time since the simulation began. Members never see it: they have a [`crate::devices::clock::Clock`].
 pub type Nanos = u64;
 
 /// A microsecond.

@@ -24,12 +24,12 @@ use window::Window;
 
 use super::reference::Reference;
 use super::{Verdict, Violation};
-use crate::member::WatchDecision;
+use crate::env::member::WatchDecision;
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::background_task::BackgroundTask;
+use crate::plan::workload::client::ClientRequest;
 use crate::time::Nanos;
-use crate::wire;
-use crate::workload::Token;
-use crate::workload::background_task::BackgroundTask;
-use crate::workload::client::ClientRequest;
 
 /// A call that was not answered yet.
 #[derive(Clone, Debug)]

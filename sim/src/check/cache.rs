@@ -13,7 +13,7 @@ use quorate_core::{Blob, Revision};
 use quorate_jepsen::model::Kv;
 
 use super::{Verdict, Violation};
-use crate::workload::cache::{Cache, Step};
+use crate::plan::workload::cache::{Cache, Step};
 
 /// What this oracle has seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

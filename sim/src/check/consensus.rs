@@ -21,7 +21,7 @@ use quorate_core::{LogIndex, NodeId, Term};
 
 use super::sequence::Sequence;
 use super::{Verdict, Violation};
-use crate::disk::DurableLog;
+use crate::devices::disk::DurableLog;
 use crate::trace::Digest;
 
 /// What the members have agreed on so far.

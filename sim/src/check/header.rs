@@ -6,8 +6,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::{NodeId, Term};
 
 use super::{Verdict, Violation};
-use crate::member::CLUSTER;
-use crate::wire;
+use crate::env::member::CLUSTER;
+use crate::plan::wire;
 
 /// What all answers begin with.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -15,7 +15,7 @@ use quorate_core::store::LeaseChange;
 use quorate_core::{LeaseId, Ttl};
 
 use super::{Verdict, Violation};
-use crate::clock::DRIFT_PPM_MAX;
+use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::{Nanos, SECOND};
 
 mod time_to_live;

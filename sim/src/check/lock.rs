@@ -17,9 +17,9 @@ use quorate_jepsen::model::{Change, Kv};
 
 use super::lease::Leases;
 use super::{Verdict, Violation};
+use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
+use crate::plan::workload::observer::{Leader, ObservedSpan};
 use crate::time::Nanos;
-use crate::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
-use crate::workload::observer::{Leader, ObservedSpan};
 
 /// What this oracle has seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -332,8 +332,8 @@ mod tests {
     use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 
     use super::*;
+    use crate::plan::workload::contender::key_of;
     use crate::time::SECOND;
-    use crate::workload::contender::key_of;
 
     const ONE: LeaseId = LeaseId(5_001);
     const TWO: LeaseId = LeaseId(5_002);

@@ -21,8 +21,8 @@ use quorate_core::store::Members;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
 use super::{Verdict, Violation};
-use crate::disk::DurableLog;
-use crate::swarm::Churn;
+use crate::devices::disk::DurableLog;
+use crate::plan::swarm::Churn;
 use crate::time::{Nanos, SECOND};
 
 /// How late a message may arrive that was sent before its receiver knew of the removal.

@@ -3,7 +3,7 @@
 use quorate_core::raft::Role;
 
 use super::{Verdict, Violation};
-use crate::member::Process;
+use crate::env::member::Process;
 
 fn leak(member: usize, what: &str) -> Verdict {
     Err(Violation::new("memory", format!("member {member} keeps {what}")))

@@ -20,8 +20,8 @@ use quorate_node::status::Status;
 
 pub use self::cache::CacheChecker;
 use super::{Verdict, Violation};
+use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
-use crate::workload::Token;
 
 /// A proxy finds a member that has been serving for this long, even if all other members hang.
 const SEARCH_TIME_MAX: Nanos = 10 * SECOND;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{Verdict, Violation};
-use crate::member::CallId;
+use crate::env::member::CallId;
 use crate::time::Nanos;
 
 /// For each machine, the latest moment there that can have influenced a frame or a member.

@@ -23,7 +23,7 @@ use quorate_jepsen::model::Model;
 
 use super::sequence::Sequence;
 use super::{Verdict, Violation};
-use crate::clock::DRIFT_PPM_MAX;
+use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::Nanos;
 
 mod lifetimes;

@@ -12,8 +12,8 @@ use quorate_core::request::Member;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::{Verdict, Violation};
+use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
-use crate::workload::Token;
 
 /// A member may report ready without a record or a vote after this time, because it may never get them.
 const RECORD_WAIT_MIN: Nanos = 4 * SECOND;

@@ -7,7 +7,7 @@ use quorate_core::request::{KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_jepsen::history::Op;
 
 use super::{Verdict, Violation};
-use crate::wire;
+use crate::plan::wire;
 
 /// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
 pub const TXN_OPS_MAX: usize = 128;

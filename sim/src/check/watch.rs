@@ -23,8 +23,8 @@ use quorate_core::Revision;
 use quorate_jepsen::watch::{self, Truth};
 
 use super::{Verdict, Violation};
-use crate::wire;
-use crate::workload::watcher::{Notification, Watcher};
+use crate::plan::wire;
+use crate::plan::workload::watcher::{Notification, Watcher};
 
 /// The state of the checks of a watcher, over all its connections.
 #[derive(Clone, Debug, Default)]
@@ -118,7 +118,7 @@ mod tests {
     use quorate_jepsen::model::{Change, Kv};
 
     use super::*;
-    use crate::workload::watcher::WatchOptions;
+    use crate::plan::workload::watcher::WatchOptions;
 
     fn store() -> Kv {
         let mut kv = Kv::default();

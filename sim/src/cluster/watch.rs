@@ -10,8 +10,8 @@ use quorate_core::Revision;
 use quorate_core::request::{KeyRange, KeyValue};
 
 use super::{Client, Exchange, Shared, lock};
-use crate::wire;
-use crate::workload::watcher::Notification;
+use crate::plan::wire;
+use crate::plan::workload::watcher::Notification;
 
 /// A change of a key. (etcd: Event)
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -30,12 +30,12 @@ use quorate_node::status::Status;
 use quorate_node::wal;
 use quorate_node::wire::{Limits, Responder};
 
-use crate::backend::{SimBackends, SimSnapshot};
 use crate::check::transfer::TransferAnswer;
-use crate::disk::SimDisk;
-use crate::swarm::policies::Policies;
-use crate::swarm::{Churn, Knobs};
-use crate::workload::Token;
+use crate::devices::backend::{SimBackends, SimSnapshot};
+use crate::devices::disk::SimDisk;
+use crate::plan::swarm::policies::Policies;
+use crate::plan::swarm::{Churn, Knobs};
+use crate::plan::workload::Token;
 
 mod calls;
 mod lifecycle;

@@ -3,12 +3,12 @@
 
 use std::fmt::Write as _;
 
+use crate::env::timeline::seconds;
+use crate::explain::shrink::signature;
+use crate::plan::swarm::Setup;
 use crate::report::Report;
 use crate::run::{cpu_seconds, run};
-use crate::shrink::signature;
-use crate::swarm::Setup;
 use crate::time::{MILLI, Nanos};
-use crate::timeline::seconds;
 
 /// The number of intervals that the run is divided into at first.
 const INTERVALS: u64 = 12;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::causality::Point;
+use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
+use crate::explain::causality::Point;
+use crate::plan::swarm::Setup;
 use crate::report::Report;
-use crate::swarm::Setup;
 use crate::time::{MICRO, Nanos};
-use crate::timeline::{TimedEvent, Timeline, TimelineEvent};
 
 /// The template.
 const TEMPLATE: &str = include_str!("page/page.html");
@@ -21,7 +21,7 @@ const PLACEHOLDER: &str = "/*DATA*/";
 const FRAMES_MAX: usize = 40_000;
 
 /// The page of a run of `setup` with this result and timeline. `curve` is empty unless it was computed
-/// ([`crate::causality`]).
+/// ([`crate::explain::causality`]).
 #[must_use]
 pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
     let data = data(setup, report, timeline, curve).to_string();

@@ -1,6 +1,6 @@
 //! Shrinks a failing run: fewer faults, fewer requests and less time that still break the same promise.
 //!
-//! First, a run records what clients do ([`crate::script`]) and which faults leaders suffer. Then the run is a list of
+//! First, a run records what clients do ([`crate::plan::script`]) and which faults leaders suffer. Then the run is a list of
 //! events, and leaving one out does not change the others. This list is shrunk by delta debugging (Zeller and
 //! Hildebrandt 2002), large parts first. Leaving an event out still shifts the times at which members, disks and
 //! networks act. So each candidate is tried in a few variations ([`Setup::variation`]), in more of them as runs get
@@ -13,16 +13,16 @@ use quorate_core::Revision;
 use quorate_core::request::RangeRequest;
 use quorate_jepsen::history::Op;
 
-use crate::call::Rpc;
 use crate::check::Violation;
+use crate::plan::call::Rpc;
+use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::script::{ActionKind, ClientAction};
+use crate::plan::swarm::{Knobs, Setup};
+use crate::plan::wire;
+use crate::plan::workload::watcher::Watcher;
 use crate::report::{Recording, Report};
 use crate::run::{cpu_seconds, run, run_recorded};
-use crate::schedule::{Fault, ScheduledFault};
-use crate::script::{ActionKind, ClientAction};
-use crate::swarm::{Knobs, Setup};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::wire;
-use crate::workload::watcher::Watcher;
 
 /// Variations in which each candidate is tried, by round.
 const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];

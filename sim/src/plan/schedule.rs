@@ -1,8 +1,8 @@
 //! Faults as data: what the nemesis does and when. They are drawn before the run, and can be printed, edited and
 //! replayed.
 
-use crate::disk::DiskOperation;
-use crate::network::LinkSelector;
+use crate::devices::disk::DiskOperation;
+use crate::devices::network::LinkSelector;
 use crate::time::{MICRO, Nanos};
 
 mod file;
@@ -374,7 +374,7 @@ pub enum Setting {
     Contenders(usize),
     /// The number of controllers of a control plane.
     Controllers(usize),
-    /// See [`crate::swarm::Setup::variation`].
+    /// See [`crate::plan::swarm::Setup::variation`].
     Variation(u64),
     /// Clients do what the script in the file says, and nothing else.
     Script,

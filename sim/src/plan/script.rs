@@ -14,14 +14,14 @@ use quorate_core::LeaseId;
 use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, RangeRequest, RequestOp};
 use quorate_jepsen::history::Op;
 
-use crate::call::Rpc;
+use crate::plan::call::Rpc;
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::client::{ClientRequest, lease_request};
+use crate::plan::workload::credentials::Credentials;
+use crate::plan::workload::operator::Task;
+use crate::plan::workload::watcher::Watcher;
 use crate::time::{MICRO, Nanos};
-use crate::wire;
-use crate::workload::Token;
-use crate::workload::client::{ClientRequest, lease_request};
-use crate::workload::credentials::Credentials;
-use crate::workload::operator::Task;
-use crate::workload::watcher::Watcher;
 
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -439,7 +439,7 @@ fn text(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::client::read_all;
+    use crate::plan::workload::client::read_all;
 
     #[test]
     fn a_script_survives_being_printed_and_parsed() {

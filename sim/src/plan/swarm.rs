@@ -9,11 +9,11 @@ use std::sync::Arc;
 use quorate_core::rng::Rng;
 use quorate_node::applier::Slices;
 
-use crate::call::Rpc;
-use crate::clock::DRIFT_PPM_MAX;
-use crate::network::{LinkSelector, Quality};
-use crate::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
-use crate::script::{ActionKind, ClientAction};
+use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::network::{LinkSelector, Quality};
+use crate::plan::call::Rpc;
+use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
+use crate::plan::script::{ActionKind, ClientAction};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 mod draw;
@@ -283,7 +283,7 @@ pub struct Setup {
     pub wall_clocks: Vec<i64>,
     /// The faults that the nemesis injects.
     pub schedule: Vec<ScheduledFault>,
-    /// From this time on, all random streams are those of another future, which has this number. ([`crate::causality`])
+    /// From this time on, all random streams are those of another future, which has this number. ([`crate::explain::causality`])
     pub future: Option<(Nanos, u64)>,
     /// What clients do; `None`: they draw it themselves.
     pub script: Option<Arc<[ClientAction]>>,

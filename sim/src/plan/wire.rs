@@ -9,7 +9,7 @@ use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
 use quorate_node::status::Status;
 
-use crate::call::Rpc;
+use crate::plan::call::Rpc;
 
 mod requests;
 

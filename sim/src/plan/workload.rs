@@ -10,7 +10,7 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 
 use crate::check::validation::TXN_OPS_MAX;
-use crate::swarm::{self, Mix};
+use crate::plan::swarm::{self, Mix};
 use crate::world::reseed::reseeded;
 
 pub mod background_task;

@@ -14,10 +14,10 @@ use quorate_node::status::Status;
 
 use super::World;
 use super::event::{Event, queue};
-use crate::call::CallError;
 use crate::check::lease::Requester;
 use crate::check::{Verdict, Violation, header, memory, transfer};
-use crate::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
+use crate::env::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
+use crate::plan::call::CallError;
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
 
@@ -347,8 +347,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::plan::swarm::Setup;
     use crate::report::Recording;
-    use crate::swarm::Setup;
 
     #[test]
     fn a_frame_that_cannot_be_decoded_is_a_violation() {

@@ -10,21 +10,21 @@ use quorate_jepsen::history::{Observation, Op, OpId, Response};
 use super::World;
 use super::event::{Event, queue};
 use super::script::{describe_answer, encode_creates};
-use crate::call::{Answer, CallError, Rpc};
 use crate::check::lease::is_reused;
 use crate::check::{Verdict, Violation, validation};
-use crate::member::{CallId, Process, Subscription};
-use crate::script::{ActionKind, ClientAction, TokenChoice};
-use crate::swarm::{Setup, Stream};
+use crate::env::member::{CallId, Process, Subscription};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::wire;
+use crate::plan::workload::background_task::BackgroundTask;
+use crate::plan::workload::client::{Client, ClientRequest, Step, lease_request};
+use crate::plan::workload::credentials::Credentials;
+use crate::plan::workload::watcher::{Notification, WatchClient, Watcher, progress_request};
+use crate::plan::workload::{Generator, Token};
 use crate::time::{Nanos, SECOND, long_tail};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::background_task::BackgroundTask;
-use crate::workload::client::{Client, ClientRequest, Step, lease_request};
-use crate::workload::credentials::Credentials;
-use crate::workload::watcher::{Notification, WatchClient, Watcher, progress_request};
-use crate::workload::{Generator, Token};
 
 pub(super) fn draw(setup: &Setup) -> Vec<Client> {
     let client = |n: usize| {

@@ -9,19 +9,19 @@ use quorate_jepsen::history::{Op, Response};
 use super::World;
 use super::event::{Event, queue};
 use super::script::describe_answer;
-use crate::call::{Answer, CallError};
 use crate::check::{Verdict, Violation};
-use crate::member::{CallId, Subscription};
-use crate::script;
-use crate::swarm::{Setup, Stream};
+use crate::env::member::{CallId, Subscription};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::{Answer, CallError};
+use crate::plan::script;
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::wire;
+use crate::plan::workload::client::{ClientRequest, Pending, lease_request};
+use crate::plan::workload::contender::{Contender, LockEvent, Next, Outcome};
+use crate::plan::workload::observer::Observer;
+use crate::plan::workload::watch_connection::WatchConnection;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::client::{ClientRequest, Pending, lease_request};
-use crate::workload::contender::{Contender, LockEvent, Next, Outcome};
-use crate::workload::observer::Observer;
-use crate::workload::watch_connection::WatchConnection;
 
 /// After healing, and the time that recovery takes, every waiting contender gets its turn within this time. One lease
 /// after the other may have to expire first.
@@ -208,7 +208,7 @@ impl World {
         now: Nanos,
         call: CallId,
         member: usize,
-        encoded: (crate::call::Rpc, Bytes),
+        encoded: (crate::plan::call::Rpc, Bytes),
         timeout: Nanos,
     ) {
         let CallId { client, call: number } = call;

@@ -19,7 +19,7 @@ use super::event::{Event, queue};
 use super::machine::Machine;
 use super::nemesis::CrashKind;
 use crate::check::{Verdict, Violation};
-use crate::member::{Actions, Process};
+use crate::env::member::{Actions, Process};
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 

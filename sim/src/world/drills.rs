@@ -13,14 +13,14 @@ use quorate_core::{Blob, LogIndex, Revision};
 use quorate_jepsen::history::{Op, OpId};
 
 use super::World;
-use crate::call::Answer;
 use crate::check::{Verdict, Violation};
-use crate::member::CallId;
+use crate::env::member::CallId;
+use crate::plan::call::Answer;
+use crate::plan::wire;
+use crate::plan::workload::client::ClientRequest;
+use crate::plan::workload::watcher::{WatchOptions, Watcher};
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::client::ClientRequest;
-use crate::workload::watcher::{WatchOptions, Watcher};
 
 mod calls;
 mod requests;

@@ -6,12 +6,12 @@ use quorate_core::{LeaseId, NodeId};
 use quorate_node::applier;
 
 use super::nemesis::FaultEnd;
-use crate::call::{Answer, Rpc};
 use crate::check::reads::VectorClock;
-use crate::member::{CallId, ResumedCall, Subscription};
-use crate::schedule::Fault;
+use crate::env::member::{CallId, ResumedCall, Subscription};
+use crate::plan::call::{Answer, Rpc};
+use crate::plan::schedule::Fault;
+use crate::plan::workload::Token;
 use crate::time::Nanos;
-use crate::workload::Token;
 
 /// An event, handled at its time.
 pub(super) enum Event {

@@ -7,16 +7,16 @@ use quorate_jepsen::watch::Truth;
 
 use super::event::{Event, queue};
 use super::{ClientLink, World};
-use crate::call::Answer;
 use crate::check::{self, Verdict, Violation};
-use crate::member::Subscription;
-use crate::schedule::Fault;
-use crate::script::RequestKind;
-use crate::swarm::Stream;
+use crate::env::member::Subscription;
+use crate::plan::call::Answer;
+use crate::plan::schedule::Fault;
+use crate::plan::script::RequestKind;
+use crate::plan::swarm::Stream;
+use crate::plan::workload::watch_connection::WatchConnection;
+use crate::plan::workload::watcher::Notification;
 use crate::time::{Nanos, SECOND};
 use crate::trace::Kind;
-use crate::workload::watch_connection::WatchConnection;
-use crate::workload::watcher::Notification;
 
 /// The requests and watches of the program that embeds this simulation.
 #[derive(Debug, Default)]

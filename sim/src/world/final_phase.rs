@@ -12,17 +12,17 @@ use super::leader_rotation::LeaderRotation;
 use super::machine::Machine;
 use super::operators::ProbePreparation;
 use super::script::describe_answer;
-use crate::call::Answer;
 use crate::check::{self, Verdict, Violation};
-use crate::member::CallId;
-use crate::script;
-use crate::swarm::{self, Stream};
+use crate::env::member::CallId;
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::Answer;
+use crate::plan::script;
+use crate::plan::swarm::{self, Stream};
+use crate::plan::wire;
+use crate::plan::workload::client::{ClientRequest, read_all};
+use crate::plan::workload::watcher::WatchClient;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::client::{ClientRequest, read_all};
-use crate::workload::watcher::WatchClient;
 
 /// After healing, everything must work again within this time.
 const RECOVERY_TIME_MAX: Nanos = 30 * SECOND;

@@ -21,13 +21,13 @@ use quorate_node::{boot, wal};
 
 use super::World;
 use super::event::{Event, queue};
-use crate::backend::SimBackends;
 use crate::check::{Verdict, Violation};
-use crate::disk::SimDisk;
-use crate::member::{Actions, CLUSTER, Process, Start, initial_member_id};
-use crate::swarm::Stream;
+use crate::devices::backend::SimBackends;
+use crate::devices::disk::SimDisk;
+use crate::env::member::{Actions, CLUSTER, Process, Start, initial_member_id};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::swarm::Stream;
 use crate::time::{MILLI, Nanos};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
 /// The member with the old data.

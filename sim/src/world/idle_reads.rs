@@ -10,11 +10,11 @@ use super::World;
 use super::event::Event;
 use super::idle_restarts::Step;
 use crate::check::{Verdict, Violation};
-use crate::swarm::{Stream, stream};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::swarm::{Stream, stream};
+use crate::plan::workload::client::read_all;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::workload::client::read_all;
 
 /// Nothing was committed for so long: the cluster is idle.
 const IDLE: Nanos = SECOND;

@@ -11,7 +11,7 @@ use super::World;
 use super::nemesis::CrashKind;
 use super::reseed::reseeded;
 use crate::check::Violation;
-use crate::network::Network;
+use crate::devices::network::Network;
 use crate::time::{MILLI, Nanos};
 
 #[derive(Clone, Copy, Debug)]

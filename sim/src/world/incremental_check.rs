@@ -9,8 +9,8 @@ use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 
 use super::World;
 use crate::check::{self, Verdict, Violation};
+use crate::plan::workload::controller::Controller;
 use crate::time::{Nanos, SECOND};
-use crate::workload::controller::Controller;
 
 /// The history is checked when it has this many events. A run of a minute gets here once or twice.
 const EVENTS_PER_CHECK: usize = 1 << 14;

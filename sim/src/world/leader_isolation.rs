@@ -8,7 +8,7 @@ use super::World;
 use super::event::{Event, queue};
 use super::nemesis::FaultEnd;
 use super::reseed::reseeded;
-use crate::schedule::Fault;
+use crate::plan::schedule::Fault;
 use crate::time::Nanos;
 use crate::trace::Kind;
 

@@ -2,9 +2,9 @@
 //! checkpoint, so leases that nobody renews must expire all the same.
 
 use super::World;
+use crate::plan::workload;
 use crate::time::{Nanos, SECOND};
 use crate::trace::Kind;
-use crate::workload;
 
 /// The longest TTL that clients ask for.
 const TTL_MAX: Nanos = workload::TTL_MAX.0.unsigned_abs() * SECOND;

@@ -17,15 +17,15 @@ use quorate_node::status::Status;
 use super::World;
 use super::event::{Event, queue};
 use super::nemesis::CrashKind;
-use crate::call::{CallError, Rpc};
 use crate::check::restart::is_listed;
 use crate::check::{Verdict, Violation};
-use crate::member::{CallId, Process};
-use crate::swarm::{Stream, stream};
+use crate::env::member::{CallId, Process};
+use crate::plan::call::{CallError, Rpc};
+use crate::plan::swarm::{Stream, stream};
+use crate::plan::wire;
+use crate::plan::workload::Token;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::Token;
 
 /// The connections of clients to one process.
 #[derive(Default)]

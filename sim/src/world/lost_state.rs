@@ -24,7 +24,7 @@ use super::event::{Event, queue};
 use super::machine::Machine;
 use super::nemesis::CrashKind;
 use crate::check::{Verdict, Violation};
-use crate::member::Process;
+use crate::env::member::Process;
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
@@ -177,9 +177,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::plan::schedule::Fault;
+    use crate::plan::swarm::Setup;
     use crate::report::Recording;
-    use crate::schedule::Fault;
-    use crate::swarm::Setup;
 
     /// Three healthy members whose logs begin behind compacted entries.
     fn world() -> World {

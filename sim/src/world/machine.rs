@@ -18,15 +18,15 @@ use super::lost_state::check_single_exclusion;
 use super::nemesis::CrashKind;
 use super::reseed::reseeded;
 use super::transitions::Stage;
-use crate::backend::SimBackends;
 use crate::check::consensus::check_durable;
 use crate::check::{Verdict, Violation, memory};
-use crate::clock::{Clock, WallClock};
-use crate::disk::SimDisk;
-use crate::member::{Process, Start};
-use crate::swarm::Stream;
+use crate::devices::backend::SimBackends;
+use crate::devices::clock::{Clock, WallClock};
+use crate::devices::disk::SimDisk;
+use crate::env::member::{Process, Start};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::swarm::Stream;
 use crate::time::{MICRO, MILLI, Nanos, SECOND, long_tail};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
 /// A machine: everything of a member that survives its process.

@@ -20,16 +20,16 @@ use super::event::{Event, queue};
 use super::machine::Machine;
 use super::nemesis::CrashKind;
 use super::script::describe_answer;
-use crate::call::{Answer, CallError};
 use crate::check::membership::MemberReply;
 use crate::check::{Verdict, Violation};
-use crate::member::{Actions, CallId, Process, initial_member_id, machine_of_url, peer_url};
-use crate::swarm::{Setup, Stream};
+use crate::env::member::{Actions, CallId, Process, initial_member_id, machine_of_url, peer_url};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::{Answer, CallError};
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::wire;
+use crate::plan::workload::members::{Admin, Pending, Task, encode};
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::members::{Admin, Pending, Task, encode};
 use quorate_api::etcdserverpb as pb;
 
 /// How long the process of a removed member runs after it was told. (The server: `FAREWELL`)

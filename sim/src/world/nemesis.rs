@@ -9,13 +9,13 @@ use super::World;
 use super::event::{Event, queue};
 use super::machine::Machine;
 use super::reseed::reseeded;
-use crate::call::CallError;
-use crate::clock::Clock;
-use crate::member::Process;
-use crate::network::{LinkSelector, Quality};
-use crate::schedule::{Fault, Impairment, ScheduledFault};
+use crate::devices::clock::Clock;
+use crate::devices::network::{LinkSelector, Quality};
+use crate::env::member::Process;
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::CallError;
+use crate::plan::schedule::{Fault, Impairment, ScheduledFault};
 use crate::time::{MILLI, Nanos, SECOND, long_tail};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
 /// The end of a fault that lasts.
@@ -518,7 +518,7 @@ impl World {
     pub(super) fn for_each_crossing_link(
         &mut self,
         side: u64,
-        act: impl Fn(&mut crate::network::Network, usize, usize),
+        act: impl Fn(&mut crate::devices::network::Network, usize, usize),
     ) {
         let members = self.machines.len();
         for from in 0..members {
@@ -542,8 +542,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::plan::swarm::Setup;
     use crate::report::Recording;
-    use crate::swarm::Setup;
 
     /// A learner that joined after all faults had ended used to stay slow, and the liveness check did not wait that
     /// long.

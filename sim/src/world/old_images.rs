@@ -18,14 +18,14 @@ use quorate_core::{Incarnation, Instant, LogIndex, Term};
 use super::World;
 use super::machine::Machine;
 use super::nemesis::CrashKind;
-use crate::backend::SimBackends;
 use crate::check::{Verdict, Violation};
-use crate::disk::SimDisk;
-use crate::member::{Process, Start};
-use crate::network::{LinkSelector, Quality};
-use crate::swarm::Stream;
+use crate::devices::backend::SimBackends;
+use crate::devices::disk::SimDisk;
+use crate::devices::network::{LinkSelector, Quality};
+use crate::env::member::{Process, Start};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::swarm::Stream;
 use crate::time::{MILLI, Nanos};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
 /// The start that only the member's name and peer URLs show to be wrong.

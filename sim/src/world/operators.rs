@@ -16,22 +16,22 @@ use quorate_node::status::Status;
 use super::World;
 use super::event::{Event, queue};
 use super::script::describe_answer;
-use crate::call::{Answer, CallError};
 use crate::check::audit::Arrival;
 use crate::check::{Verdict, memory, reload};
-use crate::member::{CallId, WatchDecision};
-use crate::script::TokenChoice;
-use crate::swarm::policies::Policies;
-use crate::swarm::{Setup, Stream};
+use crate::env::member::{CallId, WatchDecision};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::{Answer, CallError};
+use crate::plan::script::TokenChoice;
+use crate::plan::swarm::policies::Policies;
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed};
+use crate::plan::workload::client::{ClientRequest, lease_request};
+use crate::plan::workload::credentials::{Credentials, ROOT, ROOT_PASSWORD};
+use crate::plan::workload::operator::{Operator, Task, everything};
 use crate::time::{Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::Token;
-use crate::workload::background_task::{BackgroundTask, alarmed, listed};
-use crate::workload::client::{ClientRequest, lease_request};
-use crate::workload::credentials::{Credentials, ROOT, ROOT_PASSWORD};
-use crate::workload::operator::{Operator, Task, everything};
 
 /// How many entries a member applies from one check of all its rows to the next, on average.
 const ROWS_CHECKED_EVERY: u64 = 199;
@@ -370,7 +370,7 @@ impl World {
     }
 }
 
-pub(super) fn encode(request: &ClientRequest) -> (crate::call::Rpc, Bytes) {
+pub(super) fn encode(request: &ClientRequest) -> (crate::plan::call::Rpc, Bytes) {
     match request {
         ClientRequest::Op(_, op) => wire::encode(op),
         other => lease_request(other).expect("not an operation"),

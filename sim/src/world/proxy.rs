@@ -23,11 +23,11 @@ use super::reseed::reseeded;
 use super::{ClientLink, World};
 use crate::check::proxy::{CacheChecker, StreamChecker};
 use crate::check::{Verdict, Violation};
-use crate::member::Subscription;
-use crate::swarm::Stream;
-use crate::swarm::proxy::ProxySetup;
+use crate::env::member::Subscription;
+use crate::env::timeline::TimelineEvent;
+use crate::plan::swarm::Stream;
+use crate::plan::swarm::proxy::ProxySetup;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
 
 /// The number of links from the proxy to the members. Streams on different links overtake each other.

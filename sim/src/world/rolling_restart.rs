@@ -8,9 +8,9 @@ use quorate_node::lifecycle::{Admission, Gate};
 use quorate_node::status::{Code, Status};
 
 use super::World;
-use crate::call::Rpc;
 use crate::check::{Verdict, Violation};
-use crate::swarm::{Stream, stream};
+use crate::plan::call::Rpc;
+use crate::plan::swarm::{Stream, stream};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The restart is skipped or ended if the members do not keep up with the clients for this long.

@@ -9,16 +9,16 @@ use quorate_jepsen::history::Op;
 
 use super::World;
 use super::event::{Event, queue};
-use crate::call::{Answer, CallError, Rpc};
-use crate::member::CallId;
-use crate::schedule::{Fault, ScheduledFault};
-use crate::script::{self, ActionKind, ClientAction, RequestKind, TokenChoice};
+use crate::env::member::CallId;
+use crate::env::timeline::{TimedEvent, TimelineEvent};
+use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::script::{self, ActionKind, ClientAction, RequestKind, TokenChoice};
+use crate::plan::wire;
+use crate::plan::workload::client::ClientRequest;
+use crate::plan::workload::operator::Task;
+use crate::plan::workload::watcher::Watcher;
 use crate::time::{MICRO, MILLI, Nanos};
-use crate::timeline::{TimedEvent, TimelineEvent};
-use crate::wire;
-use crate::workload::client::ClientRequest;
-use crate::workload::operator::Task;
-use crate::workload::watcher::Watcher;
 
 /// Stands for the ID of a lease whose grant was never answered. Members do not choose such IDs here.
 const UNANSWERED_LEASE: i64 = 1 << 61;

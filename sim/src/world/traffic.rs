@@ -11,16 +11,16 @@ use super::World;
 use super::event::{Event, queue};
 use super::former_member::FormerMember;
 use super::frames::{Summary, describe};
-use crate::call::{CallError, Rpc};
 use crate::check::Verdict;
 use crate::check::lease::Requester;
-use crate::member::{CallId, CallProgress, ResumedCall};
-use crate::network::Lane;
+use crate::devices::network::Lane;
+use crate::env::member::{CallId, CallProgress, ResumedCall};
+use crate::env::timeline::TimelineEvent;
+use crate::plan::call::{CallError, Rpc};
+use crate::plan::wire;
+use crate::plan::workload::Token;
 use crate::time::{MILLI, Nanos, long_tail};
-use crate::timeline::TimelineEvent;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::Token;
 
 impl World {
     pub(super) fn deliver(

@@ -10,7 +10,7 @@ use super::World;
 use super::event::{Event, queue};
 use super::reseed::reseeded;
 use crate::check::Verdict;
-use crate::schedule::Fault;
+use crate::plan::schedule::Fault;
 use crate::time::{MICRO, MILLI, Nanos};
 
 /// What changes in a transition: a member's recovery state, and the index of its configuration.

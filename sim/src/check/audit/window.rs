@@ -13,11 +13,11 @@ use quorate_node::status::Status;
 
 use super::super::reference::Reference;
 use super::{Arrival, Call};
-use crate::member::hash_password;
-use crate::wire;
-use crate::workload::Token;
-use crate::workload::background_task::{BackgroundTask, alarmed, listed, wire_permission};
-use crate::workload::client::ClientRequest;
+use crate::env::member::hash_password;
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed, wire_permission};
+use crate::plan::workload::client::ClientRequest;
 
 /// The states by which a call may be answered.
 pub(super) struct Window<'a> {

@@ -26,8 +26,8 @@ use quorate_jepsen::model::Kv;
 
 use super::{Leases, Lifetime, is_reused, nanos};
 use crate::check::Violation;
-use crate::clock::DRIFT_PPM_MAX;
-use crate::member::CallId;
+use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::env::member::CallId;
 use crate::time::{MICRO, Nanos, SECOND};
 
 /// How much longer a lease may live if its revocation was refused. (`core/src/replica/lease_expiry.rs`)

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 
 use super::violation;
-use crate::call::Rpc;
 use crate::check::Verdict;
+use crate::plan::call::Rpc;
+use crate::plan::wire;
+use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
-use crate::wire;
-use crate::workload::Token;
 
 /// The manual promises that a cached reply is not older than this.
 const AGE_MAX: Nanos = 10 * SECOND;

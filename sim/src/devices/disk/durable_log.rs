@@ -132,7 +132,7 @@ mod tests {
     use quorate_node::wal::{Options, Wal};
 
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::devices::disk::SimDisk;
 
     fn entry(index: u64, term: u64) -> Record {
         Record::Entry(Entry { term: Term(term), index: LogIndex(index), payload: Payload::Empty })

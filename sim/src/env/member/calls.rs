@@ -10,9 +10,9 @@ use quorate_node::service::call::{self, Event, Step};
 use quorate_node::status::Status;
 
 use super::{Actions, CallId, Process};
-use crate::call::{AnyCall, Rpc, decode_call};
+use crate::plan::call::{AnyCall, Rpc, decode_call};
+use crate::plan::workload::Token;
 use crate::trace::Digest;
-use crate::workload::Token;
 
 /// A call under way.
 pub(super) struct ActiveCall {

@@ -19,8 +19,8 @@ use quorate_node::service::{Access, watch};
 use quorate_node::status::Status;
 
 use super::{Actions, Process, Subscription};
-use crate::wire;
-use crate::workload::Token;
+use crate::plan::wire;
+use crate::plan::workload::Token;
 
 /// The requests of one stream that are not answered yet.
 #[derive(Debug, Default)]

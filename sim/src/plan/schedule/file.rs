@@ -6,9 +6,9 @@ use std::mem::discriminant;
 use std::str::FromStr;
 
 use super::{Fault, Impairment, ScheduledFault, Setting};
-use crate::disk::DiskOperation;
-use crate::network::LinkSelector;
-use crate::script::{self, ActionKind, ClientAction};
+use crate::devices::disk::DiskOperation;
+use crate::devices::network::LinkSelector;
+use crate::plan::script::{self, ActionKind, ClientAction};
 use crate::time::{MICRO, Nanos, SECOND};
 
 /// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
@@ -435,7 +435,7 @@ impl FromStr for ScheduledFault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::Setup;
+    use crate::plan::swarm::Setup;
 
     #[test]
     fn a_schedule_survives_being_printed_and_parsed() {

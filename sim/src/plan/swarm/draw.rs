@@ -5,8 +5,8 @@ use quorate_node::applier::Slices;
 
 use super::policies::Policies;
 use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, stream};
-use crate::clock::DRIFT_PPM_MAX;
-use crate::network::{LinkSelector, Quality};
+use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::network::{LinkSelector, Quality};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Draws one of the choices, each with a probability in proportion to its weight.

@@ -11,9 +11,9 @@ use quorate_core::rng::Rng;
 
 use super::draw::{self, pick, ppm};
 use super::{Setup, Stream, stream};
-use crate::disk::DiskOperation;
-use crate::network::LinkSelector;
-use crate::schedule::{Fault, Impairment, ScheduledFault};
+use crate::devices::disk::DiskOperation;
+use crate::devices::network::LinkSelector;
+use crate::plan::schedule::{Fault, Impairment, ScheduledFault};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Draws the faults of every class that is on. Each class has its own stream, so that one class more or less does not

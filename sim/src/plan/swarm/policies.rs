@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::replica::AutoCompaction;
 
 use super::{pick, stream};
-use crate::swarm::Stream;
+use crate::plan::swarm::Stream;
 
 /// Settings of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Policies {
         self.auth || self.quota_bytes.is_some()
     }
 
-    /// Whether the cluster has an operator ([`crate::workload::operator`]).
+    /// Whether the cluster has an operator ([`crate::plan::workload::operator`]).
     #[must_use]
     pub fn has_operator(&self) -> bool {
         self.auth || self.quota_bytes.is_some() || self.auto_compaction.is_some() || self.lease_bursts

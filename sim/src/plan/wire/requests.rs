@@ -8,8 +8,8 @@ use quorate_core::{Blob, NodeId, Revision};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
 
-use crate::call::Rpc;
-use crate::workload::background_task::BackgroundTask;
+use crate::plan::call::Rpc;
+use crate::plan::workload::background_task::BackgroundTask;
 
 /// The operation that [`super::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
@@ -117,10 +117,10 @@ mod tests {
     use quorate_core::{LeaseId, Ttl};
 
     use super::*;
-    use crate::swarm::policies::Policies;
-    use crate::swarm::{Setup, Stream, stream};
-    use crate::workload::operator::{Operator, Task};
-    use crate::workload::{Generator, Known};
+    use crate::plan::swarm::policies::Policies;
+    use crate::plan::swarm::{Setup, Stream, stream};
+    use crate::plan::workload::operator::{Operator, Task};
+    use crate::plan::workload::{Generator, Known};
 
     #[test]
     fn every_operation_survives_being_encoded_and_decoded() {

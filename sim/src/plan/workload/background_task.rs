@@ -8,8 +8,8 @@ use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LeaseId, NodeId, Revision};
 
-use crate::call::Rpc;
-use crate::wire;
+use crate::plan::call::Rpc;
+use crate::plan::wire;
 
 /// A request that is not about keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use quorate_api::mvccpb;
 use quorate_core::request::KeyValue;
 use quorate_core::{Blob, Revision};
 
-use crate::wire;
+use crate::plan::wire;
 
 /// A step that changed a cache. Steps are kept until they are checked.
 #[derive(Clone, Debug, PartialEq, Eq)]

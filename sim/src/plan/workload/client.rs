@@ -10,8 +10,8 @@ use quorate_jepsen::history::{Op, OpId};
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
-use crate::call::Rpc;
 use crate::check::lease::is_reused;
+use crate::plan::call::Rpc;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A request of a client.

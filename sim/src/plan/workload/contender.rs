@@ -19,7 +19,7 @@ use quorate_jepsen::history::{Op, Response};
 use super::client::Pending;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
-use crate::swarm::Contest;
+use crate::plan::swarm::Contest;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::reseed::reseeded;
 

@@ -21,7 +21,7 @@ use super::contender::Outcome;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
 use crate::check::cache::Counters;
-use crate::swarm::ControlPlane;
+use crate::plan::swarm::ControlPlane;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::reseed::reseeded;
 

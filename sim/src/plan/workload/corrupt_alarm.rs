@@ -4,7 +4,7 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::background_task::BackgroundTask;
-use crate::swarm::{Setup, Stream};
+use crate::plan::swarm::{Setup, Stream};
 use crate::time::{Nanos, SECOND};
 use crate::world::reseed::reseeded;
 

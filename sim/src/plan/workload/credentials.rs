@@ -9,8 +9,8 @@ use quorate_core::rng::Rng;
 
 use super::Token;
 use super::background_task::BackgroundTask;
-use crate::call::CallError;
-use crate::wire;
+use crate::plan::call::CallError;
+use crate::plan::wire;
 use crate::world::reseed::reseeded;
 
 /// The users of ordinary clients.

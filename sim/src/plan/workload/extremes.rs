@@ -8,8 +8,8 @@ use quorate_core::{Blob, Ttl};
 use quorate_jepsen::history::Op;
 
 use crate::check::validation::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
-use crate::swarm::{Setup, Stream, pick};
-use crate::wire;
+use crate::plan::swarm::{Setup, Stream, pick};
+use crate::plan::wire;
 use crate::world::reseed::reseeded;
 
 /// Long keys, each as a filler byte and a length. The key of a row holds 65,520 bytes of a client's key, in which a zero

@@ -8,8 +8,8 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::caller::Caller;
-use crate::call::Rpc;
-use crate::member::peer_url;
+use crate::env::member::peer_url;
+use crate::plan::call::Rpc;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::reseed::reseeded;
 
@@ -103,7 +103,8 @@ impl Admin {
             68..78 => {
                 let at = self.below(members);
                 let member = &self.known[at];
-                let machine = member.peer_ur_ls.first().and_then(|url| crate::member::machine_of_url(url)).unwrap_or(0);
+                let machine =
+                    member.peer_ur_ls.first().and_then(|url| crate::env::member::machine_of_url(url)).unwrap_or(0);
                 // Now and then the URL of another member.
                 let machine = if self.rng.chance(1, 8) { self.below(members) } else { machine };
                 let id = NodeId(self.known[at].id);

@@ -12,8 +12,8 @@ use super::caller::Caller;
 use super::contender::{Next, queue};
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
+use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::wire;
 use crate::world::reseed::reseeded;
 
 /// A key in the queue of an election, as an observer knows it.

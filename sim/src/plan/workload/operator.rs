@@ -12,8 +12,8 @@ use quorate_jepsen::history::Op;
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::credentials::{Credentials, PASSWORDS, ROOT, ROOT_PASSWORD, USERS};
-use crate::call::CallError;
-use crate::swarm::policies::Policies;
+use crate::plan::call::CallError;
+use crate::plan::swarm::policies::Policies;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::reseed::reseeded;
 

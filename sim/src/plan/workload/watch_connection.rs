@@ -6,8 +6,8 @@ use quorate_core::Revision;
 use quorate_core::request::KeyRange;
 
 use super::watcher::{Notification, WatchOptions, Watcher};
+use crate::plan::wire;
 use crate::time::Nanos;
-use crate::wire;
 
 /// A watch over all its connections.
 #[derive(Clone, Debug)]

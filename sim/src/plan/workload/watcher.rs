@@ -13,8 +13,8 @@ use quorate_core::{Blob, Revision};
 use super::Generator;
 use super::watch_ids::{Outcome, WatchIds};
 use crate::check::watch::WatchChecker;
+use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::wire;
 
 /// The options of a watcher, for all its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,12 +13,12 @@ use quorate_node::service::DOWNGRADE_VERSION;
 use quorate_node::status::{Code, Status};
 
 use super::{KEY, put};
-use crate::call::Rpc;
-use crate::script::RequestKind;
-use crate::workload::background_task::BackgroundTask;
-use crate::workload::credentials::{PASSWORDS, ROOT, ROOT_PASSWORD};
-use crate::workload::operator::Task;
-use crate::workload::{TTL_MAX, members};
+use crate::plan::call::Rpc;
+use crate::plan::script::RequestKind;
+use crate::plan::workload::background_task::BackgroundTask;
+use crate::plan::workload::credentials::{PASSWORDS, ROOT, ROOT_PASSWORD};
+use crate::plan::workload::operator::Task;
+use crate::plan::workload::{TTL_MAX, members};
 
 /// No client and no member chooses this ID.
 const LEASE: LeaseId = LeaseId(1 << 60);

@@ -9,9 +9,9 @@ use quorate_core::LogIndex;
 
 use super::{Next, SHORT_LOG_ENTRIES};
 use crate::check::Violation;
-use crate::swarm::{Stream, stream};
+use crate::plan::swarm::{Stream, stream};
+use crate::plan::workload::caller::pick;
 use crate::time::Nanos;
-use crate::workload::caller::pick;
 use crate::world::World;
 
 /// The follower is cut off for at least this many steps, so that the writes add a few dozen small chunks to the state.

@@ -7,12 +7,12 @@ use quorate_core::Instant;
 use quorate_node::proxy::cache::{Change, Lookup, Read, revision_of_reply};
 
 use super::Proxy;
-use crate::call::{Answer, CallError, Rpc};
 use crate::check::{Verdict, Violation};
-use crate::member::CallId;
+use crate::env::member::CallId;
+use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::wire;
+use crate::plan::workload::Token;
 use crate::time::Nanos;
-use crate::wire;
-use crate::workload::Token;
 use crate::world::World;
 use crate::world::event::{Event, queue};
 

@@ -12,12 +12,12 @@ use quorate_node::status::{Code, Status};
 
 use super::{LINKS, Proxy};
 use crate::check::{Verdict, Violation};
-use crate::member::Subscription;
+use crate::env::member::Subscription;
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::watcher::progress_request;
 use crate::time::Nanos;
 use crate::trace::Kind;
-use crate::wire;
-use crate::workload::Token;
-use crate::workload::watcher::progress_request;
 use crate::world::World;
 use crate::world::event::{Event, queue};
 

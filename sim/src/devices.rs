@@ -1,0 +1,8 @@
+//! Simulated hardware and storage: clocks, the network, the disk of the log and the backend of the applied state.
+//!
+//! Each device can fail in the ways that a real one does. Devices do not depend on the rest of the simulator.
+
+pub mod backend;
+pub mod clock;
+pub mod disk;
+pub mod network;

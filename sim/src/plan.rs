@@ -1,0 +1,11 @@
+//! The inputs of a run: the cluster's settings, the schedule of faults, and the requests that clients send.
+//!
+//! [`swarm::Setup`] draws a plan from a seed, and a schedule file can override parts of it. Nothing in this directory
+//! schedules events or looks at a running member.
+
+pub mod call;
+pub mod schedule;
+pub mod script;
+pub mod swarm;
+pub mod wire;
+pub mod workload;
