@@ -36,9 +36,9 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 use quorate_node::status::Status;
 
-use crate::check::Violation;
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::Quality;
+use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::RequestKind;

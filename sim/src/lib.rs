@@ -22,14 +22,14 @@ compile_error!(
      environment (or another `build.rustflags`) replaces that setting: unset it"
 );
 
-#[cfg(not(feature = "mutants"))]
-pub mod check;
 pub mod cluster;
 mod devices;
 mod env;
 mod explain;
 #[cfg(feature = "mutants")]
 pub mod mutants;
+#[cfg(not(feature = "mutants"))]
+mod oracles;
 mod plan;
 pub mod report;
 pub mod run;
@@ -42,6 +42,11 @@ pub mod world;
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
+
+/// The released path of the oracles.
+pub mod check {
+    pub use crate::oracles::*;
+}
 
 pub use cluster::Cluster;
 pub use devices::{backend, clock, disk, network};

@@ -2,46 +2,46 @@
 //!
 //! The world calls their methods whenever something happens. `observe_*` records a fact, `check_*` also compares it
 //! with the promises and returns a [`Violation`] if one is broken. What only the world can see is checked there.
-//! Mutants in each oracle show that it does not miss violations: `check/blindness.rs`, `tests/blindness.rs`.
+//! Mutants in each oracle show that it does not miss violations: `oracles/blindness.rs`, `tests/blindness.rs`.
 //!
 //! | oracle | promise | checked in |
 //! |---|---|---|
-//! | `leader` | a term has at most one leader | `check/consensus.rs` |
-//! | `votes` | a leader has the votes of a quorum in its own term | `check/votes.rs` |
-//! | `terms` | members that talk to each other agree on the term | `check/terms.rs` |
-//! | `committed` | the committed entry at an index is the same for all members, for ever | `check/consensus.rs` |
-//! | `completeness` | a leader's log has all entries that were committed in earlier terms | `check/consensus.rs` |
-//! | `durable` | the disk has what a member takes for durable | `check/consensus.rs` |
-//! | `matched` | a follower durably has the entries up to the leader's match index | `check/consensus.rs` |
-//! | `replication` | a leader credits a follower only with what that has acknowledged in its term, and sends it what it lacks | `check/replication.rs` |
-//! | `quorum` | a majority of the voters durably has what a leader commits | `check/membership.rs` |
-//! | `apply` | a member applies each entry once and in order | `check/consensus.rs` |
-//! | `state` | after an index all members have the same state; no member is called diverged that is not | `check/consensus.rs`, `world/divergence.rs` |
-//! | `leadership` | a leader that hears no quorum steps down | `check/leadership.rs` |
-//! | `transfer` | the answer to a request to transfer leadership is true | `check/transfer.rs` |
-//! | `reads` | a linearizable read is confirmed only by what a majority sent after it came | `check/reads.rs` |
-//! | `membership` | records and configurations follow from the log; removed members have no influence | `check/membership.rs`, `world/membership.rs` |
-//! | `level` | the feature level only rises, and only to what all members support | `check/level.rs`, `world/machine.rs` |
-//! | `reference` | results, revisions, alarms and users are those that follow from the log | `check/reference.rs` |
-//! | `rows` | a member stores the rows that its state needs, and no others | `check/reference/rows.rs` |
-//! | `reload` | a member's rows load as the state that it has | `check/reload.rs` |
-//! | `compaction` | automatic compaction keeps the configured history, and never lowers the compacted revision | `check/reference.rs` |
+//! | `leader` | a term has at most one leader | `oracles/consensus.rs` |
+//! | `votes` | a leader has the votes of a quorum in its own term | `oracles/votes.rs` |
+//! | `terms` | members that talk to each other agree on the term | `oracles/terms.rs` |
+//! | `committed` | the committed entry at an index is the same for all members, for ever | `oracles/consensus.rs` |
+//! | `completeness` | a leader's log has all entries that were committed in earlier terms | `oracles/consensus.rs` |
+//! | `durable` | the disk has what a member takes for durable | `oracles/consensus.rs` |
+//! | `matched` | a follower durably has the entries up to the leader's match index | `oracles/consensus.rs` |
+//! | `replication` | a leader credits a follower only with what that has acknowledged in its term, and sends it what it lacks | `oracles/replication.rs` |
+//! | `quorum` | a majority of the voters durably has what a leader commits | `oracles/membership.rs` |
+//! | `apply` | a member applies each entry once and in order | `oracles/consensus.rs` |
+//! | `state` | after an index all members have the same state; no member is called diverged that is not | `oracles/consensus.rs`, `world/divergence.rs` |
+//! | `leadership` | a leader that hears no quorum steps down | `oracles/leadership.rs` |
+//! | `transfer` | the answer to a request to transfer leadership is true | `oracles/transfer.rs` |
+//! | `reads` | a linearizable read is confirmed only by what a majority sent after it came | `oracles/reads.rs` |
+//! | `membership` | records and configurations follow from the log; removed members have no influence | `oracles/membership.rs`, `world/membership.rs` |
+//! | `level` | the feature level only rises, and only to what all members support | `oracles/level.rs`, `world/machine.rs` |
+//! | `reference` | results, revisions, alarms and users are those that follow from the log | `oracles/reference.rs` |
+//! | `rows` | a member stores the rows that its state needs, and no others | `oracles/reference/rows.rs` |
+//! | `reload` | a member's rows load as the state that it has | `oracles/reload.rs` |
+//! | `compaction` | automatic compaction keeps the configured history, and never lowers the compacted revision | `oracles/reference.rs` |
 //! | `history` | responses are strictly serializable; all members create the same revisions, each once | `world/actions.rs`, `world/incremental_check.rs` |
-//! | `validation` | invalid requests are refused, and only those are refused as invalid | `check/validation.rs` |
-//! | `header` | an answer names the cluster, its member and the term | `check/header.rs` |
-//! | `audit` | requests are authorized by users and roles and limited by quota and alarms; hashes agree | `check/audit.rs` |
-//! | `space` | the NOSPACE alarm is raised only if there is no space | `check/space.rs` |
-//! | `lease` | a lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked | `check/lease.rs`, `check/lease/time_to_live.rs`, `check/reference.rs`, `check/reference/lifetimes.rs` |
-//! | `watch` | watchers get the events that happened: see [`watch`] for the nine promises | `check/watch.rs`, `world/clients.rs`, `world/contenders.rs`, `world/controllers.rs`, `world/external_clients.rs` |
+//! | `validation` | invalid requests are refused, and only those are refused as invalid | `oracles/validation.rs` |
+//! | `header` | an answer names the cluster, its member and the term | `oracles/header.rs` |
+//! | `audit` | requests are authorized by users and roles and limited by quota and alarms; hashes agree | `oracles/audit.rs` |
+//! | `space` | the NOSPACE alarm is raised only if there is no space | `oracles/space.rs` |
+//! | `lease` | a lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked | `oracles/lease.rs`, `oracles/lease/time_to_live.rs`, `oracles/reference.rs`, `oracles/reference/lifetimes.rs` |
+//! | `watch` | watchers get the events that happened: see [`watch`] for the nine promises | `oracles/watch.rs`, `world/clients.rs`, `world/contenders.rs`, `world/controllers.rs`, `world/external_clients.rs` |
 //! | `progress` | watchers that request it get progress notifications while nothing changes | `world/controllers.rs`, `world/final_phase.rs`, `world/external_clients.rs` |
-//! | `lock` | a lock has one holder, and an election one leader; all waiters get their turn | `check/lock.rs`, `world/contenders.rs` |
-//! | `cache` | the cache of a controller equals the store, and keeps up with it | `check/cache.rs`, `world/controllers.rs` |
-//! | `proxy` | a gRPC proxy answers its clients' watch requests in order, keeps their streams open, and caches only what it may | `check/proxy.rs` |
+//! | `lock` | a lock has one holder, and an election one leader; all waiters get their turn | `oracles/lock.rs`, `world/contenders.rs` |
+//! | `cache` | the cache of a controller equals the store, and keeps up with it | `oracles/cache.rs`, `world/controllers.rs` |
+//! | `proxy` | a gRPC proxy answers its clients' watch requests in order, keeps their streams open, and caches only what it may | `oracles/proxy.rs` |
 //! | `exclusion` | a diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that lost its state does not serve, and leads only if no other can | `world/lost_state.rs`, `world/divergence.rs` |
 //! | `recovery` | a member restarts, tells a damaged log from an intact one, keeps its log as long as its votes count, and stays out if that is of a former cluster | `world/actions.rs`, `world/former_member.rs`, `world/lost_state.rs`, `world/machine.rs`, `world/old_images.rs` |
-//! | `served` | a member never serves an older state than it has served before, across restarts and lost disks | `check/restart.rs` |
-//! | `published` | a member reports ready only once its name and client URLs are published | `check/restart.rs` |
-//! | `session` | a member accepts the token of every login that was sent after its start | `check/restart.rs` |
+//! | `served` | a member never serves an older state than it has served before, across restarts and lost disks | `oracles/restart.rs` |
+//! | `published` | a member reports ready only once its name and client URLs are published | `oracles/restart.rs` |
+//! | `session` | a member accepts the token of every login that was sent after its start | `oracles/restart.rs` |
 //! | `stop` | a stopping member hands its leadership over first, and finishes the calls that it has accepted | `world/lifecycle.rs` |
 //! | `rolling` | a rolling restart of a healthy cluster fails no call, and no member reports a missing leader | `world/rolling_restart.rs` |
 //! | `backend` | a member can store its applied state, and keeps the one that its durable log continues | `world/machine.rs` |
@@ -49,8 +49,8 @@
 //! | `liveness` | a healed majority makes progress, whatever is wrong with the others; after all are healed, everything works; both in bounded time | `world/final_phase.rs` |
 //! | `availability` | on a healed cluster every kind of call succeeds and has its effect, while a client writes | `world/drills/calls.rs` |
 //! | `load` | a follower that needs a snapshot, and a watcher that is behind, catch up while a client writes | `world/drills.rs`, `world/drills/snapshot.rs` |
-//! | `starvation` | a leader that serves later requests leaves no earlier one to time out | `check/starvation.rs` |
-//! | `memory` | a member keeps neither requests that have timed out nor old versions of its rows | `check/memory.rs` |
+//! | `starvation` | a leader that serves later requests leaves no earlier one to time out | `oracles/starvation.rs` |
+//! | `memory` | a member keeps neither requests that have timed out nor old versions of its rows | `oracles/memory.rs` |
 //! | `idle` | while nobody writes, a member that follows the leader answers a read within an election timeout, also after a restart | `world/idle_reads.rs` |
 //! | `livelock` | no part of the cluster is busy without end | `world.rs` |
 //! | `assertion` | no assertion fails, nor one of the thorough ones that a server leaves out (`check_deep`) | `run.rs` |
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_table_lists_all_oracles_and_where_they_are_checked() {
-        let rows = include_str!("check.rs").lines().filter_map(|line| line.strip_prefix("//! | `"));
+        let rows = include_str!("oracles.rs").lines().filter_map(|line| line.strip_prefix("//! | `"));
         let table: Named = rows
             .map(|row| {
                 let (name, files) = (row.split('`').next().unwrap(), row.rsplit(" | ").next().unwrap());

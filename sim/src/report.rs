@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::check::{Violation, audit, cache, lock, proxy};
 use crate::env::timeline::Timeline;
+use crate::oracles::{Violation, audit, cache, lock, proxy};
 use crate::plan::schedule::ScheduledFault;
 use crate::plan::script::ClientAction;
 use crate::time::SECOND;

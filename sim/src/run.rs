@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Once};
 
-use crate::check::Violation;
+use crate::oracles::Violation;
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
 use crate::world::World;

@@ -30,9 +30,9 @@ use quorate_node::status::Status;
 use quorate_node::wal;
 use quorate_node::wire::{Limits, Responder};
 
-use crate::check::transfer::TransferAnswer;
 use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
+use crate::oracles::transfer::TransferAnswer;
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
 use crate::plan::workload::Token;

@@ -13,7 +13,7 @@ use quorate_core::Revision;
 use quorate_core::request::RangeRequest;
 use quorate_jepsen::history::Op;
 
-use crate::check::Violation;
+use crate::oracles::Violation;
 use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction};

@@ -14,16 +14,19 @@ const MUTANT: &str = "QUORATE_BLINDNESS";
 
 /// The modules whose tests must notice a mutant.
 const NOTICED_BY: [(&str, &[Mutant]); 8] = [
-    ("check::cache::", &[Mutant::AcceptMissedCacheUpdates, Mutant::IgnoreListedObjects]),
-    ("check::consensus::", &[Mutant::AcceptChangedEntries, Mutant::AcceptDivergedStates, Mutant::AcceptSkippedEntries]),
-    ("check::lease::", &[Mutant::AcceptEarlyExpiry, Mutant::AcceptAnyRemainingTtl, Mutant::AcceptAnyLeaseKeys]),
-    ("check::level::", &[Mutant::AcceptUnsupportedLevel]),
-    ("check::lock::", &[Mutant::AcceptUnfencedWrites, Mutant::AcceptLockOutOfOrder]),
+    ("oracles::cache::", &[Mutant::AcceptMissedCacheUpdates, Mutant::IgnoreListedObjects]),
     (
-        "check::membership::",
+        "oracles::consensus::",
+        &[Mutant::AcceptChangedEntries, Mutant::AcceptDivergedStates, Mutant::AcceptSkippedEntries],
+    ),
+    ("oracles::lease::", &[Mutant::AcceptEarlyExpiry, Mutant::AcceptAnyRemainingTtl, Mutant::AcceptAnyLeaseKeys]),
+    ("oracles::level::", &[Mutant::AcceptUnsupportedLevel]),
+    ("oracles::lock::", &[Mutant::AcceptUnfencedWrites, Mutant::AcceptLockOutOfOrder]),
+    (
+        "oracles::membership::",
         &[Mutant::AcceptWrongMembers, Mutant::AcceptLearnerCampaign, Mutant::AcceptDirectVoterChange],
     ),
-    ("check::watch::", &[Mutant::IgnoreWatchEvents, Mutant::AcceptUnfinishedWatch]),
+    ("oracles::watch::", &[Mutant::IgnoreWatchEvents, Mutant::AcceptUnfinishedWatch]),
     ("world::actions::", &[Mutant::AcceptMalformedFrames]),
 ];
 

@@ -91,7 +91,7 @@ impl Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::leader_of;
+    use crate::oracles::fixtures::leader_of;
 
     #[test]
     fn a_leader_must_step_down_without_a_quorum_of_each_set_of_voters() {

@@ -39,7 +39,7 @@ impl Votes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::leader_of;
+    use crate::oracles::fixtures::leader_of;
 
     /// Whether member 1 may lead term 2 among these voters, after these votes: by whom, for whom, in which term.
     fn is_elected(voters: &[u64], outgoing: &[u64], sent: &[(u64, u64, u64)]) -> bool {

@@ -9,7 +9,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 
-use crate::check::validation::TXN_OPS_MAX;
+use crate::oracles::validation::TXN_OPS_MAX;
 use crate::plan::swarm::{self, Mix};
 use crate::world::reseed::reseeded;
 

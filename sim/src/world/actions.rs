@@ -14,9 +14,9 @@ use quorate_node::status::Status;
 
 use super::World;
 use super::event::{Event, queue};
-use crate::check::lease::Requester;
-use crate::check::{Verdict, Violation, header, memory, transfer};
 use crate::env::member::{Actions, CallId, Committed, Process, ResumedCall, Subscription};
+use crate::oracles::lease::Requester;
+use crate::oracles::{Verdict, Violation, header, memory, transfer};
 use crate::plan::call::CallError;
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;

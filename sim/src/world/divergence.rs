@@ -18,8 +18,8 @@ use super::World;
 use super::event::{Event, queue};
 use super::machine::Machine;
 use super::nemesis::CrashKind;
-use crate::check::{Verdict, Violation};
 use crate::env::member::{Actions, Process};
+use crate::oracles::{Verdict, Violation};
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 

@@ -13,8 +13,8 @@ use quorate_core::{Blob, LogIndex, Revision};
 use quorate_jepsen::history::{Op, OpId};
 
 use super::World;
-use crate::check::{Verdict, Violation};
 use crate::env::member::CallId;
+use crate::oracles::{Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::wire;
 use crate::plan::workload::client::ClientRequest;

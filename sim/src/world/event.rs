@@ -6,8 +6,8 @@ use quorate_core::{LeaseId, NodeId};
 use quorate_node::applier;
 
 use super::nemesis::FaultEnd;
-use crate::check::reads::VectorClock;
 use crate::env::member::{CallId, ResumedCall, Subscription};
+use crate::oracles::reads::VectorClock;
 use crate::plan::call::{Answer, Rpc};
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;

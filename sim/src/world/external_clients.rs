@@ -7,8 +7,8 @@ use quorate_jepsen::watch::Truth;
 
 use super::event::{Event, queue};
 use super::{ClientLink, World};
-use crate::check::{self, Verdict, Violation};
 use crate::env::member::Subscription;
+use crate::oracles::{self as check, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::schedule::Fault;
 use crate::plan::script::RequestKind;

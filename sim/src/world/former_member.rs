@@ -21,11 +21,11 @@ use quorate_node::{boot, wal};
 
 use super::World;
 use super::event::{Event, queue};
-use crate::check::{Verdict, Violation};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::env::member::{Actions, CLUSTER, Process, Start, initial_member_id};
 use crate::env::timeline::TimelineEvent;
+use crate::oracles::{Verdict, Violation};
 use crate::plan::swarm::Stream;
 use crate::time::{MILLI, Nanos};
 use crate::trace::Kind;

@@ -10,8 +10,8 @@ use quorate_core::rng::Rng;
 use super::World;
 use super::nemesis::CrashKind;
 use super::reseed::reseeded;
-use crate::check::Violation;
 use crate::devices::network::Network;
+use crate::oracles::Violation;
 use crate::time::{MILLI, Nanos};
 
 #[derive(Clone, Copy, Debug)]

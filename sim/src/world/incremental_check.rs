@@ -8,7 +8,7 @@ use quorate_jepsen::watch::Truth;
 use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 
 use super::World;
-use crate::check::{self, Verdict, Violation};
+use crate::oracles::{self as check, Verdict, Violation};
 use crate::plan::workload::controller::Controller;
 use crate::time::{Nanos, SECOND};
 

@@ -23,8 +23,8 @@ use super::World;
 use super::event::{Event, queue};
 use super::machine::Machine;
 use super::nemesis::CrashKind;
-use crate::check::{Verdict, Violation};
 use crate::env::member::Process;
+use crate::oracles::{Verdict, Violation};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 

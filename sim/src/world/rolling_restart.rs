@@ -8,7 +8,7 @@ use quorate_node::lifecycle::{Admission, Gate};
 use quorate_node::status::{Code, Status};
 
 use super::World;
-use crate::check::{Verdict, Violation};
+use crate::oracles::{Verdict, Violation};
 use crate::plan::call::Rpc;
 use crate::plan::swarm::{Stream, stream};
 use crate::time::{MILLI, Nanos, SECOND};

@@ -9,7 +9,7 @@ use quorate_core::rng::Rng;
 use super::World;
 use super::event::{Event, queue};
 use super::reseed::reseeded;
-use crate::check::Verdict;
+use crate::oracles::Verdict;
 use crate::plan::schedule::Fault;
 use crate::time::{MICRO, MILLI, Nanos};
 

@@ -25,9 +25,9 @@ use quorate_core::{Blob, Incarnation, LeaseId, NodeId, Revision, Term, Ttl};
 use quorate_jepsen::model::Kv;
 
 use super::{Leases, Lifetime, is_reused, nanos};
-use crate::check::Violation;
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::env::member::CallId;
+use crate::oracles::Violation;
 use crate::time::{MICRO, Nanos, SECOND};
 
 /// How much longer a lease may live if its revocation was refused. (`core/src/replica/lease_expiry.rs`)

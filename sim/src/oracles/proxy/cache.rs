@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 
 use super::violation;
-use crate::check::Verdict;
+use crate::oracles::Verdict;
 use crate::plan::call::Rpc;
 use crate::plan::wire;
 use crate::plan::workload::Token;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use quorate_core::LeaseId;
 use quorate_core::command::Command;
 
-use crate::check::lease::by_fastest_clock;
-use crate::check::{Verdict, Violation};
+use crate::oracles::lease::by_fastest_clock;
+use crate::oracles::{Verdict, Violation};
 use crate::time::{MILLI, Nanos};
 
 /// The leases that the log has granted and not ended.

@@ -10,7 +10,7 @@ use quorate_jepsen::history::{Op, OpId};
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
-use crate::check::lease::is_reused;
+use crate::oracles::lease::is_reused;
 use crate::plan::call::Rpc;
 use crate::time::{MILLI, Nanos, SECOND};
 

@@ -20,7 +20,7 @@ use super::client::ClientRequest;
 use super::contender::Outcome;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
-use crate::check::cache::Counters;
+use crate::oracles::cache::Counters;
 use crate::plan::swarm::ControlPlane;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::reseed::reseeded;

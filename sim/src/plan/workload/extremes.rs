@@ -7,7 +7,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, Ttl};
 use quorate_jepsen::history::Op;
 
-use crate::check::validation::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
+use crate::oracles::validation::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
 use crate::plan::swarm::{Setup, Stream, pick};
 use crate::plan::wire;
 use crate::world::reseed::reseeded;

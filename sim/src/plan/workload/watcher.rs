@@ -12,7 +12,7 @@ use quorate_core::{Blob, Revision};
 
 use super::Generator;
 use super::watch_ids::{Outcome, WatchIds};
-use crate::check::watch::WatchChecker;
+use crate::oracles::watch::WatchChecker;
 use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};
 

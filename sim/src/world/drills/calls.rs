@@ -18,9 +18,9 @@ use quorate_node::status::Status;
 
 use super::requests::{self, Required, encoded, op};
 use super::{KEY, Next, SHORT_LOG_ENTRIES};
-use crate::check::{Verdict, Violation};
 use crate::env::member::{CallId, peer_url};
 use crate::env::timeline::TimelineEvent;
+use crate::oracles::{Verdict, Violation};
 use crate::plan::call::{Answer, CallError, Rpc};
 use crate::plan::script::RequestKind;
 use crate::plan::swarm::{MACHINES_MAX, Stream, stream};

@@ -8,7 +8,7 @@
 use quorate_core::LogIndex;
 
 use super::{Next, SHORT_LOG_ENTRIES};
-use crate::check::Violation;
+use crate::oracles::Violation;
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::workload::caller::pick;
 use crate::time::Nanos;

@@ -7,8 +7,8 @@ use quorate_core::Instant;
 use quorate_node::proxy::cache::{Change, Lookup, Read, revision_of_reply};
 
 use super::Proxy;
-use crate::check::{Verdict, Violation};
 use crate::env::member::CallId;
+use crate::oracles::{Verdict, Violation};
 use crate::plan::call::{Answer, CallError, Rpc};
 use crate::plan::wire;
 use crate::plan::workload::Token;

@@ -11,8 +11,8 @@ use quorate_node::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId, c
 use quorate_node::status::{Code, Status};
 
 use super::{LINKS, Proxy};
-use crate::check::{Verdict, Violation};
 use crate::env::member::Subscription;
+use crate::oracles::{Verdict, Violation};
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::watcher::progress_request;
