@@ -11,7 +11,7 @@ use crate::request::{
     Alarm, DeleteRangeRequest, DeleteRangeResult, Lease, Member, MemberChange, PutRequest, PutResult, TxnRequest,
     TxnResult,
 };
-use crate::{FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Ttl};
+use crate::{BootId, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Ttl};
 
 /// The unique ID of a proposal. The store applies each origin at most once, even if it is committed several times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -25,6 +25,12 @@ pub struct Origin {
 }
 
 impl Origin {
+    /// Returns the boot ID of the process that proposed the command.
+    #[must_use]
+    pub fn boot_id(self) -> BootId {
+        BootId::from_field(self.incarnation)
+    }
+
     /// Returns the origin for the entry at `index` of a log that etcd wrote before Quorate took over the cluster.
     ///
     /// Such an entry was proposed only once, so it is not deduplicated. It does not change the state hash, because one

@@ -7,7 +7,7 @@
 //! returns as an input.
 //!
 //! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
-//! data. A *boot ID* identifies one run of the member's process.
+//! data. A [`BootId`] identifies one run of the member's process.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -22,8 +22,8 @@ use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
 use crate::store::{Applied, LeaseRecord, Members};
 use crate::{
-    Blob, FeatureLevel, Generation, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, Ttl,
-    WriteId,
+    Blob, BootId, FeatureLevel, Generation, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term,
+    Ttl, WriteId,
 };
 
 pub mod lease_expiry;
@@ -97,6 +97,14 @@ pub struct Config {
     /// The initial members according to this member's configuration (etcd: initial-cluster). The first leader proposes
     /// their member records.
     pub initial_members: Vec<Member>,
+}
+
+impl Config {
+    /// Returns the `boot_id` field as a [`BootId`].
+    #[must_use]
+    pub fn boot_id(&self) -> BootId {
+        BootId::from_field(self.boot_id)
+    }
 }
 
 /// A client request that involves consensus.
@@ -597,19 +605,22 @@ impl Replica {
         match message {
             PeerMessage::Raft(message) => self.consensus(raft::Input::Receive { from, message }, out),
             PeerMessage::Forward { commands, hops } => self.on_forward(from, commands, hops),
-            PeerMessage::ReadIndex { read, boot_id } => self.on_read_index(from, (read, boot_id), None, out),
+            PeerMessage::ReadIndex { read, boot_id } => {
+                self.on_read_index(from, (read, BootId::from_field(boot_id)), None, out)
+            }
             PeerMessage::FollowersReadIndex { read, boot_id, term, incarnation } => {
                 let follower = raft::Follower { member: from, incarnation, term };
-                self.on_read_index(from, (read, boot_id), Some(follower), out);
+                self.on_read_index(from, (read, BootId::from_field(boot_id)), Some(follower), out);
             }
             PeerMessage::ReadIndexReply { read, boot_id, index } => {
-                self.on_read_index_reply(read, boot_id, index, out);
+                self.on_read_index_reply(read, BootId::from_field(boot_id), index, out);
             }
             PeerMessage::LeaderRequest { request_id, boot_id, request } => {
-                self.on_leader_request(Requester::Member { id: from, request_id, boot_id }, request, out);
+                let requester = Requester::Member { id: from, request_id, boot_id: BootId::from_field(boot_id) };
+                self.on_leader_request(requester, request, out);
             }
             PeerMessage::LeaderReply { request_id, boot_id, reply } => {
-                self.on_leader_reply(request_id, boot_id, reply, out);
+                self.on_leader_reply(request_id, BootId::from_field(boot_id), reply, out);
             }
             PeerMessage::Hashes { incarnation, hashes, wants_reply } => {
                 let reply = self.hashes.received(from, incarnation, &hashes, wants_reply);

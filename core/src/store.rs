@@ -61,7 +61,7 @@ use crate::error::Error;
 use crate::parallel::{Parallel, Sequential};
 use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
-use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 pub use export::Change;
 pub use import::{History, Import, ImportError, Imported, import, import_member};
@@ -221,7 +221,7 @@ pub struct Store {
     /// This member's ID. The store returns results only for this member's proposals.
     member: NodeId,
     /// The boot ID of the running process, if results are limited to its proposals. See [`Store::answer_only`].
-    boot_id: Option<Incarnation>,
+    boot_id: Option<BootId>,
     /// The state that readers see once it is published.
     view: View,
     /// The index and term of the last applied entry.
@@ -321,13 +321,13 @@ impl Store {
     /// No client waits for a proposal of an earlier process, and a reply can be far larger than its command: a txn of 2
     /// kB can read the whole store 127 times. If such a reply exhausts the member's memory, the member must still be
     /// able to replay the entry when it restarts.
-    pub fn answer_only(&mut self, boot_id: Incarnation) {
+    pub fn answer_only(&mut self, boot_id: BootId) {
         self.boot_id = Some(boot_id);
     }
 
     /// Whether a client of this process may be waiting for the result of this proposal.
     fn answers(&self, origin: Origin) -> bool {
-        let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.incarnation);
+        let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id());
         let is_own = origin.member == self.member && !origin.is_in_etcd();
         is_own && is_this_process
     }

@@ -12,7 +12,7 @@ use quorate_core::format::codec;
 use quorate_core::request::{CompareTarget, RequestOp, TxnRequest};
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::{Batch, Store};
-use quorate_core::{Blob, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, Incarnation, LogIndex, NodeId, Term};
 
 use crate::store_model::any::{Step, any_steps};
 
@@ -43,7 +43,7 @@ struct Process {
 impl Process {
     fn new(member: u64, boot_id: u64) -> Self {
         let mut store = Store::load(NodeId(member), &MemRows::default()).unwrap();
-        store.answer_only(Incarnation(boot_id));
+        store.answer_only(BootId(boot_id));
         Self { store, rows: CountedRows::default() }
     }
 

@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{LeaderReply, LeaderRequest, Output, PeerMessage, Replica, Response};
-use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
+use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
 /// The client or member that waits for the reply to a [`LeaderRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub(super) enum Requester {
     /// A client of this member.
     Client(RequestId),
     /// Another member that forwarded the request for one of its clients.
-    Member { id: NodeId, request_id: u64, boot_id: Incarnation },
+    Member { id: NodeId, request_id: u64, boot_id: BootId },
 }
 
 /// A client request that this member forwards to the leader.
@@ -114,7 +114,7 @@ impl Replica {
     pub(super) fn reply(&mut self, requester: Requester, reply: LeaderReply, out: &mut Vec<Output>) {
         match (requester, reply) {
             (Requester::Member { id, request_id, boot_id }, reply) => {
-                let message = PeerMessage::LeaderReply { request_id, boot_id, reply: Some(reply) };
+                let message = PeerMessage::LeaderReply { request_id, boot_id: boot_id.to_field(), reply: Some(reply) };
                 out.push(Output::Send { to: id, message });
             }
             (Requester::Client(id), LeaderReply::KeptAlive(ttl)) => {
@@ -136,7 +136,7 @@ impl Replica {
                 self.leader_requests.retry = self.now;
             }
             Requester::Member { id, request_id, boot_id } => {
-                let message = PeerMessage::LeaderReply { request_id, boot_id, reply: None };
+                let message = PeerMessage::LeaderReply { request_id, boot_id: boot_id.to_field(), reply: None };
                 out.push(Output::Send { to: id, message });
             }
         }
@@ -146,11 +146,11 @@ impl Replica {
     pub(super) fn on_leader_reply(
         &mut self,
         request_id: u64,
-        boot_id: Incarnation,
+        boot_id: BootId,
         reply: Option<LeaderReply>,
         out: &mut Vec<Output>,
     ) {
-        if boot_id != self.config.boot_id {
+        if boot_id != self.config.boot_id() {
             return;
         }
         let id = RequestId(request_id);

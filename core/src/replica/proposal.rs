@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::format::codec;
 use crate::request::Lease;
 use crate::rng::Rng;
-use crate::{Blob, Incarnation, Instant, LeaseId, NodeId, RequestId, Ttl};
+use crate::{Blob, BootId, Instant, LeaseId, NodeId, RequestId, Ttl};
 
 /// The maximum lease TTL, in seconds. (etcd)
 const LEASE_TTL_MAX: Ttl = Ttl(9_000_000_000);
@@ -67,7 +67,7 @@ impl Meta {
 #[derive(Debug)]
 pub(super) struct Proposals {
     member: NodeId,
-    boot_id: Incarnation,
+    boot_id: BootId,
     /// The sequence number of the latest proposal.
     sequence: u64,
     held_max: usize,
@@ -104,10 +104,10 @@ impl Proposals {
     pub(super) fn new(member: NodeId, config: &Config) -> Self {
         Self {
             member,
-            boot_id: config.boot_id,
+            boot_id: config.boot_id(),
             sequence: 0,
             held_max: config.held_max,
-            rng: Rng::new(config.boot_id.0).split(member.0),
+            rng: Rng::new(config.boot_id().0).split(member.0),
             ttl_min: ttl_min(config.raft.election_timeout),
             waiting: BTreeMap::new(),
             sequences: BTreeMap::new(),
@@ -126,7 +126,7 @@ impl Proposals {
     /// Assigns the next sequence number to a command. Returns that number and the encoded envelope.
     fn encode(&mut self, author: Author, command: Command) -> (u64, Blob) {
         self.sequence += 1;
-        let origin = Origin { member: self.member, incarnation: self.boot_id, sequence: self.sequence };
+        let origin = Origin { member: self.member, incarnation: self.boot_id.to_field(), sequence: self.sequence };
         (self.sequence, codec::encode(&Envelope { origin, command, author }))
     }
 
@@ -155,7 +155,7 @@ impl Proposals {
     /// Removes the applied proposal `origin` and returns its client request. Returns `None` if another process proposed
     /// it, or if its client has stopped waiting.
     pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
-        if origin.member != self.member || origin.incarnation != self.boot_id {
+        if origin.member != self.member || origin.boot_id() != self.boot_id {
             return None;
         }
         let (id, command) = self.waiting.remove(&origin.sequence)?;

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::leader_request::Requester;
 use super::{Config, LeaderRequest, Output, PeerMessage, Replica, Response, raft};
 use crate::entry::RecoveryState;
-use crate::{Incarnation, Instant, LogIndex, NodeId, RequestId};
+use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
 /// An operation that waits until the read index is confirmed and applied.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ enum Round {
     /// This member itself. The waiting reads are in [`Reads::outstanding`].
     Own,
     /// Another member, with the request ID and boot ID to copy into the reply.
-    Peer { from: NodeId, read: u64, boot_id: Incarnation },
+    Peer { from: NodeId, read: u64, boot_id: BootId },
 }
 
 /// The linearizable reads in progress. A read moves from `queued` to `outstanding` to `confirmed`.
@@ -167,13 +167,13 @@ impl Replica {
     pub(super) fn on_read_index(
         &mut self,
         from: NodeId,
-        (read, boot_id): (u64, Incarnation),
+        (read, boot_id): (u64, BootId),
         follower: Option<raft::Follower>,
         out: &mut Vec<Output>,
     ) {
         if !self.leads() {
             reach!(ReadIndexAskedOfFollower);
-            let message = PeerMessage::ReadIndexReply { read, boot_id, index: None };
+            let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: None };
             return out.push(Output::Send { to: from, message });
         }
         let id = self.reads.next_id();
@@ -190,11 +190,11 @@ impl Replica {
     pub(super) fn on_read_index_reply(
         &mut self,
         read: u64,
-        boot_id: Incarnation,
+        boot_id: BootId,
         index: Option<LogIndex>,
         out: &mut Vec<Output>,
     ) {
-        if boot_id != self.config.boot_id {
+        if boot_id != self.config.boot_id() {
             reach!(ReadIndexOfFormerBoot);
             return;
         }
@@ -217,7 +217,7 @@ impl Replica {
                 }
             }
             Some(Round::Peer { from, read, boot_id }) => {
-                let message = PeerMessage::ReadIndexReply { read, boot_id, index: Some(index) };
+                let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: Some(index) };
                 out.push(Output::Send { to: from, message });
             }
             None => {}
@@ -234,7 +234,7 @@ impl Replica {
                 }
             }
             Some(Round::Peer { from, read, boot_id }) => {
-                let message = PeerMessage::ReadIndexReply { read, boot_id, index: None };
+                let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: None };
                 out.push(Output::Send { to: from, message });
             }
             None => {}

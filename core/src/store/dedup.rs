@@ -13,27 +13,27 @@ use crate::blob::Source;
 use crate::command::Origin;
 use crate::format::codec;
 use crate::rows::RowWrite;
-use crate::{Incarnation, LogIndex, NodeId};
+use crate::{BootId, LogIndex, NodeId};
 
 /// The deduplication windows of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Dedup {
     members: BTreeMap<NodeId, Boots>,
     /// The boots whose rows the next [`Dedup::take_writes`] must write.
-    changed: BTreeSet<(NodeId, Incarnation)>,
+    changed: BTreeSet<(NodeId, BootId)>,
 }
 
 /// The recent boots of one member. A late proposal from an earlier boot is checked against that boot's window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Boots {
-    windows: BTreeMap<Incarnation, Window>,
+    windows: BTreeMap<BootId, Window>,
     retired: Retired,
 }
 
 /// The boots whose windows were dropped. Their proposals are no longer applied, and no client waits for the results.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
-pub(super) struct Retired(Vec<Incarnation>);
+pub(super) struct Retired(Vec<BootId>);
 
 /// Records which of one boot's recent proposals were applied.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -56,7 +56,7 @@ const BOOTS_MAX: usize = 8;
 const RETIRED_MAX: usize = 256;
 
 impl Dedup {
-    pub(super) fn restore(&mut self, member: NodeId, boot: Incarnation, window: Window) {
+    pub(super) fn restore(&mut self, member: NodeId, boot: BootId, window: Window) {
         self.members.entry(member).or_default().windows.insert(boot, window);
     }
 
@@ -68,7 +68,7 @@ impl Dedup {
     pub(super) fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
         let (admitted, retired) = self.members.entry(origin.member).or_default().admit(origin, at);
         if admitted {
-            self.changed.insert((origin.member, origin.incarnation));
+            self.changed.insert((origin.member, origin.boot_id()));
         }
         self.changed.extend(retired.map(|boot| (origin.member, boot)));
         admitted
@@ -92,11 +92,11 @@ impl Dedup {
 
 impl Boots {
     /// Returns whether `origin` is new, and the boot that was retired to make room for its window, if any.
-    fn admit(&mut self, origin: Origin, at: LogIndex) -> (bool, Option<Incarnation>) {
-        if self.retired.0.contains(&origin.incarnation) {
+    fn admit(&mut self, origin: Origin, at: LogIndex) -> (bool, Option<BootId>) {
+        if self.retired.0.contains(&origin.boot_id()) {
             return (false, None);
         }
-        if let Some(window) = self.windows.get_mut(&origin.incarnation) {
+        if let Some(window) = self.windows.get_mut(&origin.boot_id()) {
             return (window.admit(origin.sequence, at), None);
         }
         let longest_ago = self.windows.iter().min_by_key(|(_, window)| window.heard).map(|(boot, _)| *boot);
@@ -108,7 +108,7 @@ impl Boots {
             let dropped = self.retired.0.len().saturating_sub(RETIRED_MAX);
             self.retired.0.drain(..dropped);
         }
-        self.windows.insert(origin.incarnation, Window::new(origin.sequence, at));
+        self.windows.insert(origin.boot_id(), Window::new(origin.sequence, at));
         (true, retired)
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     use crate::rng::Rng;
 
     fn origin(boot: u64, sequence: u64) -> Origin {
-        Origin { member: NodeId(1), incarnation: Incarnation(boot), sequence }
+        Origin { member: NodeId(1), incarnation: BootId(boot).to_field(), sequence }
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
         let mut writes = Vec::new();
         dedup.take_writes(&mut writes);
         let removed: Vec<_> = writes.iter().filter(|write| write.value.is_none()).map(|write| &write.key).collect();
-        assert_eq!(removed, [&rows::window(NodeId(1), Incarnation(1))]);
+        assert_eq!(removed, [&rows::window(NodeId(1), BootId(1))]);
         assert_eq!(writes.len(), BOOTS_MAX + 2, "a row for each boot, one gone, one of those retired");
         assert!(dedup.admit(origin(0, 7), LogIndex(99)));
         writes.clear();

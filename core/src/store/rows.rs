@@ -31,7 +31,7 @@ use super::index::Meta;
 use crate::blob::Source;
 use crate::request::{Alarm, AlarmKind};
 use crate::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
-use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use crate::{Blob, BootId, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 const TOTALS: u8 = 0x01;
 const COMPACTION_CURSOR: u8 = 0x02;
@@ -215,7 +215,7 @@ pub(super) fn removed(id: NodeId) -> Blob {
     tagged(CLUSTER, &rest)
 }
 
-pub(super) fn window(id: NodeId, boot: Incarnation) -> Blob {
+pub(super) fn window(id: NodeId, boot: BootId) -> Blob {
     let mut rest = [0; 16];
     rest[..8].copy_from_slice(&id.0.to_be_bytes());
     rest[8..].copy_from_slice(&boot.0.to_be_bytes());
@@ -368,9 +368,9 @@ pub(super) fn parse_record(key: &[u8]) -> Option<(Revision, u32)> {
 }
 
 /// Parses the member ID and boot ID from a deduplication window's row key, given without its first byte.
-pub(super) fn parse_window(key: &[u8]) -> Option<(NodeId, Incarnation)> {
+pub(super) fn parse_window(key: &[u8]) -> Option<(NodeId, BootId)> {
     let (id, boot) = key.split_first_chunk::<8>()?;
-    Some((NodeId(u64::from_be_bytes(*id)), Incarnation(parse_id(boot)?)))
+    Some((NodeId(u64::from_be_bytes(*id)), BootId(parse_id(boot)?)))
 }
 
 /// Parses an alarm's row key, given without its first byte.
@@ -471,7 +471,7 @@ mod tests {
             (lease(LeaseId(7)), "03 0000000000000007"),
             (lease(LeaseId(-7)), "03 fffffffffffffff9"),
             (member(NodeId(1)), "04 0000000000000001"),
-            (window(NodeId(1), Incarnation(2)), "05 0000000000000001 0000000000000002"),
+            (window(NodeId(1), BootId(2)), "05 0000000000000001 0000000000000002"),
             (retired(NodeId(1)), "06 0000000000000001"),
             (user("u"), "07 75"),
             (role("r"), "08 72"),

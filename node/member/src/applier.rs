@@ -18,7 +18,7 @@ use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
 use quorate_core::watch::{self, WatchHub};
-use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
+use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
 
 pub use self::output::Output;
 pub use self::read::HistoryRead;
@@ -227,7 +227,7 @@ pub struct Applier<B: Backends> {
     /// The state that the log continues is lost.
     is_state_lost: bool,
     /// See [`Applier::answering_only`].
-    boot_id: Option<Incarnation>,
+    boot_id: Option<BootId>,
 }
 
 /// A snapshot being read for a follower.
@@ -329,7 +329,7 @@ impl<B: Backends> Applier<B> {
 
     /// Builds replies only for the proposals of the process with this boot ID. See [`Store::answer_only`].
     #[must_use]
-    pub fn answering_only(mut self, boot_id: Incarnation) -> Self {
+    pub fn answering_only(mut self, boot_id: BootId) -> Self {
         self.boot_id = Some(boot_id);
         self.store.answer_only(boot_id);
         self

@@ -41,7 +41,7 @@ use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
 use quorate_core::replica::{self, Replica};
 use quorate_core::store::TooNew;
-use quorate_core::{Generation, Instant, LogIndex, NodeId, Revision};
+use quorate_core::{BootId, Generation, Instant, LogIndex, NodeId, Revision};
 
 use crate::applier::{self, Applier, OpenError};
 use crate::backend::{BackendError, Backends};
@@ -306,7 +306,10 @@ fn recover<S: Storage>(
     config.publish.iter_mut().for_each(|record| record.id = boot.member);
     if options.forces_new_cluster && opened.result == BootResult::Opened {
         let own = config.publish.as_ref().expect("a member that is forced to go on alone says who it is");
-        let others = go_on_alone(&mut opened, &applier.members(), applier.applied(), own, boot.incarnation)?;
+        // These commands need their own boot ID, because the replica also numbers its proposals from 1. The spare
+        // incarnation is random at every start, and unused because the log already exists.
+        let boot_id = BootId(boot.incarnation.0);
+        let others = go_on_alone(&mut opened, &applier.members(), applier.applied(), own, boot_id)?;
         report(StartEvent::Forced(others));
     }
     let OpenedLog { wal, recovered, result } = opened;
@@ -314,7 +317,7 @@ fn recover<S: Storage>(
     storage.stamp(Stamp { incarnation: recovered.identity.incarnation, segment: wal.segment(), commit });
     let is_state_lost = applier.is_state_lost();
     let applied = if is_state_lost { recovered.start_index } else { applier.applied() };
-    let applier = applier.answering_only(config.boot_id);
+    let applier = applier.answering_only(config.boot_id());
     let view = &applier.published().view;
     let replica = Replica::new(config, recovered, applied, &applier.leases(), applier.members(), options.now)
         .with_state(view.revision(), view.alarms().collect(), view.feature_level());

@@ -11,7 +11,7 @@ use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Re
 use quorate_core::format::codec;
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
-use quorate_core::{Incarnation, LogIndex, NodeId};
+use quorate_core::{BootId, LogIndex, NodeId};
 
 use super::{BootError, OpenedLog};
 use crate::disk::Disk;
@@ -28,7 +28,7 @@ pub(super) fn go_on_alone<D: Disk>(
     members: &Members,
     applied: LogIndex,
     own: &Member,
-    boot_id: Incarnation,
+    boot_id: BootId,
 ) -> Result<Vec<NodeId>, BootError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, .. } = &mut opened.recovered;
     let id = identity.member;
@@ -54,7 +54,7 @@ pub(super) fn go_on_alone<D: Disk>(
         .chain(removals)
         .chain([MemberChange::Update { id, peer_urls: own.peer_urls.clone() }]);
     let commands = (1..).zip(changes).map(|(sequence, change)| {
-        let origin = Origin { member: id, incarnation: boot_id, sequence };
+        let origin = Origin { member: id, incarnation: boot_id.to_field(), sequence };
         Payload::Command(codec::encode(&Envelope { origin, command: Command::Members(change), author: Author::Member }))
     });
     let (last, last_term) = entries.last().map_or((*start_index, *start_term), |entry| (entry.index, entry.term));
