@@ -4,8 +4,8 @@
 //! ```no_run
 //! # async fn service_under_test(_: quorate_sim::cluster::Client) {}
 //! use std::time::Duration;
+//! use quorate_sim::Fault;
 //! use quorate_sim::cluster::{Cluster, Config, simulate};
-//! use quorate_sim::schedule::Fault;
 //!
 //! simulate(7, || async {
 //!     let cluster = Cluster::start(Config { seed: 7, ..Config::default() }).unwrap();
@@ -48,8 +48,8 @@ use crate::plan::wire;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Notification;
 use crate::report::{Recording, Totals};
+use crate::simulation::World;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::World;
 
 mod watch;
 
@@ -379,9 +379,9 @@ async fn run_cluster(mut world: World, exchange: Shared) {
             ids.insert(client, id);
             world.send_external_request(now, client, member, request, patience);
         }
-        exchange.leader = world.current_leader();
+        exchange.leader = world.env.leader();
         if exchange.is_finishing {
-            break world.end_run(now).map(|()| world.totals);
+            break world.end_run(now).map(|()| world.env.totals);
         }
     };
     let exchange = &mut *lock(&exchange);

@@ -1,4 +1,249 @@
-//! The environment that all parts of a simulation share.
+//! The environment that all parts of a simulation share: the event queue with its clock, the network, the machines, the
+//! clients' links and the trace.
+//!
+//! [`Env`] knows nothing about actors, faults or oracles. Its methods change the simulated world, and never check it.
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorate_core::NodeId;
+use quorate_core::entry::RecoveryState;
+use quorate_core::raft::{Raft, Role};
+
+use self::event::Event;
+use self::links::ClientLink;
+use self::machine::Machine;
+use self::member::Process;
+use self::recorder::{Recorder, Recording};
+use self::totals::Totals;
+use crate::devices::network::Network;
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::workload::credentials::Credentials;
+use crate::reseed::reseeded;
+use crate::time::{EventQueue, Nanos};
+use crate::trace::Trace;
+
+pub(crate) mod connections;
+pub(crate) mod damage;
+pub(crate) mod event;
+pub(crate) mod frames;
+pub(crate) mod links;
+pub(crate) mod machine;
 pub mod member;
+mod processes;
+pub(crate) mod recorder;
 pub mod timeline;
+pub(crate) mod totals;
+
+/// How far a run has come, as clients see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunStage {
+    /// Faults are injected, and all clients are active.
+    Faults,
+    /// The faults are ending or have ended. Clients of keys and leases continue.
+    Healing,
+    /// All clients pause for a while after the faults.
+    Quiet,
+    /// Clients of keys and leases have stopped.
+    Ending,
+}
+
+impl RunStage {
+    /// Whether the final phase of the run has begun.
+    pub(crate) fn is_final(self) -> bool {
+        self != Self::Faults
+    }
+
+    /// Whether clients of keys and leases may still send new requests.
+    pub(crate) fn clients_are_active(self) -> bool {
+        self != Self::Ending
+    }
+}
+
+/// The shared state of a simulation.
+pub(crate) struct Env {
+    pub(crate) setup: Arc<Setup>,
+    pub(crate) events: EventQueue<Event>,
+    pub(crate) trace: Trace,
+    pub(crate) totals: Totals,
+    pub(crate) recorder: Recorder,
+    pub(crate) network: Network,
+    pub(crate) machines: Vec<Machine>,
+    /// Schedule files and random streams identify a client by its index in this list.
+    pub(crate) client_links: Vec<ClientLink>,
+    /// The links of the administrators, who change the membership.
+    pub(crate) admin_links: Range<usize>,
+    /// The member that each administrator is trying to remove. Faults must leave a quorum without these members.
+    pub(crate) requested_removals: Vec<Option<NodeId>>,
+    /// The login of each client of keys, if the run has authentication. Watch clients borrow their tokens.
+    pub(crate) credentials: Vec<Credentials>,
+    pub(crate) stage: RunStage,
+    /// Another program sends requests to this simulation, through [`crate::Cluster`].
+    pub(crate) is_embedded: bool,
+    /// All faults have ended, and new ones are ignored.
+    pub(crate) is_healed: bool,
+    /// Links are degraded until this time.
+    pub(crate) links_impaired_until: Nanos,
+    /// The time of the latest fault that can delay members.
+    pub(crate) last_disruption: Nanos,
+    /// The random streams have been replaced. See [`crate::reseed`].
+    pub(crate) is_reseeded: bool,
+}
+
+impl Env {
+    /// Creates the machines and the network at time 0. No process runs yet, and no client has a link.
+    pub(crate) fn new(setup: Arc<Setup>, recording: Recording) -> Self {
+        let mut network = Network::new(setup.machines(), setup.network, &setup.stream(Stream::Network, 0));
+        for (links, quality) in &setup.degraded_links {
+            network.degrade(*links, *quality);
+        }
+        Self {
+            events: EventQueue::new(setup.seed),
+            trace: Trace::new(recording.log),
+            totals: Totals::default(),
+            recorder: Recorder::new(recording),
+            network,
+            machines: (0..setup.machines()).map(|number| Machine::new(&setup, number)).collect(),
+            client_links: Vec::new(),
+            admin_links: 0..0,
+            requested_removals: Vec::new(),
+            credentials: Vec::new(),
+            stage: RunStage::Faults,
+            is_embedded: false,
+            is_healed: false,
+            links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
+            last_disruption: 0,
+            is_reseeded: false,
+            setup,
+        }
+    }
+
+    /// Replaces the random streams of the machines, the links and the logins with those of future number `sample`.
+    pub(crate) fn reseed(&mut self, sample: u64) {
+        self.is_reseeded = true;
+        for machine in &mut self.machines {
+            machine.rng = reseeded(&machine.rng, sample);
+            machine.backends.reseed(sample);
+            machine.process.iter_mut().for_each(|process| process.reseed(sample));
+        }
+        for link in &mut self.client_links {
+            link.rng = reseeded(&link.rng, sample);
+        }
+        self.network.reseed(sample);
+        self.credentials.iter_mut().for_each(|credentials| credentials.reseed(sample));
+    }
+
+    /// Returns the machines that have a member assigned, whether or not its process is running.
+    pub(crate) fn members(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|machine| self.machines[*machine].id.is_some()).collect()
+    }
+
+    /// Returns the machine that member `id` is assigned to.
+    pub(crate) fn machine_of(&self, id: NodeId) -> Option<usize> {
+        self.machines.iter().position(|machine| machine.id == Some(id))
+    }
+
+    /// Returns the member that would receive `event`, if its process is paused.
+    pub(crate) fn paused_receiver(&self, event: &Event) -> Option<usize> {
+        let member = match event {
+            Event::Frame { to, .. } => *to,
+            Event::Turn { member, .. }
+            | Event::Synced { member, .. }
+            | Event::Apply { member, .. }
+            | Event::FinishCall { member, .. }
+            | Event::HistoryRead { member, .. }
+            | Event::Request { member, .. }
+            | Event::Subscribe { member, .. }
+            | Event::WatchRequest { member, .. }
+            | Event::WatchBytesRead { member, .. }
+            | Event::Unsubscribe { member, .. } => *member,
+            _ => return None,
+        };
+        let machine = &self.machines[member];
+        (machine.paused && machine.process.is_some()).then_some(member)
+    }
+
+    /// Returns the process on machine `member`, unless it has restarted since `epoch`.
+    pub(crate) fn process_if(&mut self, member: usize, epoch: u64) -> Option<&mut Process> {
+        let machine = &mut self.machines[member];
+        if machine.epoch == epoch { machine.process.as_mut() } else { None }
+    }
+
+    /// Returns the machine of the leader with the highest term.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        let leads = |machine: &&Machine| machine.process.as_ref().is_some_and(|p| p.status().role == Role::Leader);
+        let newest = self
+            .machines
+            .iter()
+            .filter(leads)
+            .max_by_key(|machine| machine.process.as_ref().map(|process| process.status().term))?;
+        self.machines.iter().position(|machine| std::ptr::eq(machine, newest))
+    }
+
+    /// Whether the process that ran in `epoch` still leads, and faults are still allowed.
+    pub(crate) fn still_leads(&self, leader: usize, epoch: u64) -> bool {
+        let machine = &self.machines[leader];
+        let is_leading = |process: &Process| process.status().role == Role::Leader;
+        !self.is_healed && machine.epoch == epoch && machine.process.as_ref().is_some_and(is_leading)
+    }
+
+    pub(crate) fn raft_of(&self, member: usize) -> Option<&Raft> {
+        self.machines[member].process.as_ref().map(|process| process.replica().raft())
+    }
+
+    /// Whether the member follows the current leader and has applied every entry that it knows to be committed.
+    pub(crate) fn is_in_touch(&self, member: usize) -> bool {
+        let leader: Option<NodeId> = self.leader().and_then(|leader| self.machines[leader].id);
+        self.machines[member].process.as_ref().is_some_and(|process| {
+            let status = process.replica().raft().status();
+            let is_following = status.leader.is_some() && status.leader == leader;
+            is_following
+                && status.recovery_state == RecoveryState::Normal
+                && process.published().applied >= status.commit
+        })
+    }
+
+    /// Whether all members run at full speed and can reach each other.
+    pub(crate) fn is_undisturbed(&self, now: Nanos) -> bool {
+        let members = self.members();
+        let is_well = |member: &usize| {
+            let machine = &self.machines[*member];
+            let is_fast = machine.sync_slowdown == 1
+                && machine.apply_slowdown == 1
+                && machine.syncs_stalled_until < now
+                && !machine.paused;
+            machine.process.is_some() && is_fast
+        };
+        let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
+        members.iter().all(is_well)
+            && now > self.links_impaired_until
+            && self.leader().is_some()
+            && pairs.into_iter().all(|(from, to)| self.network.is_open(from, to))
+    }
+
+    /// Returns the running, unpaused processes that `machine` can exchange messages with.
+    pub(crate) fn reached(&self, machine: usize) -> impl Iterator<Item = &Process> {
+        let others = (0..self.machines.len()).map(move |n| (machine + n) % self.machines.len()).skip(1);
+        let reached =
+            others.filter(move |other| self.network.is_open(machine, *other) && self.network.is_open(*other, machine));
+        let awake = reached.map(|other| &self.machines[other]).filter(|other| !other.paused);
+        awake.filter_map(|other| other.process.as_ref())
+    }
+
+    /// Returns how many members other than `gone` the administrators are trying to remove.
+    pub(crate) fn pending_removals(&self, gone: Option<NodeId>) -> usize {
+        self.requested_removals.iter().filter(|removing| removing.is_some() && **removing != gone).count()
+    }
+
+    /// Calls `act` for each directed link between the machines in the bit mask `side` and the other machines.
+    pub(crate) fn for_each_crossing_link(&mut self, side: u64, act: impl Fn(&mut Network, usize, usize)) {
+        let members = self.machines.len();
+        for from in 0..members {
+            for to in 0..members {
+                if (side >> from) & 1 != (side >> to) & 1 {
+                    act(&mut self.network, from, to);
+                }
+            }
+        }
+    }
+}

@@ -1,55 +1,118 @@
-//! Deterministic simulation of whole Quorate clusters: seeded faults, oracles, reproducible traces.
+//! Deterministic simulation of Quorate clusters. The simulator runs the server's own consensus, store, write-ahead log
+//! and request handlers on virtual time, injects faults, and checks every answer. The same seed gives the same run.
 //!
-//! Tests of other services can have a cluster in their own simulation: [`cluster`].
+//! # Test your own service
 //!
-//! How to add
-//! - a **fault**: a variant of [`schedule::Fault`]; `swarm/faults.rs` lists the other steps;
-//! - a **workload** on keys: [`workload::Generator::operation`], and `Op` of `quorate_jepsen`, whose model predicts
-//!   every field of the response. A call that the model does not know: `workload::client::ClientRequest` (the request),
-//!   [`call::Rpc`] (the handler), [`wire`] (its protobuf), `world/clients.rs` (what the client learns from the
-//!   response);
-//! - an **oracle**: a file in [`check`] that begins with the promise it checks. It is called from `world/actions.rs`
-//!   (after what members do), `world/machine.rs` (between two turns of a member) or `world/final_phase.rs` (at the end
-//!   of a run);
-//! - a **mutant**, a planted mistake that shows that the oracle works: `quorate_core::mutant`.
+//! A [`Cluster`] replaces a mock of etcd in your [madsim](https://docs.rs/madsim) tests. Your tasks call it through a
+//! [`cluster::Client`], and you inject a [`Fault`] whenever you like. [`Cluster::finish`] returns the [`Totals`] of the
+//! run, or a [`Violation`] if the cluster broke the promise of an [`Oracle`]. The [`cluster`] module has an example.
 //!
-//! Draw random numbers from a [`swarm::Stream`] that nothing else draws from: then old seeds stay the same in all other
-//! respects.
+//! # Build with `--cfg madsim`
+//!
+//! madsim simulates time and tasks only if it is compiled with `--cfg madsim`, so this crate does not compile without
+//! that flag. Cargo does not pass the flag on from a dependency, so set it for your own build:
+//!
+//! ```sh
+//! RUSTFLAGS="--cfg madsim" cargo test
+//! ```
+//!
+//! Or set it permanently in your workspace's `.cargo/config.toml`, as Quorate's repository does:
+//!
+//! ```toml
+//! [build]
+//! rustflags = ["--cfg", "madsim"]
+//! rustdocflags = ["--cfg", "madsim"]
+//! ```
+//!
+//! A `RUSTFLAGS` environment variable overrides `rustflags` in that file. If you set the variable, include the flag in it.
+
+// The layers, from the bottom. Each one imports only from those before it.
+//
+//   devices      clocks, network, disk and backend
+//   plan         what a seed or a schedule file decides: settings, faults and requests
+//   env          the state that all parts share: event queue, machines, processes, links and trace
+//   oracles      the checks
+//   nemesis      the faults
+//   actors       the clients
+//   final_phase  healing, probes and drills at the end of a run
+//   host         runs members' processes, and reports to the layers before it
+//   simulation   the event loop
+//   cluster, run the two ways to start a simulation
+//   explain      shrinks and displays failed runs
+//
+// How to add:
+// - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give it
+//   a file in `nemesis/` and a field in `Nemesis`.
+// - a kind of client: implement `Actor` in a new file in `actors/`, and add it to `Actors`.
+// - an operation on keys: extend `Generator::operation`, and `Op` in `quorate_jepsen`, whose model predicts every field
+//   of the response. A call that the model does not know needs a `ClientRequest`, an `Rpc`, its protobuf in
+//   `plan/wire.rs`, and the handling of its response in `actors/key_clients.rs`.
+// - an oracle: add a file to `oracles/` that begins with its promise, a variant to `Oracle`, and a field to `Oracles` if
+//   it keeps state. Call it where its events happen, usually in `oracles/members.rs` or `oracles/requests.rs`.
+// - a mutant that shows that the oracle works: see `sim/mutants/README.md`.
+//
+// Draw random numbers from a `Stream` that nothing else uses, so that existing seeds stay the same in other respects.
 
 #[cfg(not(madsim))]
 compile_error!(
-    "quorate-sim needs `--cfg madsim`, which .cargo/config.toml sets for every target; a RUSTFLAGS variable in the \
-     environment (or another `build.rustflags`) replaces that setting: unset it"
+    "quorate-sim must be compiled with `--cfg madsim`. Run Cargo with RUSTFLAGS=\"--cfg madsim\", or add \
+     `rustflags = [\"--cfg\", \"madsim\"]` under `[build]` in your workspace's .cargo/config.toml. A RUSTFLAGS \
+     variable overrides that file, so if the variable is already set, add the flag to it or unset it"
 );
 
 pub mod cluster;
+
+mod actors;
 mod devices;
 mod env;
 mod explain;
-#[cfg(feature = "mutants")]
-pub mod mutants;
+mod final_phase;
+#[cfg(not(feature = "mutants"))]
+mod host;
+mod nemesis;
 #[cfg(not(feature = "mutants"))]
 mod oracles;
 mod plan;
-pub mod report;
-pub mod run;
-pub mod text_file;
-pub mod time;
-pub mod trace;
-#[cfg(not(feature = "mutants"))]
-pub mod world;
+mod reseed;
+mod simulation;
 
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
-/// The released path of the oracles.
+pub use cluster::Cluster;
+pub use devices::disk::DiskOperation;
+pub use devices::network::LinkSelector;
+pub use env::totals::Totals;
+pub use oracles::{Oracle, Violation};
+pub use plan::schedule::{Fault, Impairment, ScheduledFault};
+
+// The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub mod mutants;
+#[doc(hidden)]
+pub mod report;
+#[doc(hidden)]
+pub mod run;
+#[doc(hidden)]
+pub mod text_file;
+#[doc(hidden)]
+pub mod time;
+#[doc(hidden)]
+pub mod trace;
+#[doc(hidden)]
+pub mod world;
+
+#[doc(hidden)]
 pub mod check {
     pub use crate::oracles::*;
 }
 
-pub use cluster::Cluster;
-pub use devices::{backend, clock, disk, network};
-pub use env::{member, timeline};
-pub use explain::{causality, page, shrink};
-pub use plan::{call, schedule, script, swarm, wire, workload};
+#[doc(hidden)]
+pub use self::{
+    devices::{backend, clock, disk, network},
+    env::{member, timeline},
+    explain::{causality, page, shrink},
+    plan::{call, schedule, script, swarm, wire, workload},
+};

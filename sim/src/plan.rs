@@ -3,6 +3,7 @@
 //! [`swarm::Setup`] draws a plan from a seed, and a schedule file can override parts of it. Nothing in this directory
 //! schedules events or looks at a running member.
 
+pub(crate) mod addresses;
 pub mod call;
 pub mod schedule;
 pub mod script;

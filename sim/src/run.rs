@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Once};
 
-use crate::oracles::Violation;
+use crate::oracles::Oracle;
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
-use crate::world::World;
+use crate::simulation::World;
 
 thread_local! {
     /// The message of the panic that this thread is about to catch.
@@ -74,19 +74,19 @@ fn simulate(setup: Arc<Setup>, recording: Recording) -> Report {
     let mut world = World::new(setup, recording);
     let verdict = panic::catch_unwind(AssertUnwindSafe(|| world.run())).unwrap_or_else(|_| {
         let message = PANIC.take().unwrap_or_default();
-        Err(Violation::new("assertion", message))
+        Err(Oracle::Assertion.violation(message))
     });
     let now = world.now();
     Report {
         seed,
-        hash: world.trace.hash(),
-        events: world.trace.events(),
-        totals: world.totals,
-        client_actions: world.client_actions.take(),
-        leader_faults: std::mem::take(&mut world.leader_faults),
-        timeline: world.timeline.take(),
+        hash: world.env.trace.hash(),
+        events: world.env.trace.events(),
+        totals: world.env.totals,
+        client_actions: world.env.recorder.client_actions.take(),
+        leader_faults: std::mem::take(&mut world.env.recorder.leader_faults),
+        timeline: world.env.recorder.timeline.take(),
         violation: verdict.err().map(|violation| (violation, now)),
-        log: world.trace.into_log(),
+        log: world.env.trace.into_log(),
     }
 }
 

@@ -10,6 +10,7 @@ mod flat;
 mod library;
 mod page;
 mod proxy;
+mod released;
 mod restarts;
 mod schedules;
 mod script;

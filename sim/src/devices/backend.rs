@@ -11,8 +11,8 @@ use quorate_core::{Blob, Generation, LogIndex};
 use quorate_node::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_node::boot::{Inventory, Stamp};
 
+use crate::reseed::reseeded;
 use crate::trace::Digest;
-use crate::world::reseed::reseeded;
 
 /// A row's values by the batch that wrote them, ascending.
 type Versions = Vec<(u64, Option<Blob>)>;

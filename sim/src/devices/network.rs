@@ -3,8 +3,8 @@
 
 use quorate_core::rng::Rng;
 
+use crate::reseed::reseeded;
 use crate::time::{MICRO, Nanos, long_tail};
-use crate::world::reseed::reseeded;
 
 /// How a directed link treats messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,75 +1,49 @@
-//! One simulated member: the machines of a real one (driver, log writer and applier), with the queues of its threads
-//! between them. The world decides when each thread takes its turn.
+//! The process of one simulated member: the server's own driver, log writer and applier, with queues between them in
+//! place of threads. The simulation decides when each of them takes a turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::command::{Command, Envelope};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::replica::{self, Replica};
-use quorate_core::request::Member as Published;
 use quorate_core::rng::Rng;
-use quorate_core::store::RevisionEvents;
 use quorate_core::store::Store;
-use quorate_core::{
-    ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, StreamId, Term, raft, watch,
-};
-use quorate_node::applier::{self, Applier, HistoryRead, OpenError};
-use quorate_node::backend::BackendError;
-use quorate_node::boot::{self, BootError, BootOptions, StartOptions, Started, Storage};
+use quorate_core::{Incarnation, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
+use quorate_node::applier::{self, Applier, OpenError};
+use quorate_node::boot;
 use quorate_node::driver::{self, Driver};
 use quorate_node::log_writer::LogWriter;
 use quorate_node::quorum_info::QuorumInfo;
 use quorate_node::service::watch::Encoder;
 use quorate_node::service::{MemberStatus, ServerState, Settings, WallClock};
 use quorate_node::status::Status;
-use quorate_node::wal;
-use quorate_node::wire::{Limits, Responder};
 
 use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
-use crate::oracles::transfer::TransferAnswer;
-use crate::plan::swarm::policies::Policies;
-use crate::plan::swarm::{Churn, Knobs};
 use crate::plan::workload::Token;
 
+mod actions;
 mod calls;
 mod lifecycle;
 mod outputs;
+mod start;
 mod watches;
 
+pub use actions::{Actions, Committed, TransferAnswer};
 pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
+pub use start::Start;
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
 
-/// The cluster that every run simulates.
-pub const CLUSTER: ClusterId = ClusterId(0xC1);
+pub use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
 
-/// The ID of the initial member on machine `number`. Members that join later are given theirs by the cluster.
-#[must_use]
-pub fn initial_member_id(number: usize) -> NodeId {
-    NodeId(number as u64 + 1)
-}
-
-/// Where the member on machine `number` is reached, at one of its ports. [`machine_of_url`] is the way back.
-#[must_use]
-pub fn peer_url(number: usize, port: u64) -> String {
-    format!("http://m{number}:{port}")
-}
-
-/// The machine behind a [`peer_url`].
-#[must_use]
-pub fn machine_of_url(url: &str) -> Option<usize> {
-    url.strip_prefix("http://m")?.split(':').next()?.parse().ok()
-}
-
-/// Which call of which client.
+/// Identifies a call of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallId {
     /// The client.
@@ -85,57 +59,6 @@ pub struct Subscription {
     pub client: usize,
     /// Its number among the client's connections.
     pub connection: u64,
-}
-
-/// What consensus hands to the applier.
-pub enum Committed {
-    /// Committed entries, and the member's term when they are handed over.
-    Entries(Term, Vec<quorate_core::entry::Entry>),
-    /// A snapshot up to this index replaces the applied state.
-    Snapshot(LogIndex),
-}
-
-/// What the world carries out for a member's process.
-#[derive(Default)]
-pub struct Actions {
-    /// Frames to send.
-    pub frames: Vec<driver::Frame>,
-    /// Calls that go on in tasks of their own.
-    pub resumed_calls: Vec<ResumedCall>,
-    /// Calls that are answered.
-    pub answers: Vec<(CallId, Result<Bytes, Status>)>,
-    /// Watch messages, in order, with what to give back once the client has taken them.
-    pub watch: Vec<(Subscription, Bytes, u64)>,
-    /// Tokens of watchers that were looked up.
-    pub used_tokens: Vec<Token>,
-    /// Who was allowed to watch what.
-    pub watch_decisions: Vec<WatchDecision>,
-    /// Reads of history, each for a task of its own.
-    pub history: Vec<HistoryRead<SimSnapshot>>,
-    /// Answers to [`Process::transfer`].
-    pub transfers: Vec<TransferAnswer>,
-    /// What consensus said of itself.
-    pub changed: Vec<raft::Status>,
-    /// What the applier reports to consensus.
-    pub applied: Vec<replica::Input>,
-    /// The changes of each new revision.
-    pub changes: Vec<RevisionEvents>,
-    /// What was handed to the applier, in order.
-    pub committed: Vec<Committed>,
-    /// The state differs from the majority's.
-    pub diverged: Option<(LogIndex, u64, u64)>,
-    /// The cluster has excluded this incarnation.
-    pub is_excluded: bool,
-    /// The others belong to another cluster than this member's data: it has to stop.
-    pub is_other_cluster: bool,
-    /// Members that were removed from the cluster: this one does not listen to them any more.
-    pub removed_peers: Vec<NodeId>,
-    /// This member was removed from the cluster.
-    pub is_removed: bool,
-    /// The entry whose value was changed on its way to the applied state.
-    pub tampered: Option<LogIndex>,
-    /// Frames that could not be decoded.
-    pub malformed: usize,
 }
 
 /// A running member. Dropping it is a crash of its process.
@@ -156,7 +79,7 @@ pub struct Process {
     compaction_waiters: CompactionWaiters,
     /// The unanswered requests of [`Process::transfer`], each with its target.
     transfers: BTreeMap<RequestId, NodeId>,
-    /// How many requests were brought to the driver.
+    /// How many requests were submitted to the driver.
     requests: u64,
     /// How many of them it has answered.
     responses: u64,
@@ -174,161 +97,12 @@ pub struct Process {
     removed_peers: BTreeSet<NodeId>,
     /// The index of the last configuration in its log when it started.
     config_index: LogIndex,
-    /// What became of the log on its disk.
+    /// Whether the start opened, created or discarded the log.
     pub boot_result: boot::BootResult,
 }
 
-/// How a member is started.
-#[derive(Clone, Debug)]
-pub struct Start<'a> {
-    /// The number of its machine.
-    pub machine: usize,
-    /// The member.
-    pub member: NodeId,
-    /// The initial voters. A member that has a log needs none.
-    pub voters: Vec<NodeId>,
-    /// Without a log it joins a running cluster.
-    pub joins: bool,
-    /// The voters of each active configuration, as another member says, if any was asked.
-    pub active_configs: Option<Vec<Vec<NodeId>>>,
-    /// The number of initial members.
-    pub initial_members: usize,
-    /// How the membership changes.
-    pub churn: Option<Churn>,
-    /// The cluster has excluded the incarnation on its disk.
-    pub is_excluded: bool,
-    /// A majority of the initial members is enough to begin the cluster.
-    pub begins_with_majority: bool,
-    /// The highest feature level that its build supports.
-    pub level: FeatureLevel,
-    /// Settings.
-    pub knobs: &'a Knobs,
-    /// More of them.
-    pub policies: &'a Policies,
-    /// The member's clock.
-    pub now: Instant,
-}
-
-/// A simulated machine's disks.
-struct SimStorage<'a> {
-    disk: &'a SimDisk,
-    backends: &'a SimBackends,
-}
-
-impl Storage for SimStorage<'_> {
-    type Disk = SimDisk;
-    type Backends = SimBackends;
-
-    fn log(&mut self) -> io::Result<SimDisk> {
-        Ok(self.disk.clone())
-    }
-
-    fn state(&mut self, _: NodeId, _: Generation) -> Result<SimBackends, BackendError> {
-        Ok(self.backends.clone())
-    }
-
-    fn put_state_aside(&mut self) -> Result<(), BackendError> {
-        self.backends.wipe();
-        Ok(())
-    }
-
-    fn inventory(&mut self) -> io::Result<Option<boot::Inventory>> {
-        Ok(Some(self.backends.inventory()))
-    }
-
-    fn stamp(&mut self, stamp: boot::Stamp) {
-        self.backends.set_stamp(stamp);
-    }
-}
-
 impl Process {
-    /// Starts a member on what its disks hold.
-    ///
-    /// # Errors
-    /// They cannot be used.
-    pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
-        let Start { member, joins, knobs, policies, now, .. } = *start;
-        let voters = start.voters.clone();
-        let active_configs = start.active_configs.clone();
-        let incarnation = Incarnation(rng.next_u64());
-        let watch = watch::Config {
-            progress_interval: Duration::from_secs(5),
-            stream_bytes_max: knobs.stream_bytes_max,
-            ring_bytes_max: knobs.ring_bytes_max,
-            history_bytes_max: knobs.history_bytes_max,
-            seed: rng.next_u64(),
-        };
-        let options = StartOptions {
-            boot: BootOptions { cluster: CLUSTER, member, voters, incarnation, joins, active_configs },
-            is_excluded: start.is_excluded,
-            begins_with_majority: start.begins_with_majority,
-            forces_new_cluster: false,
-            wal: wal::Options { segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments") },
-            applier: applier::Config {
-                member,
-                watch,
-                flush_entries: knobs.flush_batches,
-                slices: knobs.slices,
-                feature_level_max: start.level,
-                session_ttl: policies.session_ttl,
-                sessions_since: LogIndex(0),
-            },
-            replica: replica_config(start, rng),
-            now,
-        };
-        let boot_id = options.replica.boot_id;
-        let mut storage = SimStorage { disk, backends };
-        let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
-        let responder = Responder { cluster: CLUSTER, member };
-        let settings = Settings {
-            responder,
-            limits: Limits::default(),
-            quota_bytes: policies.quota_bytes,
-            initial_cluster: Vec::new(),
-            strict_reconfig_check: start.churn.is_none_or(|churn| churn.strict),
-            learners_max: start.churn.map_or(1, |churn| churn.learners_max),
-            election_timeout: Duration::from_nanos(knobs.election),
-            wall_clock: WallClock::default(),
-        };
-        let config_index = replica.raft().config_index();
-        let status = MemberStatus {
-            raft: replica.status().clone(),
-            applied: applier.applied(),
-            disk_bytes: 0,
-            is_diverged: replica.is_diverged(),
-        };
-        Ok(Self {
-            driver: Driver::new(replica),
-            boot_id,
-            events: Vec::new(),
-            effects: driver::Effects::default(),
-            log: LogWriter::new(wal),
-            published: applier.published(),
-            applier,
-            applier_inputs: VecDeque::new(),
-            applier_effects: applier::Effects { changes: Some(Vec::new()), ..applier::Effects::default() },
-            status,
-            settings,
-            encoder: Encoder::new(responder, knobs.fragment_bytes),
-            calls: BTreeMap::new(),
-            compaction_waiters: CompactionWaiters::default(),
-            transfers: BTreeMap::new(),
-            requests: 0,
-            responses: 0,
-            streams: BTreeMap::new(),
-            stream_ids: BTreeMap::new(),
-            outboxes: BTreeMap::new(),
-            watch_requests: BTreeMap::new(),
-            opened: 0,
-            secrets: rng.split(0x5EC2),
-            tampers: false,
-            removed_peers: BTreeSet::new(),
-            config_index,
-            boot_result: result,
-        })
-    }
-
-    /// What consensus last said of itself.
+    /// Returns the latest Raft status.
     #[must_use]
     pub fn status(&self) -> &raft::Status {
         &self.status.raft
@@ -357,7 +131,7 @@ impl Process {
         &self.published
     }
 
-    /// Whether something waits for the driver.
+    /// Whether the driver has pending input.
     #[must_use]
     pub fn has_input(&self) -> bool {
         !self.events.is_empty()
@@ -375,7 +149,7 @@ impl Process {
         self.log.can_append()
     }
 
-    /// Whether something waits for the applier.
+    /// Whether the applier has pending work.
     #[must_use]
     pub fn can_apply(&self) -> bool {
         !self.applier_inputs.is_empty() || self.applier.has_work()
@@ -398,7 +172,7 @@ impl Process {
         self.events.push(driver::Event::Frame(from, bytes));
     }
 
-    /// Brings a request to the driver.
+    /// Submits a request to the driver.
     pub fn ask(&mut self, request: replica::Request) -> RequestId {
         self.requests += 1;
         self.events.push(driver::Event::Request(RequestId(self.requests), request));
@@ -411,7 +185,7 @@ impl Process {
         self.transfers.insert(id, to);
     }
 
-    /// Gives space on disk back.
+    /// Asks the applier to release unused disk space.
     fn defragment(&mut self) {
         self.applier_inputs.push_back(applier::Input::Defragment);
     }
@@ -447,13 +221,13 @@ impl Process {
         self.applier.is_state_lost()
     }
 
-    /// What it says of its active configurations to a member that has lost its log or its state.
+    /// Returns the active configurations that it reports to a member that has lost its log or its state.
     #[must_use]
     pub fn quorum_info(&self) -> QuorumInfo {
         QuorumInfo::of(self.replica().raft())
     }
 
-    /// Whether it says that the cluster has excluded the incarnation of `other`. (The server: `peer::accept`)
+    /// Whether it reports that the cluster has excluded the incarnation of `other`. The server decides this in `peer::accept`.
     #[must_use]
     pub fn excludes(&self, other: &Self) -> bool {
         let asked = other.replica().raft().identity();
@@ -462,7 +236,7 @@ impl Process {
         knows && self.quorum_info().is_excluded(view, asked, other.config_index)
     }
 
-    /// Whether it refuses streams of `id`, since that was removed from the cluster.
+    /// Whether it refuses streams of `id`, because that member was removed from the cluster.
     #[must_use]
     pub fn refuses(&self, id: NodeId) -> bool {
         self.removed_peers.contains(&id)
@@ -492,7 +266,7 @@ impl Process {
         self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Open(stream)));
     }
 
-    /// The client took responses of so many bytes.
+    /// The client took responses of this many bytes.
     pub fn taken(&mut self, subscription: Subscription, bytes: u64) {
         if let Some(&stream) = self.stream_ids.get(&subscription) {
             self.outboxes.get_mut(&stream).expect("an open stream has an outbox").taken(bytes);
@@ -572,20 +346,20 @@ impl Process {
         actions.malformed += effects.malformed.drain(..).count();
     }
 
-    /// The log's thread writes everything that waits, and gives the number of records; [`Process::synced`] follows a
-    /// sync later.
+    /// The log's thread writes all pending records, and returns their number. Call [`Process::synced`] when the
+    /// sync has finished.
     ///
     /// # Errors
-    /// The disk failed: the process must end.
+    /// The disk failed: the process must exit.
     pub fn write(&mut self) -> io::Result<usize> {
         self.log.append()
     }
 
-    /// The sync that began with [`Process::write`] ends. `is_idle`: nothing arrives for a while. Returns whether the
-    /// log's thread has found nothing to do then.
+    /// The sync that began with [`Process::write`] ends. With `is_idle`, no input arrives for a while. Returns
+    /// whether the log's thread was idle and found nothing to do.
     ///
     /// # Errors
-    /// The disk failed: the process must end.
+    /// The disk failed: the process must exit.
     pub fn synced(&mut self, is_idle: bool) -> io::Result<bool> {
         let write = self.log.sync()?;
         self.events.push(driver::Event::Input(replica::Input::Persisted { write }));
@@ -643,40 +417,4 @@ fn tamper(entry: &mut Entry) -> Option<LogIndex> {
     put.value = quorate_core::Blob::from([&put.value[..], b"~"].concat());
     *command = codec::encode(&envelope);
     Some(entry.index)
-}
-
-fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
-    let Start { machine, member, knobs, policies, .. } = *start;
-    let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
-    replica::Config {
-        raft: raft::Config {
-            heartbeat: Duration::from_nanos(knobs.heartbeat),
-            election_timeout: Duration::from_nanos(knobs.election),
-            seed: rng.next_u64(),
-            append_bytes_max: knobs.append_bytes_max,
-            inflight_messages_max: knobs.inflight_messages_max,
-            inflight_bytes_max: knobs.inflight_bytes_max,
-            catchup_entries: knobs.catchup_entries,
-            catchup_bytes: knobs.catchup_bytes(),
-            feature_level_max: start.level,
-        },
-        boot_id: Incarnation(rng.next_u64()),
-        request_timeout: Duration::from_nanos(5_000_000_000 + 2 * knobs.election),
-        read_retry: Duration::from_nanos(knobs.read_retry),
-        apply_lag_max: knobs.apply_lag_max,
-        held_max: knobs.held_max,
-        lease_checkpoint: Duration::from_nanos(knobs.lease_checkpoint),
-        auto_compaction: policies.auto_compaction,
-        publish: Some(published),
-        initial_members: if start.joins { vec![] } else { (0..start.initial_members).map(initial_member).collect() },
-    }
-}
-
-fn initial_member(machine: usize) -> Published {
-    record(machine, initial_member_id(machine))
-}
-
-fn record(machine: usize, id: NodeId) -> Published {
-    let peer_urls = vec![peer_url(machine, 2380)];
-    Published { id, name: format!("m{machine}"), peer_urls, client_urls: vec![], is_learner: false }
 }

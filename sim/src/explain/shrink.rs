@@ -13,7 +13,7 @@ use quorate_core::Revision;
 use quorate_core::request::RangeRequest;
 use quorate_jepsen::history::Op;
 
-use crate::oracles::Violation;
+use crate::oracles::{Oracle, Violation};
 use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction};
@@ -197,8 +197,8 @@ fn with_script(setup: &Setup) -> Vec<Setup> {
 
 /// What identifies a broken promise: the oracle, and for an assertion its place in the code.
 pub(crate) fn signature(violation: &Violation) -> (&'static str, Option<String>) {
-    let place = match violation.oracle {
-        "assertion" => {
+    let place = match violation.kind() {
+        Some(Oracle::Assertion) => {
             violation.text.lines().next().and_then(|line| line.rsplit_once('(')).map(|(_, at)| at.to_owned())
         }
         _ => None,

@@ -23,8 +23,9 @@ use quorate_node::status::Status;
 use window::Window;
 
 use super::reference::Reference;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::env::member::WatchDecision;
+pub use crate::env::totals::AuditCounters as Counters;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::BackgroundTask;
@@ -55,32 +56,6 @@ pub struct Arrival {
     pub bytes: u64,
     /// The time by the member's clock.
     pub time: Instant,
-}
-
-/// What this oracle has seen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Counters {
-    pub logins: u64,
-    pub auth_changes: u64,
-    pub requests_authorized: u64,
-    pub requests_denied: u64,
-    pub requests_without_space: u64,
-    pub hashes_compared: u64,
-    pub watches_denied: u64,
-}
-
-impl Counters {
-    /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.logins += other.logins;
-        self.auth_changes += other.auth_changes;
-        self.requests_authorized += other.requests_authorized;
-        self.requests_denied += other.requests_denied;
-        self.requests_without_space += other.requests_without_space;
-        self.hashes_compared += other.hashes_compared;
-        self.watches_denied += other.watches_denied;
-    }
 }
 
 /// The calls that were not answered yet, and what is known of sessions and hashes.
@@ -222,7 +197,7 @@ impl Audit {
                 call.request,
                 call.token.as_ref().map(|token| window.reference.session(token).map(|session| &session.user)),
             );
-            Violation::new("audit", text)
+            Oracle::Audit.violation(text)
         })?;
         self.count(reference, &call, applied, answer);
         Ok(())
@@ -256,7 +231,7 @@ impl Audit {
         let text = format!(
             "member {member} answered {refused:?} to a watch of {user:?} on {range:?}: the log says {expected:?}"
         );
-        Err(Violation::new("audit", text))
+        Err(Oracle::Audit.violation(text))
     }
 
     fn count(&mut self, reference: &Reference, call: &Call, applied: LogIndex, answer: &Result<Bytes, Status>) {

@@ -4,7 +4,7 @@
 //!   compacted meanwhile.
 //! - Once all faults are over and there are no more writes, each cache has the final state of the store.
 //!
-//! `world/controllers.rs` checks that caches do not stop before that.
+//! `actors/control_plane.rs` checks that caches do not stop before that.
 
 use std::collections::BTreeMap;
 
@@ -12,34 +12,9 @@ use quorate_core::request::{KeyRange, KeyValue};
 use quorate_core::{Blob, Revision};
 use quorate_jepsen::model::Kv;
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict, Violation};
+pub use crate::plan::workload::cache::CacheCounters as Counters;
 use crate::plan::workload::cache::{Cache, Step};
-
-/// What this oracle has seen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Counters {
-    pub lists: u64,
-    pub pages: u64,
-    pub lists_expired: u64,
-    pub watches_expired: u64,
-    pub writes_won: u64,
-    pub writes_lost: u64,
-    pub caches_compared: u64,
-}
-
-impl Counters {
-    /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.lists += other.lists;
-        self.pages += other.pages;
-        self.lists_expired += other.lists_expired;
-        self.watches_expired += other.watches_expired;
-        self.writes_won += other.writes_won;
-        self.writes_lost += other.writes_lost;
-        self.caches_compared += other.caches_compared;
-    }
-}
 
 /// Compares the steps that `cache` has taken since the last check with the history under `prefix`, and forgets them.
 /// Returns their number.
@@ -79,7 +54,7 @@ pub fn check_equals_store(cache: &Cache, prefix: &KeyRange, kv: &Kv, revision: R
 }
 
 fn wrong(whose: &str, revision: Revision, what: &str) -> Violation {
-    Violation::new("cache", format!("{whose} differs from the store at {revision}: {what}"))
+    Oracle::Cache.violation(format!("{whose} differs from the store at {revision}: {what}"))
 }
 
 /// Whether these are the objects that the store had at this revision.

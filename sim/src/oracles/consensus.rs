@@ -20,7 +20,7 @@ use quorate_core::store::Applied;
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::sequence::Sequence;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
 use crate::trace::Digest;
 
@@ -99,7 +99,7 @@ impl Consensus {
         if leader == id {
             return Ok(());
         }
-        Err(Violation::new("leader", format!("members {first} and {member} both lead term {}", status.term)))
+        Err(Oracle::Leader.violation(format!("members {first} and {member} both lead term {}", status.term)))
     }
 
     /// A member starts, having applied everything up to `applied`.
@@ -131,7 +131,7 @@ impl Consensus {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
             if entry.index != *expected {
                 let text = format!("member {member} applies index {}, the next one is {expected}", entry.index);
-                return Err(Violation::new("apply", text));
+                return Err(Oracle::Apply.violation(text));
             }
             *expected = entry.index.next();
             let digest = digest(entry);
@@ -142,7 +142,7 @@ impl Consensus {
                             "index {}: member {} committed an entry of term {}, member {member} another of term {}",
                             entry.index, known.member, known.term, entry.term
                         );
-                        return Err(Violation::new("committed", text));
+                        return Err(Oracle::Committed.violation(text));
                     }
                 }
                 None if entry.index.0 == self.committed.next() => {
@@ -151,11 +151,11 @@ impl Consensus {
                 None if self.committed.is_pruned(entry.index.0) => {
                     let text =
                         format!("member {member} committed {} again, which no member can still have", entry.index);
-                    return Err(Violation::new("committed", text));
+                    return Err(Oracle::Committed.violation(text));
                 }
                 None => {
                     let text = format!("member {member} committed {} after a gap", entry.index);
-                    return Err(Violation::new("committed", text));
+                    return Err(Oracle::Committed.violation(text));
                 }
             }
         }
@@ -183,7 +183,7 @@ impl Consensus {
                          committed by member {} in term {}",
                         known.term, known.member, known.known_in
                     );
-                    return Err(Violation::new("completeness", text));
+                    return Err(Oracle::Completeness.violation(text));
                 }
             }
         }
@@ -192,7 +192,7 @@ impl Consensus {
         {
             let text =
                 format!("in term {term} member {member} commits up to {commit}, an entry of term {}", entry.term);
-            return Err(Violation::new("committed", text));
+            return Err(Oracle::Committed.violation(text));
         }
         for now in raft.match_indexes() {
             let MatchIndex { member: follower, incarnation, index, .. } = now;
@@ -203,7 +203,7 @@ impl Consensus {
             if let Some(before) = before.map(|before| before.index).filter(|before| index < *before) {
                 let text =
                     format!("in term {term} member {member} lowered {follower}'s match index from {before} to {index}");
-                return Err(Violation::new("matched", text));
+                return Err(Oracle::Matched.violation(text));
             }
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
             let Some((other, log)) = running else { continue };
@@ -215,7 +215,7 @@ impl Consensus {
                      there none of term {entry_term:?}",
                     log.last()
                 );
-                return Err(Violation::new("matched", text));
+                return Err(Oracle::Matched.violation(text));
             }
         }
         Ok(())
@@ -240,7 +240,7 @@ impl Consensus {
         let next = self.next.entry(member).or_insert(LogIndex(1));
         if index.next() < *next {
             let text = format!("member {member} went back from {next} to a snapshot of {index}");
-            return Err(Violation::new("apply", text));
+            return Err(Oracle::Apply.violation(text));
         }
         *next = index.next();
         Ok(())
@@ -257,7 +257,7 @@ impl Consensus {
     fn check_state(&mut self, member: usize, index: LogIndex, hash: u64) -> Verdict {
         if index > self.last_committed() {
             let text = format!("member {member} has the state after {index}, which was never committed");
-            return Err(Violation::new("committed", text));
+            return Err(Oracle::Committed.violation(text));
         }
         let (other, first) = *self.states.entry(index).or_insert((hash, member));
         if other == hash {
@@ -265,7 +265,7 @@ impl Consensus {
         }
         let text =
             format!("after index {index} member {first} has state {other:016x}, member {member} has {hash:016x}");
-        Err(Violation::new("state", text))
+        Err(Oracle::State.violation(text))
     }
 }
 
@@ -288,7 +288,7 @@ pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
         return Ok(());
     }
     let text = format!("member {member} takes entry {index} of term {term:?} for durable, and its disk has none such");
-    Err(Violation::new("durable", text))
+    Err(Oracle::Durable.violation(text))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::env::member::CLUSTER;
 use crate::plan::wire;
 
@@ -27,5 +27,5 @@ pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {
         return Ok(());
     }
-    Err(Violation::new("header", format!("member {id} in term {term} answers with {header:?}")))
+    Err(Oracle::Header.violation(format!("member {id} in term {term} answers with {header:?}")))
 }

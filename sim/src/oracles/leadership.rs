@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_core::raft::{Role, Status};
 use quorate_core::{LogIndex, NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::time::Nanos;
 
 /// When each member last heard the others, and since when it leads.
@@ -84,7 +84,7 @@ impl Leadership {
             return Ok(());
         }
         let text = format!("member {member} leads term {} at {now}, and has heard no quorum since {since}", leads.0);
-        Err(Violation::new("leadership", text))
+        Err(Oracle::Leadership.violation(text))
     }
 }
 

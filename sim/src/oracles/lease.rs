@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::store::LeaseChange;
 use quorate_core::{LeaseId, Ttl};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::{Nanos, SECOND};
 
 mod time_to_live;
 
+pub use crate::plan::workload::client::is_reused;
 pub use time_to_live::Requester;
 use time_to_live::TimeToLive;
 
@@ -79,12 +80,12 @@ impl Leases {
             && !is_reused(id)
         {
             let text = format!("lease {id} was renewed at {sent} although its revocation was answered at {revoked}");
-            return Err(Violation::new("lease", text));
+            return Err(Oracle::Lease.violation(text));
         }
         let lifetime = self.lifetimes.entry(id).or_default();
         if !lifetime.granted.is_empty() && !lifetime.granted.contains(&ttl) {
             let text = format!("lease {id} is said to live for {ttl} s, it was granted for {:?}", lifetime.granted);
-            return Err(Violation::new("lease", text));
+            return Err(Oracle::Lease.violation(text));
         }
         lifetime.until = lifetime.until.max(sent + by_fastest_clock(ttl));
         self.check_end(id)
@@ -135,7 +136,7 @@ impl Leases {
         }
         let until = self.lifetimes[&id].until;
         let text = format!("a client is told at {now} that lease {id} does not exist, promised to live until {until}");
-        Err(Violation::new("lease", text))
+        Err(Oracle::Lease.violation(text))
     }
 
     /// Whether all leases have ended. Only of leases whose IDs were used once it is known.
@@ -153,7 +154,7 @@ impl Leases {
             let latest = self.expires_by(*id, lifetime, now).max(lifetime.since.unwrap_or(0));
             if latest + slack < now {
                 let text = format!("lease {id} lives at {now}, although it has expired at {latest} by any clock");
-                return Err(Violation::new("lease", text));
+                return Err(Oracle::Lease.violation(text));
             }
         }
         Ok(all_ended)
@@ -184,14 +185,8 @@ impl Leases {
         if !is_early {
             return Ok(());
         }
-        Err(Violation::new("lease", format!("lease {id} ended at {ended:?}, promised to live until {until}")))
+        Err(Oracle::Lease.violation(format!("lease {id} ended at {ended:?}, promised to live until {until}")))
     }
-}
-
-/// Whether the ID may be granted more than once: clients choose small IDs, and use them again and again.
-#[must_use]
-pub fn is_reused(id: LeaseId) -> bool {
-    id.0 < 1_000
 }
 
 /// The least true time that a TTL takes on any member's clock, rounded down to milliseconds.

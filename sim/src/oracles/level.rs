@@ -3,7 +3,7 @@
 //! - It only rises, and never above what a member of the current configuration, learners included, supported when it
 //!   last started. So only a removed member may have to stop since its build is too old.
 //!
-//! `world/final_phase.rs` checks that it rises to what all members support once faults are over.
+//! `oracles/liveness.rs` checks that it rises to what all members support once faults are over.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 
 /// The feature level according to the log, and the levels that members support.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Level {
     }
 
     fn raise(&mut self, index: LogIndex, level: FeatureLevel) -> Verdict {
-        let wrong = |text: String| Err(Violation::new("level", format!("index {index} raises it to {level}: {text}")));
+        let wrong = |text: String| Err(Oracle::Level.violation(format!("index {index} raises it to {level}: {text}")));
         let before = self.at(index);
         if level <= before {
             return wrong(format!("it is {before} already"));
@@ -108,7 +108,7 @@ impl Level {
             return Ok(());
         }
         let text = format!("member {member} has {level} after {index}, by the log it is {expected}");
-        Err(Violation::new("level", text))
+        Err(Oracle::Level.violation(text))
     }
 }
 

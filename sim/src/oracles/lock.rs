@@ -7,7 +7,7 @@
 //! - A contender that acquires the lock was the first in the queue at the revision of the response.
 //! - An observer sees each leader and each proclamation once and in order, from the revision at which it begins.
 //!
-//! `world/contenders.rs` checks that all waiters acquire the lock in the end, once faults are over.
+//! `actors/lock_clients.rs` checks that all waiters acquire the lock in the end, once faults are over.
 
 use std::collections::BTreeMap;
 
@@ -16,34 +16,11 @@ use quorate_core::{Blob, LeaseId, Revision};
 use quorate_jepsen::model::{Change, Kv};
 
 use super::lease::Leases;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
+pub use crate::env::totals::LockCounters as Counters;
 use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
 use crate::plan::workload::observer::{Leader, ObservedSpan};
 use crate::time::Nanos;
-
-/// What this oracle has seen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Counters {
-    pub acquired: u64,
-    pub handovers: u64,
-    pub fenced_writes: u64,
-    pub fenced_writes_refused: u64,
-    pub lost: u64,
-    pub leaders_observed: u64,
-}
-
-impl Counters {
-    /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.acquired += other.acquired;
-        self.handovers += other.handovers;
-        self.fenced_writes += other.fenced_writes;
-        self.fenced_writes_refused += other.fenced_writes_refused;
-        self.lost += other.lost;
-        self.leaders_observed += other.leaders_observed;
-    }
-}
 
 /// The contenders that hold the lock, as far as they know, and the queue.
 #[derive(Debug)]
@@ -211,7 +188,7 @@ fn is_place(key: &Blob) -> bool {
 }
 
 fn fail(text: String) -> Verdict {
-    Err(Violation::new("lock", text))
+    Err(Oracle::Lock.violation(text))
 }
 
 /// The queue. A contender's place is the create revision of its key; the lowest one is the first.

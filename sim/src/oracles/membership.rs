@@ -20,7 +20,7 @@ use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
 use crate::plan::swarm::Churn;
 use crate::time::{Nanos, SECOND};
@@ -126,7 +126,7 @@ impl Membership {
     }
 
     fn check_configuration(&mut self, (index, term): (LogIndex, Term), config: &Configuration) -> Verdict {
-        let wrong = |text: String| Err(Violation::new("membership", format!("index {index}: {config} {text}")));
+        let wrong = |text: String| Err(Oracle::Membership.violation(format!("index {index}: {config} {text}")));
         if let Some((before, last)) = self.committed.last()
             && let Some(text) = wrong_step(last, config)
         {
@@ -258,7 +258,7 @@ impl Membership {
         }
         let text =
             format!("learner {id} was promoted with {durable} in its log, when all voters had committed {commit}");
-        Err(Violation::new("membership", text))
+        Err(Oracle::Membership.violation(text))
     }
 
     /// A member's Raft has taken a step. `log`: what its disk has.
@@ -274,12 +274,12 @@ impl Membership {
         let logged = raft.entry(index).map(|entry| &entry.payload);
         if index > raft.log_start() && !matches!(logged, Some(Payload::Config(logged)) if logged == config) {
             let text = format!("{id} follows {config} of index {index}, which is not in its log");
-            return Err(Violation::new("membership", text));
+            return Err(Oracle::Membership.violation(text));
         }
         let start = raft.log_start();
         if let Some(expected) = self.committed_at(start).filter(|committed| index <= start && *committed != config) {
             let text = format!("{id} follows {config} after the snapshot of {start}, where {expected} is committed");
-            return Err(Violation::new("membership", text));
+            return Err(Oracle::Membership.violation(text));
         }
         if status.role != Role::Leader {
             return Ok(());
@@ -298,7 +298,7 @@ impl Membership {
             let is_quorum = copies > voters.len() / 2;
             if !is_quorum {
                 let text = format!("{id} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
-                return Err(Violation::new("quorum", text));
+                return Err(Oracle::Quorum.violation(text));
             }
         }
         Ok(())
@@ -311,7 +311,7 @@ impl Membership {
     pub fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
         let Some(expected) = self.committed_at(start).filter(|committed| *committed != config) else { return Ok(()) };
         let text = format!("the log on machine {machine} starts after {start} with {config}, not {expected}");
-        Err(Violation::new("membership", text))
+        Err(Oracle::Membership.violation(text))
     }
 
     /// The committed configuration at an index; `None` if that is the initial one.
@@ -328,7 +328,7 @@ impl Membership {
         if self.committed.iter().any(|(_, config)| config.members().any(|named| named == (member, incarnation))) {
             return Ok(());
         }
-        Err(Violation::new("membership", format!("{member} counts again before its readmission is committed")))
+        Err(Oracle::Membership.violation(format!("{member} counts again before its readmission is committed")))
     }
 
     /// A configuration is in a member's log.
@@ -354,7 +354,7 @@ impl Membership {
         let is_learner = config.learners.contains_key(&id) && !is_voter;
         if is_learner {
             let text = format!("{id} is {:?} in term {}, and is a learner in {config}", status.role, status.term);
-            return Err(Violation::new("membership", text));
+            return Err(Oracle::Membership.violation(text));
         }
         if !self.removed.contains(&id) || status.role == Role::Leader {
             return Ok(());
@@ -365,7 +365,7 @@ impl Membership {
             return Ok(());
         }
         let text = format!("{id}, long removed, began term {}: {votes_max} of {config} may vote for it", status.term);
-        Err(Violation::new("membership", text))
+        Err(Oracle::Membership.violation(text))
     }
 
     /// From now on, `id` ignores `peer` as a removed member.
@@ -384,7 +384,7 @@ impl Membership {
     pub fn check_removed(&self, id: NodeId, what: &str) -> Verdict {
         match self.removed.contains(&id) {
             true => Ok(()),
-            false => Err(Violation::new("membership", format!("{id} {what}, but was not removed"))),
+            false => Err(Oracle::Membership.violation(format!("{id} {what}, but was not removed"))),
         }
     }
 
@@ -409,7 +409,7 @@ impl Membership {
         let published: Vec<_> = members.iter().collect();
         let text =
             format!("the member on machine {machine} has {published:?} at {applied}, {expected:?} since {index}");
-        Err(Violation::new("membership", text))
+        Err(Oracle::Membership.violation(text))
     }
 
     /// The oldest version that a linearizable response to a request may show that is sent now; for
@@ -442,7 +442,7 @@ impl Membership {
                     "a client got the members {list:?}, which is no state since version {floor} of index {}",
                     self.versions[floor].0
                 );
-                Err(Violation::new("membership", text))
+                Err(Oracle::Membership.violation(text))
             }
         }
     }

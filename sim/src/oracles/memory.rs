@@ -2,11 +2,11 @@
 
 use quorate_core::raft::Role;
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::env::member::Process;
 
 fn leak(member: usize, what: &str) -> Verdict {
-    Err(Violation::new("memory", format!("member {member} keeps {what}")))
+    Err(Oracle::Memory.violation(format!("member {member} keeps {what}")))
 }
 
 /// A request has just timed out on a process that has never led, and so has no reads of other members.

@@ -19,7 +19,8 @@ use quorate_node::service::watch::WatchReply;
 use quorate_node::status::Status;
 
 pub use self::cache::CacheChecker;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
+pub use crate::env::totals::ProxyCounters as Counters;
 use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
 
@@ -31,33 +32,6 @@ const ANSWER_TIME_MAX: Nanos = 2 * SECOND;
 
 /// At the end of a run the cluster has been healed and idle for at least this long.
 const IDLE_TIME_MIN: Nanos = 5 * SECOND;
-
-/// What happened at the proxy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Counters {
-    pub watchers_created: u64,
-    /// The number of looks at the proxy that found a shared feed.
-    pub watchers_shared: u64,
-    pub progress_answers: u64,
-    pub upstreams_broken: u64,
-    pub streams_ended: u64,
-    pub restarts: u64,
-    pub cache_hits: u64,
-}
-
-impl Counters {
-    /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.watchers_created += other.watchers_created;
-        self.watchers_shared += other.watchers_shared;
-        self.progress_answers += other.progress_answers;
-        self.upstreams_broken += other.upstreams_broken;
-        self.streams_ended += other.streams_ended;
-        self.restarts += other.restarts;
-        self.cache_hits += other.cache_hits;
-    }
-}
 
 /// Checks the watch streams between clients and the proxy.
 #[derive(Debug, Default)]
@@ -84,7 +58,7 @@ struct Stream {
 }
 
 fn violation(text: String) -> Verdict {
-    Err(Violation::new("proxy", text))
+    Err(Oracle::Proxy.violation(text))
 }
 
 impl StreamChecker {

@@ -6,12 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
+pub use crate::env::event::VectorClock;
 use crate::env::member::CallId;
 use crate::time::Nanos;
-
-/// For each machine, the latest moment there that can have influenced a frame or a member.
-pub type VectorClock = Box<[Nanos]>;
 
 /// What each member has heard of the others. The members of the cluster must not change.
 #[derive(Debug)]
@@ -62,7 +60,7 @@ impl Reads {
         }
         let text =
             format!("member {member} confirms {call:?}, and has heard of {heard} of {all} members since it came");
-        Err(Violation::new("reads", text))
+        Err(Oracle::Reads.violation(text))
     }
 }
 

@@ -22,7 +22,7 @@ use quorate_jepsen::auth::Monitor;
 use quorate_jepsen::model::Model;
 
 use super::sequence::Sequence;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::Nanos;
 
@@ -274,7 +274,7 @@ impl Reference {
             }
             if let Payload::Command(bytes) = &entry.payload {
                 let Envelope { origin, command, author } = codec::decode(bytes.0.clone())
-                    .map_err(|error| Violation::new("reference", format!("entry {}: {error}", entry.index)))?;
+                    .map_err(|error| Oracle::Reference.violation(format!("entry {}: {error}", entry.index)))?;
                 if self.deduplication.admit(origin, entry.index) {
                     let before = self.model.compacted();
                     let result = self.execute(&author, &command, entry.index);
@@ -287,7 +287,7 @@ impl Reference {
                     }
                     if is_of_members(&command) && matches!(result, Err(Error::UserEmpty | Error::PermissionDenied)) {
                         let text = format!("entry {}: a member was denied its own command: {command:?}", entry.index);
-                        return Err(Violation::new("reference", text));
+                        return Err(Oracle::Reference.violation(text));
                     }
                     self.results.insert(origin, (entry.index, result));
                 }
@@ -424,7 +424,7 @@ impl Reference {
 
     /// (etcd: --auto-compaction-mode)
     fn check_compaction(&self, now: Nanos, at: Revision, before: Revision) -> Verdict {
-        let fail = |text: String| Err(Violation::new("compaction", text));
+        let fail = |text: String| Err(Oracle::Compaction.violation(text));
         if at <= before {
             return fail(format!("the compacted revision goes from {before} to {at}"));
         }
@@ -456,7 +456,7 @@ impl Reference {
     /// The results differ from the reference.
     pub fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
         let at = applied.index;
-        let fail = |what: String| Err(Violation::new("reference", format!("member {member} at {at}: {what}")));
+        let fail = |what: String| Err(Oracle::Reference.violation(format!("member {member} at {at}: {what}")));
         let &State { revision, compacted, .. } = self.state(at);
         let alarms = self.alarms_at(at);
         if (applied.revision, applied.compacted) != (revision, compacted) {
@@ -485,7 +485,7 @@ impl Reference {
     /// # Errors
     /// It differs from the reference, or from the state that another member has published.
     pub fn check_published(&mut self, member: usize, at: LogIndex, view: &View) -> Verdict {
-        let fail = |what: String| Err(Violation::new("reference", format!("member {member} at {at}: {what}")));
+        let fail = |what: String| Err(Oracle::Reference.violation(format!("member {member} at {at}: {what}")));
         let &State { revision, compacted, .. } = self.state(at);
         let alarms = self.alarms_at(at);
         if (view.revision(), view.compacted()) != (revision, compacted) {
@@ -526,7 +526,7 @@ impl Reference {
     pub fn check_leases_expired(&self) -> Verdict {
         let Some((lease, ttl)) = self.model.leases().first_key_value() else { return Ok(()) };
         let text = format!("lease {lease}, granted for {} s and not renewed any more, has not expired", ttl.0);
-        Err(Violation::new("lease", text))
+        Err(Oracle::Lease.violation(text))
     }
 
     fn state(&self, at: LogIndex) -> &State {

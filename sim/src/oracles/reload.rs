@@ -6,14 +6,14 @@ use quorate_core::parallel::Sequential;
 use quorate_core::rows::Rows;
 use quorate_core::store::Store;
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 
 /// `member` has `store` in memory, and these `rows`.
 ///
 /// # Errors
 /// The rows cannot be loaded, or give another state. Keys are left to clients, who read them all the time.
 pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
-    let fail = |text: String| Err(Violation::new("reload", format!("member {member} {text}")));
+    let fail = |text: String| Err(Oracle::Reload.violation(format!("member {member} {text}")));
     let state = |store: &Store| {
         let view = store.view();
         let (alarms, revisions) = (view.alarms().collect::<Vec<_>>(), (view.revision(), view.compacted()));

@@ -11,7 +11,7 @@ use quorate_core::raft::{Body, Message, Raft};
 use quorate_core::replica::SnapshotId;
 use quorate_core::{LogIndex, NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A follower that answers heartbeats for so long is sent what it lacks. A lost chunk of a snapshot is repeated after 1 s.
@@ -101,7 +101,7 @@ impl Replication {
             status.term,
             follower.neglected / MILLI
         );
-        Err(Violation::new("replication", text))
+        Err(Oracle::Replication.violation(text))
     }
 
     /// The leader on this machine has taken a step.
@@ -118,7 +118,7 @@ impl Replication {
                     "member {leader} has match index {} for {}, which has acknowledged {acknowledged} in term {term}",
                     matched.index, matched.member
                 );
-                return Err(Violation::new("replication", text));
+                return Err(Oracle::Replication.violation(text));
             }
         }
         Ok(())

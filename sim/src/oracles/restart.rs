@@ -11,7 +11,7 @@ use quorate_core::entry::Configuration;
 use quorate_core::request::Member;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
 
@@ -83,7 +83,7 @@ impl Restarts {
         let newest = self.served.entry(member).or_default();
         if applied < *newest {
             let text = format!("member {member} serves its state after {applied}, but has served that after {newest}");
-            return Err(Violation::new("served", text));
+            return Err(Oracle::Served.violation(text));
         }
         *newest = applied;
         Ok(())
@@ -100,7 +100,7 @@ impl Restarts {
             return Ok(());
         }
         let text = format!("member {member} reports ready before its name and client URLs are published: {boot:?}");
-        Err(Violation::new("published", text))
+        Err(Oracle::Published.violation(text))
     }
 
     /// `member` has begun to report ready, and `config` is the last configuration that it knows to be committed.
@@ -119,7 +119,7 @@ impl Restarts {
         if votes || boot.was_learner || now >= boot.started + RECORD_WAIT_MIN {
             return Ok(());
         }
-        Err(Violation::new("voting", format!("member {member} reports ready before it votes in {config:?}")))
+        Err(Oracle::Voting.violation(format!("member {member} reports ready before it votes in {config:?}")))
     }
 
     /// `member` has refused `token`, whose session is open according to the log. Sessions expire after `ttl`.
@@ -134,7 +134,7 @@ impl Restarts {
             return Ok(());
         }
         let text = format!("member {member} refuses the token {token}, whose login came after the member's start");
-        Err(Violation::new("session", text))
+        Err(Oracle::Session.violation(text))
     }
 }
 

@@ -13,7 +13,7 @@ use quorate_core::{LogIndex, NodeId};
 use quorate_node::status::Status;
 
 use super::reference::Reference;
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::time::{Nanos, SECOND};
 
 /// A member does not give up a proposal before this time. Until then, a call that raises an alarm ends only once the
@@ -118,6 +118,6 @@ impl Space {
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();
         let text =
             format!("member {member} raises NOSPACE at {at}, and the quota {quota} has space for all of {requests:?}");
-        Err(Violation::new("space", text))
+        Err(Oracle::Space.violation(text))
     }
 }

@@ -10,7 +10,7 @@ use quorate_core::error::Error;
 use quorate_core::replica::Response;
 use quorate_core::{RequestId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::time::Nanos;
 
 /// Nothing takes a leader so many rounds.
@@ -98,7 +98,7 @@ impl Starvation {
             Some((since, before)) if is_timeout && may_be_answered && id <= before => {
                 let text =
                     format!("request {id} of member {member} has timed out, which has served others since {since}");
-                Err(Violation::new("starvation", text))
+                Err(Oracle::Starvation.violation(text))
             }
             _ => Ok(()),
         }

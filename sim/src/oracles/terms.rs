@@ -9,7 +9,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Body, Message, Status};
 use quorate_core::{NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 
 /// A message may arrive just when the member stops listening to its sender.
 const IGNORED_MAX: u32 = 2;
@@ -51,6 +51,6 @@ impl Terms {
         if *ignored <= IGNORED_MAX {
             return Ok(());
         }
-        Err(Violation::new("terms", format!("member {member} in term {term} keeps ignoring {message} of {from}")))
+        Err(Oracle::Terms.violation(format!("member {member} in term {term} keeps ignoring {message} of {from}")))
     }
 }

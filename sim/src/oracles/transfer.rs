@@ -1,23 +1,12 @@
 //! `transfer`: the answer to a request to transfer leadership is true, also during faults. That a transfer succeeds on a
 //! healed cluster is the promise `availability`.
 
-use quorate_core::NodeId;
 use quorate_core::error::Error;
 use quorate_core::raft::{Role, Status};
 use quorate_core::replica::Response;
 
-use super::{Verdict, Violation};
-
-/// A member's answer to a request to transfer leadership.
-#[derive(Clone, Debug)]
-pub struct TransferAnswer {
-    /// The member that was to lead.
-    pub to: NodeId,
-    /// The answer.
-    pub answer: Result<Response, Error>,
-    /// Each status that the member had during the turn in which it answered.
-    pub statuses: Vec<Status>,
-}
+use super::{Oracle, Verdict};
+pub use crate::env::member::TransferAnswer;
 
 /// Checks an answer of the member on machine `member`.
 ///
@@ -36,5 +25,5 @@ pub fn check(member: usize, TransferAnswer { to, answer, statuses }: &TransferAn
         return Ok(());
     }
     let text = format!("member {member} answers {answer:?} to a transfer to {to}, and has had {statuses:?}");
-    Err(Violation::new("transfer", text))
+    Err(Oracle::Transfer.violation(text))
 }

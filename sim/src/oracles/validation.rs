@@ -6,17 +6,9 @@ use quorate_core::error::Error;
 use quorate_core::request::{KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_jepsen::history::Op;
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 use crate::plan::wire;
-
-/// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
-pub const TXN_OPS_MAX: usize = 128;
-
-/// A larger write is refused. (etcd: `--max-request-bytes`)
-pub const REQUEST_BYTES_LIMIT: usize = 3 << 19;
-
-/// A smaller request is not too large, even with the bytes that the log adds.
-pub const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_LIMIT - 64;
+pub use crate::plan::workload::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX, TXN_OPS_MAX};
 
 /// The longest TTL of a lease, in seconds. (etcd: MaxLeaseTTL)
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -26,7 +18,7 @@ const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// # Errors
 /// It was not.
 pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
-    let fail = |text: String| Err(Violation::new("validation", text));
+    let fail = |text: String| Err(Oracle::Validation.violation(text));
     let mut defects = Vec::new();
     match op {
         Op::Put(put) => of_put(put, &mut defects),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::raft::Status;
 use quorate_core::{NodeId, Term};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict};
 
 /// For a candidate and a term: who has sent it a vote.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl Votes {
             return Ok(());
         }
         let text = format!("{id} leads term {} with the votes of {votes:?}, in {:?}", status.term, status.config);
-        Err(Violation::new("votes", text))
+        Err(Oracle::Votes.violation(text))
     }
 }
 

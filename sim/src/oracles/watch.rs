@@ -7,32 +7,23 @@
 //!   checker for it.
 //! - *bookmarkable*: a progress notification of a revision comes after all events up to there (`Watcher::progress`).
 //!   It never takes a watcher back (`workload/watcher.rs`). That there are such notifications while nothing changes is
-//!   the promise `progress`, checked by `world/final_phase.rs` and `world/controllers.rs`.
+//!   the promise `progress`, checked by each actor in `Actor::check_progress`.
 //! - *prev_kv*: an event has the previous key-value pair if requested, and only then (`Watcher::compare`).
 //! - *is-create*: an event has the create revision and the version of the store (`Watcher::compare`).
 //! - *filter*: a watcher gets all events in its range that its filters do not drop, and no others
 //!   (`Watcher::expected`).
 //!
 //! Violations of the protocol itself, such as a response for a watcher that is not on the stream, have the same name.
-//! They are noticed where responses are read: `world/clients.rs`, `world/controllers.rs`, `world/contenders.rs`.
-
-use std::collections::VecDeque;
+//! They are noticed by the actors that read the responses.
 
 use quorate_api::mvccpb;
 use quorate_core::Revision;
 use quorate_jepsen::watch::{self, Truth};
 
-use super::{Verdict, Violation};
+use super::{Oracle, Verdict, Violation};
 use crate::plan::wire;
+pub use crate::plan::workload::watcher::WatchChecker;
 use crate::plan::workload::watcher::{Notification, Watcher};
-
-/// The state of the checks of a watcher, over all its connections.
-#[derive(Clone, Debug, Default)]
-pub struct WatchChecker {
-    watcher: Option<watch::Watcher>,
-    /// Its last notifications, in short.
-    recent: VecDeque<String>,
-}
 
 /// Compares the notifications that `watcher` got since the last check with the history, and forgets them. Returns their
 /// number.
@@ -47,7 +38,7 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
         let WatchChecker { watcher: checker, recent } = &mut watcher.checker;
         *checker = new.or(checker.take());
         let Some(checker) = checker else {
-            return Err(Violation::new("watch", format!("notified before it was created: {}", brief(notification))));
+            return Err(Oracle::Watch.violation(format!("notified before it was created: {}", brief(notification))));
         };
         let verdict = checker.receive(truth, &response(notification));
         if recent.len() == 4 {
@@ -56,7 +47,7 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
         recent.push_back(brief(notification));
         verdict.map_err(|violation| {
             let recent: Vec<&str> = recent.iter().map(String::as_str).collect();
-            Violation::new("watch", format!("{}\n  before: {}", violation.text, recent.join("; ")))
+            Oracle::Watch.violation(format!("{}\n  before: {}", violation.text, recent.join("; ")))
         })?;
     }
     Ok(all.len() as u64)
@@ -70,7 +61,7 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
 pub fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
     let checker = watcher.checker.watcher.as_ref().filter(|_| !watcher.finished);
     let verdict = checker.map_or(Ok(()), |checker| checker.must_have(truth, last));
-    verdict.map_err(|violation| Violation::new("watch", violation.text))
+    verdict.map_err(|violation| Oracle::Watch.violation(violation.text))
 }
 
 fn request(watcher: &Watcher, start: Option<Revision>) -> watch::Request {

@@ -283,7 +283,7 @@ pub struct Setup {
     pub wall_clocks: Vec<i64>,
     /// The faults that the nemesis injects.
     pub schedule: Vec<ScheduledFault>,
-    /// From this time on, all random streams are those of another future, which has this number. ([`crate::explain::causality`])
+    /// From this time on, all random streams are those of another future, which has this number. (`explain/causality.rs`)
     pub future: Option<(Nanos, u64)>,
     /// What clients do; `None`: they draw it themselves.
     pub script: Option<Arc<[ClientAction]>>,
@@ -385,7 +385,7 @@ impl Setup {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
-    /// Whether the healed cluster must pass drills (`world/drills.rs`). That is so in half of the seeds.
+    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). That is so in half of the seeds.
     #[must_use]
     pub fn has_drills(&self) -> bool {
         stream(self.seed, Stream::Drill, 0).chance(1, 2)

@@ -9,9 +9,9 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 
-use crate::oracles::validation::TXN_OPS_MAX;
+use self::limits::TXN_OPS_MAX;
 use crate::plan::swarm::{self, Mix};
-use crate::world::reseed::reseeded;
+use crate::reseed::reseeded;
 
 pub mod background_task;
 pub mod cache;
@@ -23,6 +23,7 @@ pub mod controller;
 pub mod corrupt_alarm;
 pub mod credentials;
 pub mod extremes;
+pub(crate) mod limits;
 pub mod members;
 pub mod observer;
 pub mod operator;

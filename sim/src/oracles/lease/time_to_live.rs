@@ -27,7 +27,7 @@ use quorate_jepsen::model::Kv;
 use super::{Leases, Lifetime, is_reused, nanos};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::env::member::CallId;
-use crate::oracles::Violation;
+use crate::oracles::{Oracle, Violation};
 use crate::time::{MICRO, Nanos, SECOND};
 
 /// How much longer a lease may live if its revocation was refused. (`core/src/replica/lease_expiry.rs`)
@@ -227,7 +227,7 @@ impl Leases {
             let said = format!("{} of {} s remain, with {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
             let text =
                 format!("TimeToLive of lease {id}, sent at {sent}, answered at {now}: {said} at {revision}: {what}");
-            Err(Violation::new("lease", text))
+            Err(Oracle::Lease.violation(text))
         };
         if reply.id != id.0 {
             return fail(format!("that is lease {}", reply.id));
@@ -309,7 +309,7 @@ impl Leases {
             let is_right = *revision <= kv.revision() && said.iter().eq(attached.iter().copied());
             if !is_right {
                 let text = format!("lease {id} is said to have {said:?} at {revision}, it has {attached:?}");
-                return Err(Violation::new("lease", text));
+                return Err(Oracle::Lease.violation(text));
             }
         }
         Ok(all.len() as u64)

@@ -7,7 +7,7 @@ use quorate_core::LeaseId;
 use quorate_core::command::Command;
 
 use crate::oracles::lease::by_fastest_clock;
-use crate::oracles::{Verdict, Violation};
+use crate::oracles::{Oracle, Verdict};
 use crate::time::{MILLI, Nanos};
 
 /// The leases that the log has granted and not ended.
@@ -58,10 +58,8 @@ impl Lifetimes {
     pub fn check_renewal(&self, id: LeaseId, sent: Nanos) -> Verdict {
         let checkpointed = self.0.get(&id).and_then(|lifetime| lifetime.checkpointed);
         let Some(since) = checkpointed.filter(|since| *since < sent) else { return Ok(()) };
-        Err(Violation::new(
-            "lease",
-            format!("lease {id} is renewed after {sent}, and has had a checkpoint since {since}"),
-        ))
+        Err(Oracle::Lease
+            .violation(format!("lease {id} is renewed after {sent}, and has had a checkpoint since {since}")))
     }
 }
 
@@ -70,9 +68,7 @@ impl Lifetime {
         if end >= self.until {
             return Ok(());
         }
-        Err(Violation::new(
-            "lease",
-            format!("the log ends lease {id} at {end}, and had granted it until {}", self.until),
-        ))
+        Err(Oracle::Lease
+            .violation(format!("the log ends lease {id} at {end}, and had granted it until {}", self.until)))
     }
 }

@@ -11,7 +11,7 @@ use quorate_core::rows::Rows;
 use quorate_core::{Blob, LogIndex, Revision};
 use quorate_jepsen::model::Change;
 
-use super::{Reference, Verdict, Violation};
+use super::{Oracle, Reference, Verdict};
 
 /// How many rows there are of a kind. The kinds are the first bytes of their keys (`core/src/store/rows.rs`); a revision
 /// distinguishes the rows of changes and of values.
@@ -43,7 +43,7 @@ impl Reference {
         if logical_bytes != expected {
             let text =
                 format!("member {member} counts {logical_bytes} logical bytes after {at}, the state has {expected}");
-            return Err(Violation::new("rows", text));
+            return Err(Oracle::Rows.violation(text));
         }
         let (found, expected) = (count(rows), self.expected_rows());
         let kinds = found.keys().chain(expected.keys());
@@ -56,7 +56,7 @@ impl Reference {
             self.model.compacted(),
             number(&expected)
         );
-        Err(Violation::new("rows", text))
+        Err(Oracle::Rows.violation(text))
     }
 
     /// What the quota counts: all leases, all keys and values that can still be read, and the deletes after the compacted

@@ -2,7 +2,7 @@
 //!
 //! How to add a fault:
 //! 1. a variant of [`Fault`], and its line of text in `schedule/file.rs`;
-//! 2. what it does to the cluster, in `world/nemesis.rs`;
+//! 2. what it does to the cluster, in `nemesis/faults.rs`;
 //! 3. a switch in [`Classes`](super::Classes), drawn in `swarm/draw.rs`;
 //! 4. a line in [`draw_schedule`], with a stream number that was never used.
 

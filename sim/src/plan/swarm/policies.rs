@@ -20,7 +20,7 @@ pub struct Policies {
     pub auto_compaction: Option<AutoCompaction>,
     /// Many leases expire at the same time.
     pub lease_bursts: bool,
-    /// What members apply is compared with a reference. ([`crate::oracles::reference`])
+    /// What members apply is compared with a reference. (`oracles/reference.rs`)
     pub uses_reference: bool,
 }
 

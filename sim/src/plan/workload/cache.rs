@@ -74,3 +74,29 @@ impl Cache {
         }
     }
 }
+
+/// Counters of controllers' lists, watches and writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct CacheCounters {
+    pub lists: u64,
+    pub pages: u64,
+    pub lists_expired: u64,
+    pub watches_expired: u64,
+    pub writes_won: u64,
+    pub writes_lost: u64,
+    pub caches_compared: u64,
+}
+
+impl CacheCounters {
+    /// Adds the counters of another run.
+    pub fn add(&mut self, other: &Self) {
+        self.lists += other.lists;
+        self.pages += other.pages;
+        self.lists_expired += other.lists_expired;
+        self.watches_expired += other.watches_expired;
+        self.writes_won += other.writes_won;
+        self.writes_lost += other.writes_lost;
+        self.caches_compared += other.caches_compared;
+    }
+}

@@ -10,8 +10,8 @@ use quorate_jepsen::history::{Op, OpId};
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
-use crate::oracles::lease::is_reused;
 use crate::plan::call::Rpc;
+use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A request of a client.
@@ -231,6 +231,14 @@ fn third(ttl: Ttl) -> Nanos {
     ttl.0.unsigned_abs() * SECOND / 3
 }
 
+/// Encodes a request of any kind.
+pub(crate) fn encode_request(request: &ClientRequest) -> (Rpc, Bytes) {
+    match request {
+        ClientRequest::Op(_, op) => wire::encode(op),
+        other => lease_request(other).expect("not an operation"),
+    }
+}
+
 /// The method and the encoded form of a request that is no operation of the history.
 #[must_use]
 pub fn lease_request(request: &ClientRequest) -> Option<(Rpc, Bytes)> {
@@ -250,4 +258,10 @@ pub fn lease_request(request: &ClientRequest) -> Option<(Rpc, Bytes)> {
 #[must_use]
 pub fn read_all() -> Op {
     Op::Range(RangeRequest::new(KeyRange::From(Blob::copy(&[0]))))
+}
+
+/// Whether the ID may be granted more than once: clients choose small IDs, and use them again and again.
+#[must_use]
+pub fn is_reused(id: LeaseId) -> bool {
+    id.0 < 1_000
 }

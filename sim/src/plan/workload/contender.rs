@@ -20,8 +20,8 @@ use super::client::Pending;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
 use crate::plan::swarm::Contest;
+use crate::reseed::reseeded;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// The prefix of the queue. It sorts before all keys that other clients use.
 pub const QUEUE: &str = "a/q/";

@@ -15,15 +15,15 @@ use quorate_core::{Blob, Revision};
 use quorate_jepsen::history::{Op, Response};
 
 use super::cache::Cache;
+use super::cache::CacheCounters;
 use super::caller::{Caller, pick};
 use super::client::ClientRequest;
 use super::contender::Outcome;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
-use crate::oracles::cache::Counters;
 use crate::plan::swarm::ControlPlane;
+use crate::reseed::reseeded;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// The prefix of the objects. It sorts before all keys that other clients use.
 const OBJECTS: &str = "/registry/pods/";
@@ -96,7 +96,7 @@ pub struct Controller {
     /// The number of the latest timer. Earlier ones are void.
     pub timer: u64,
     /// What happened since the counters were last collected.
-    pub counters: Counters,
+    pub counters: CacheCounters,
     /// How many notifications of changes it has received.
     pub changes: usize,
     listing: Listing,
@@ -117,7 +117,7 @@ impl Controller {
             informer: None,
             past_informers: Vec::new(),
             timer: 0,
-            counters: Counters::default(),
+            counters: CacheCounters::default(),
             changes: 0,
             listing: Listing::default(),
             object_op: None,

@@ -5,8 +5,8 @@ use quorate_core::rng::Rng;
 
 use super::background_task::BackgroundTask;
 use crate::plan::swarm::{Setup, Stream};
+use crate::reseed::reseeded;
 use crate::time::{Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// No alarm is raised this long before healing. Otherwise a request that has timed out could take effect after the last
 /// alarms were cleared.

@@ -11,7 +11,7 @@ use super::Token;
 use super::background_task::BackgroundTask;
 use crate::plan::call::CallError;
 use crate::plan::wire;
-use crate::world::reseed::reseeded;
+use crate::reseed::reseeded;
 
 /// The users of ordinary clients.
 pub const USERS: [&str; 4] = ["u0", "u1", "u2", "u3"];

@@ -7,10 +7,10 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, Ttl};
 use quorate_jepsen::history::Op;
 
-use crate::oracles::validation::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
+use super::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
 use crate::plan::swarm::{Setup, Stream, pick};
 use crate::plan::wire;
-use crate::world::reseed::reseeded;
+use crate::reseed::reseeded;
 
 /// Long keys, each as a filler byte and a length. The key of a row holds 65,520 bytes of a client's key, in which a zero
 /// byte counts twice. Longer keys are stored in another way. (`core/src/store/rows.rs`)

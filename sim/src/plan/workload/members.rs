@@ -8,10 +8,10 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::caller::Caller;
-use crate::env::member::peer_url;
+use crate::plan::addresses::peer_url;
 use crate::plan::call::Rpc;
+use crate::reseed::reseeded;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// A request of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl Admin {
                 let at = self.below(members);
                 let member = &self.known[at];
                 let machine =
-                    member.peer_ur_ls.first().and_then(|url| crate::env::member::machine_of_url(url)).unwrap_or(0);
+                    member.peer_ur_ls.first().and_then(|url| crate::plan::addresses::machine_of_url(url)).unwrap_or(0);
                 // Now and then the URL of another member.
                 let machine = if self.rng.chance(1, 8) { self.below(members) } else { machine };
                 let id = NodeId(self.known[at].id);

@@ -13,8 +13,8 @@ use super::contender::{Next, queue};
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
 use crate::plan::wire;
+use crate::reseed::reseeded;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// A key in the queue of an election, as an observer knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

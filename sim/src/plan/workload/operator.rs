@@ -14,8 +14,8 @@ use super::caller::Caller;
 use super::credentials::{Credentials, PASSWORDS, ROOT, ROOT_PASSWORD, USERS};
 use crate::plan::call::CallError;
 use crate::plan::swarm::policies::Policies;
+use crate::reseed::reseeded;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::world::reseed::reseeded;
 
 /// Roles beside root.
 const ROLES: [&str; 3] = ["r0", "r1", "r2"];

@@ -12,7 +12,6 @@ use quorate_core::{Blob, Revision};
 
 use super::Generator;
 use super::watch_ids::{Outcome, WatchIds};
-use crate::oracles::watch::WatchChecker;
 use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};
 
@@ -73,6 +72,14 @@ pub fn progress_request() -> pb::WatchRequest {
 
 fn request(request: RequestUnion) -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(request) }
+}
+
+/// The state that the `watch` oracle keeps for a watcher, across all its connections.
+#[derive(Clone, Debug, Default)]
+pub struct WatchChecker {
+    pub(crate) watcher: Option<quorate_jepsen::watch::Watcher>,
+    /// Short descriptions of the latest notifications, for error messages.
+    pub(crate) recent: VecDeque<String>,
 }
 
 /// A watcher over all its connections.

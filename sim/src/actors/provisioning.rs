@@ -1,0 +1,52 @@
+//! Sets up machines for members that were added to the cluster.
+
+use quorate_api::etcdserverpb as pb;
+use quorate_core::NodeId;
+
+use crate::env::Env;
+use crate::env::event::{Event, queue};
+use crate::oracles::Oracles;
+use crate::plan::addresses::{initial_member_id, machine_of_url};
+use crate::time::{MILLI, Nanos};
+use crate::trace::Kind;
+
+/// Assigns a machine to each member in `list` that has none, and starts it after `delay`.
+pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list: &[pb::Member], delay: Nanos) {
+    for member in list {
+        let id = NodeId(member.id);
+        let machine = member.peer_ur_ls.first().and_then(|url| machine_of_url(url));
+        let Some(machine) = machine.filter(|machine| *machine < env.machines.len()) else { continue };
+        let is_free = env.machines[machine].id.is_none() && env.machine_of(id).is_none();
+        let is_initial_member = (0..env.setup.members).any(|initial_member| initial_member_id(initial_member) == id);
+        if !is_free || is_initial_member || oracles.membership.is_removed(id) {
+            continue;
+        }
+        // A member that joins has the newest build of all: an older one might not support the cluster's feature
+        // level.
+        let newest = env.machines.iter().map(|machine| machine.supported_level).max().unwrap_or_default();
+        let state = &mut env.machines[machine];
+        state.replace_disk();
+        (state.supported_level, state.advertised_level) = (newest, newest);
+        (state.id, state.joins) = (Some(id), true);
+        state.epoch += 1;
+        state.frames_valid_since = state.epoch;
+        let epoch = state.epoch;
+        env.totals.members_joined += 1;
+        env.trace.event(now, Kind::Fault, machine, id.0, &[], || format!("the machine is set up for {id}"));
+        env.events.push(now + delay, queue::NEMESIS, Event::Start { member: machine, epoch });
+    }
+}
+
+/// Assigns a machine to every member in the records. The final phase needs this because an administrator may have
+/// missed the answer to an addition.
+pub(crate) fn set_up_recorded_members(env: &mut Env, oracles: &Oracles, now: Nanos) {
+    if env.setup.churn.is_some() {
+        let member = |(id, record): (&NodeId, &quorate_core::request::Member)| pb::Member {
+            id: id.0,
+            peer_ur_ls: record.peer_urls.clone(),
+            ..pb::Member::default()
+        };
+        let list: Vec<pb::Member> = oracles.membership.latest().iter().map(member).collect();
+        set_up_machines(env, oracles, now, &list, MILLI);
+    }
+}

@@ -1,0 +1,41 @@
+//! The state of clients' connections to one process, as the server's listeners would keep it.
+
+use std::collections::BTreeMap;
+
+use quorate_node::lifecycle::Phase;
+
+use super::event::Event;
+use crate::plan::call::Rpc;
+use crate::plan::workload::Token;
+use crate::time::Nanos;
+
+/// The connections of clients to one process.
+#[derive(Default)]
+pub(crate) struct Connections {
+    /// The process's phase as of its last turn, or `None` before the first.
+    pub(crate) phase: Option<Phase>,
+    /// When the process began to serve.
+    pub(crate) ready_at: Option<Nanos>,
+    /// Requests that wait for the gate, with the time of their arrival.
+    pub(crate) held: Vec<(Nanos, Event)>,
+    /// The calls that the process has accepted and not answered, by client and number.
+    pub(crate) in_flight: BTreeMap<(usize, u64), InFlight>,
+    pub(crate) stop: Option<Stop>,
+}
+
+/// A call that a process has accepted and not yet answered.
+pub(crate) struct InFlight {
+    pub(crate) arrived: Nanos,
+    pub(crate) rpc: Rpc,
+    pub(crate) token: Option<Token>,
+}
+
+/// A graceful stop that is under way.
+#[derive(Clone, Copy)]
+pub(crate) struct Stop {
+    pub(crate) began: Nanos,
+    /// How long the member stays down afterwards.
+    pub(crate) down: Nanos,
+    /// The member led a cluster with other voters when it was told to stop.
+    pub(crate) was_leader: bool,
+}

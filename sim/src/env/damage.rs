@@ -1,0 +1,58 @@
+//! What the simulator knows about damage to a member's applied state. Oracles compare it with what the member reports.
+
+use quorate_core::LogIndex;
+
+use super::Env;
+use super::member::Process;
+use crate::time::Nanos;
+
+/// The damage to a member's applied state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StateDamage {
+    /// The state has diverged since the member applied this entry.
+    pub(crate) diverged_since: Option<LogIndex>,
+    /// When the member received that entry.
+    pub(crate) diverged_at: Nanos,
+    /// The member applied a wrong entry itself. Otherwise it received a diverged snapshot.
+    pub(crate) is_origin: bool,
+    /// The member was seen to have a diverged state, and may have sent its hash to its peers.
+    pub(crate) was_observed: bool,
+    /// The cluster may exclude the present incarnation: its peers know a wrong hash, even if the member has recovered
+    /// from an older state.
+    pub(crate) may_be_excluded: bool,
+    /// A diverged member has sent a snapshot to this one, which has not installed another one since.
+    pub(crate) was_sent_diverged_state: bool,
+    /// When the member detected the divergence.
+    pub(crate) detected_at: Option<Nanos>,
+    /// The stored state has bit rot. Each scrub reports it again.
+    pub(crate) has_bit_rot: bool,
+    /// The state cannot be used any more. The value is where the log began then.
+    pub(crate) lost_log_start: Option<LogIndex>,
+    /// The cluster has excluded the incarnation: the next start begins a new one.
+    pub(crate) is_excluded: bool,
+}
+
+impl StateDamage {
+    /// The cluster may exclude the present incarnation, now or once it has installed the snapshot that it was sent.
+    pub(crate) fn is_unreliable(&self) -> bool {
+        self.may_be_excluded || self.was_sent_diverged_state
+    }
+}
+
+impl Env {
+    /// Whether the state of this member has diverged.
+    pub(crate) fn is_diverged(&self, member: usize) -> bool {
+        self.machines[member].damage.diverged_since.is_some()
+    }
+
+    /// Whether the member is running with its log but without an applied state.
+    pub(crate) fn is_state_lost(&self, member: usize) -> bool {
+        self.machines[member].process.as_ref().is_some_and(Process::is_state_lost)
+    }
+
+    /// Whether applied states may be damaged in this run. Runs with an operator are exempt, because the `audit` oracle
+    /// does not model the alarms that members raise and clear for damaged states.
+    pub(crate) fn may_damage_states(&self) -> bool {
+        !self.setup.policies.has_operator()
+    }
+}

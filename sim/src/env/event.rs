@@ -1,0 +1,134 @@
+//! The events of a simulation, and the queue numbers that order simultaneous events.
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::{LeaseId, NodeId};
+use quorate_node::applier;
+
+use super::member::{CallId, ResumedCall, Subscription};
+use crate::plan::call::{Answer, Rpc};
+use crate::plan::schedule::Fault;
+use crate::plan::workload::Token;
+use crate::time::Nanos;
+
+/// For each machine, the latest time on that machine that can have influenced a frame or a member.
+pub type VectorClock = Box<[Nanos]>;
+
+/// Something that happens at a point in simulated time.
+pub(crate) enum Event {
+    /// A frame from another member arrives.
+    Frame { from: usize, to: usize, epoch: u64, sender: NodeId, receiver: NodeId, bytes: Bytes, clock: VectorClock },
+    /// The member's main thread takes a turn, unless the turn was rescheduled.
+    Turn { member: usize, epoch: u64, at: Nanos },
+    /// A sync of the log ends.
+    Synced { member: usize, epoch: u64, at: Nanos },
+    /// The member's applier takes a turn, unless the turn was rescheduled.
+    Apply { member: usize, epoch: u64, at: Nanos },
+    /// A member resumes a call.
+    FinishCall { member: usize, epoch: u64, resumed: Box<ResumedCall> },
+    /// A read of history for watchers has ended.
+    HistoryRead { member: usize, epoch: u64, input: Box<applier::Input> },
+    /// A request arrives at a member.
+    Request { member: usize, call: CallId, rpc: Rpc, token: Option<Token>, bytes: Bytes },
+    /// An answer arrives at a client.
+    Answer { call: CallId, answer: Answer },
+    /// A client stops waiting for an answer.
+    RequestTimeout { call: CallId },
+    /// The client on `link` takes its next step. A client that replaces its timers numbers them with `timer`.
+    ClientStep { link: usize, timer: u64 },
+    /// A client opens a watch stream.
+    Subscribe { member: usize, subscription: Subscription, token: Option<Token>, requests: Vec<pb::WatchRequest> },
+    /// A request on a watch stream arrives.
+    WatchRequest { member: usize, subscription: Subscription, request: Box<pb::WatchRequest> },
+    /// A client has read this many bytes of a watch stream: the member may send as many again.
+    WatchBytesRead { member: usize, subscription: Subscription, bytes: u64 },
+    /// A client closes a watch stream.
+    Unsubscribe { member: usize, subscription: Subscription },
+    /// A message on a watch stream arrives at the client.
+    WatchMessage { subscription: Subscription, bytes: Bytes, cost: u64 },
+    /// A client learns that its watch stream has ended.
+    WatchBroken { subscription: Subscription },
+    /// A watch client has finished reading a message.
+    WatchRead { subscription: Subscription },
+
+    /// A client performs this action of the script.
+    ClientAction(usize),
+    /// The nemesis injects this fault of the schedule.
+    ScheduledFault(usize),
+    /// A fault with a duration ends.
+    EndFault(FaultEnd),
+    /// The leader is disrupted: see [`Fault::DisruptLeaders`].
+    DisruptLeader { leader: usize, epoch: u64 },
+    /// The leader is isolated: see [`Fault::IsolateLeaders`].
+    IsolateLeader { leader: usize, epoch: u64 },
+    /// A fault begins that a nemesis drew earlier.
+    LaterFault(Fault),
+    /// A process is started, if the machine is still in this epoch.
+    Start { member: usize, epoch: u64 },
+    /// A member with the data of a former cluster takes its next step.
+    FormerMemberStep,
+    /// The process of a removed member exits.
+    Retire { member: usize, id: NodeId },
+    /// The deadline for a member to detect that its state diverged at time `since`.
+    DivergenceDeadline { member: usize, epoch: u64, since: Nanos },
+    /// A member without an applied state asks its peers whether they have excluded it.
+    AskIfExcluded { member: usize, epoch: u64 },
+    /// Members connect to each other.
+    DialPeers,
+
+    /// A contender renews its lease.
+    RenewLease { link: usize, lease: LeaseId },
+
+    /// A timer of the gRPC proxy fires.
+    Proxy(ProxyTimer),
+
+    /// The final phase takes its next step.
+    FinalPhaseStep,
+}
+
+/// Events are moved several times each, and a simulated minute has half a million, so they must stay small.
+const _: () = assert!(size_of::<Event>() <= 96);
+
+/// The end of a fault that has a duration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FaultEnd {
+    /// The members of one side can talk to the others again.
+    Partition(u64),
+    /// The link works again.
+    Cut(usize, usize),
+    /// The degradation of links with this number ends.
+    Links(u64),
+    /// The leader that was isolated at this time is connected again.
+    LeaderIsolation(Nanos),
+    /// The process is resumed, if this is still its epoch.
+    Pause(usize, u64),
+    /// The disk is as fast as before.
+    SlowDisk(usize, u64),
+    /// The disk has room again.
+    Full(usize),
+    /// The applier is as fast as before.
+    SlowApply(usize, u64),
+}
+
+/// A timer of the proxy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ProxyTimer {
+    Tick,
+    /// The deadline of the watch state machine, if it is still the latest one.
+    Wake,
+}
+
+/// Queue numbers for [`crate::time::EventQueue`]. The seed decides the order of simultaneous events in different
+/// queues.
+pub(crate) mod queue {
+    pub(crate) const NEMESIS: usize = 1_000;
+    pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {
+        (lane * 8 + from) * 8 + to
+    }
+    pub(crate) fn member(member: usize, queue: usize) -> usize {
+        300 + member * 8 + queue
+    }
+    pub(crate) fn client(link: usize, direction: usize) -> usize {
+        2_000 + link * 4 + direction
+    }
+}

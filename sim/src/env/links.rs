@@ -1,0 +1,120 @@
+//! The links between clients and members, which delay requests, answers and watch messages.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_core::rng::Rng;
+
+use super::Env;
+use super::event::{Event, queue};
+use super::member::{CallId, Subscription};
+use super::timeline::TimelineEvent;
+use crate::plan::call::{Answer, Rpc};
+use crate::plan::script;
+use crate::plan::swarm::Stream;
+use crate::plan::workload::Token;
+use crate::time::{Nanos, long_tail};
+use crate::trace::Kind;
+
+/// The link between a client and the members. Messages keep their order in each direction.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientLink {
+    pub(crate) rng: Rng,
+    last_request_at: Nanos,
+    last_reply_at: Nanos,
+}
+
+impl ClientLink {
+    pub(crate) fn new(rng: Rng) -> Self {
+        Self { rng, last_request_at: 0, last_reply_at: 0 }
+    }
+}
+
+impl Env {
+    /// Adds `count` links and returns their numbers.
+    pub(crate) fn add_client_links(&mut self, count: usize) -> Range<usize> {
+        let links = self.client_links.len()..self.client_links.len() + count;
+        self.client_links.extend(links.clone().map(|link| ClientLink::new(self.setup.stream(Stream::Client, link))));
+        links
+    }
+
+    /// Returns the link of the probe, which sends the requests of the final phase.
+    pub(crate) fn link_of_probe(&self) -> usize {
+        self.setup.clients + self.setup.watchers
+    }
+
+    /// Returns the link of the client in a [`Subscription`]. Those clients are numbered from the first watch client.
+    pub(crate) fn link_of_watcher(&self, client: usize) -> usize {
+        self.setup.clients + client
+    }
+
+    /// Draws the arrival time of a message that a member sends on `link` now. Returns the link and that time.
+    pub(crate) fn reply_arrival(&mut self, now: Nanos, link: usize) -> (usize, Nanos) {
+        let latency = self.setup.latencies.client;
+        let state = &mut self.client_links[link];
+        state.last_reply_at = (now + latency / 2 + long_tail(&mut state.rng, latency)).max(state.last_reply_at + 1);
+        (link, state.last_reply_at)
+    }
+
+    /// Draws the arrival time of a message that the client on `link` sends now.
+    pub(crate) fn request_arrival(&mut self, now: Nanos, link: usize) -> Nanos {
+        let latency = self.setup.latencies.client;
+        let state = &mut self.client_links[link];
+        state.last_request_at = (now + latency / 2 + long_tail(&mut state.rng, latency)).max(state.last_request_at + 1);
+        state.last_request_at
+    }
+
+    /// Delays an event for the client on `link` until that client's pause ends.
+    pub(crate) fn postpone(&mut self, link: usize, until: Nanos, event: Event) {
+        // Events keep the order in which they arrived.
+        let last = &mut self.client_links[link].last_reply_at;
+        *last = until.max(*last + 1);
+        self.events.push(*last, queue::client(link, 1), event);
+    }
+
+    /// Sends a request to `member`, and schedules its timeout.
+    pub(crate) fn send_call(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        call: CallId,
+        (rpc, bytes): (Rpc, Bytes),
+        token: Option<Token>,
+        timeout: Nanos,
+    ) {
+        let at = self.request_arrival(now, call.client);
+        self.events.push(at, queue::client(call.client, 0), Event::Request { member, call, rpc, token, bytes });
+        self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
+    }
+
+    /// Sends a request without a token, and adds it to the trace and the timeline.
+    pub(crate) fn send_and_note(
+        &mut self,
+        now: Nanos,
+        call: CallId,
+        member: usize,
+        encoded: (Rpc, Bytes),
+        timeout: Nanos,
+    ) {
+        let CallId { client, call: number } = call;
+        let text = if self.trace.has_log() { script::describe(encoded.0, &encoded.1) } else { String::new() };
+        self.trace.event(now, Kind::Client, client, encoded.0 as u64, &encoded.1, || text);
+        self.recorder.note(now, || {
+            let text = script::describe(encoded.0, &encoded.1);
+            TimelineEvent::RequestSent { client, call: number, member, text }
+        });
+        self.send_call(now, member, call, encoded, None, timeout);
+    }
+
+    /// Sends `answer` to the client of `call`.
+    pub(crate) fn send_answer(&mut self, now: Nanos, call: CallId, answer: Answer) {
+        let (link, at) = self.reply_arrival(now, call.client);
+        self.events.push(at, queue::client(link, 1), Event::Answer { call, answer });
+    }
+
+    /// Notifies a client that its watch stream has ended.
+    pub(crate) fn break_stream(&mut self, now: Nanos, subscription: Subscription) {
+        let (link, at) = self.reply_arrival(now, self.link_of_watcher(subscription.client));
+        self.events.push(at, queue::client(link, 1), Event::WatchBroken { subscription });
+    }
+}

@@ -1,0 +1,150 @@
+//! The machines that members run on.
+
+use quorate_core::entry::{Configuration, FEATURE_LEVEL};
+use quorate_core::rng::Rng;
+use quorate_core::{FeatureLevel, LogIndex, NodeId};
+
+use super::connections::Connections;
+use super::damage::StateDamage;
+use super::event::Event;
+use super::member::Process;
+use crate::devices::backend::SimBackends;
+use crate::devices::clock::{Clock, WallClock};
+use crate::devices::disk::SimDisk;
+use crate::plan::addresses::initial_member_id;
+use crate::plan::swarm::{Setup, Stream};
+use crate::time::Nanos;
+
+/// A machine: the disks, clocks and other state that outlive a member's process.
+pub(crate) struct Machine {
+    /// The member assigned to this machine.
+    pub(crate) id: Option<NodeId>,
+    /// The member is started with the flags of one that joins a running cluster.
+    pub(crate) joins: bool,
+    /// The data directory says that the member was removed.
+    pub(crate) removed: bool,
+    /// The highest feature level that the installed build supports.
+    pub(crate) supported_level: FeatureLevel,
+    /// The highest feature level that any build on this machine has supported. Peers may still count on it.
+    pub(crate) advertised_level: FeatureLevel,
+    /// What is wrong with the member's applied state.
+    pub(crate) damage: StateDamage,
+    /// When the process was last resumed after a pause.
+    pub(crate) resumed_at: Nanos,
+    /// The latest configuration in the log, when it was last read.
+    pub(crate) config: (LogIndex, Configuration),
+    /// Where the log began when it was last read.
+    pub(crate) log_start: LogIndex,
+    pub(crate) disk: SimDisk,
+    pub(crate) backends: SimBackends,
+    pub(crate) clock: Clock,
+    pub(crate) wall: WallClock,
+    pub(crate) process: Option<Process>,
+    /// Increases with every start and every crash. Events that were scheduled in an earlier epoch are ignored.
+    pub(crate) epoch: u64,
+    /// Frames that were sent before this epoch, and are still in flight, are lost.
+    pub(crate) frames_valid_since: u64,
+    /// The process is paused. Its events wait in `deferred`.
+    pub(crate) paused: bool,
+    pub(crate) deferred: Vec<Event>,
+    pub(crate) connections: Connections,
+    /// The member's recovery state is `Normal`, as far as the nemesis knows: its votes and its log count.
+    pub(crate) is_normal: bool,
+    /// The disk was replaced, and the member has not been `Normal` since.
+    pub(crate) has_new_disk: bool,
+    /// The log has been damaged since the process last ran.
+    pub(crate) is_log_damaged: bool,
+    /// The last start failed halfway. The log of a new incarnation may have replaced a damaged one already.
+    pub(crate) had_partial_start: bool,
+    pub(crate) next_turn: Option<Nanos>,
+    pub(crate) next_apply: Option<Nanos>,
+    /// When the running sync ends.
+    pub(crate) next_sync: Option<Nanos>,
+    /// Syncs take this many times as long.
+    pub(crate) sync_slowdown: u64,
+    /// No sync ends before this time.
+    pub(crate) syncs_stalled_until: Nanos,
+    /// The disk is full until this time.
+    pub(crate) disk_full_until: Nanos,
+    /// The applier takes this many times as long.
+    pub(crate) apply_slowdown: u64,
+    /// How the process dies when its disk reaches the crash point, and for how long.
+    pub(crate) planned_crash: Option<(CrashKind, Nanos)>,
+    /// The current process has been leader.
+    pub(crate) has_led: bool,
+    /// The disks were replaced by an older image, so the member may lack entries that it acknowledged.
+    pub(crate) is_rolled_back: bool,
+    pub(crate) rng: Rng,
+}
+
+impl Machine {
+    /// Creates machine `number` with empty disks. The first machines get the initial members.
+    pub(super) fn new(setup: &Setup, number: usize) -> Self {
+        let (offset, ppm) = setup.clocks[number];
+        Self {
+            id: (number < setup.members).then(|| initial_member_id(number)),
+            joins: false,
+            removed: false,
+            supported_level: FEATURE_LEVEL,
+            advertised_level: FEATURE_LEVEL,
+            damage: StateDamage::default(),
+            resumed_at: 0,
+            config: (LogIndex(0), Configuration::default()),
+            log_start: LogIndex(0),
+            disk: SimDisk::new(),
+            backends: SimBackends::new(setup.stream(Stream::Backend, number), setup.knobs.flush_batches),
+            clock: Clock::new(0, offset, ppm),
+            wall: WallClock::new(setup.wall_clocks[number]),
+            process: None,
+            epoch: 0,
+            frames_valid_since: 0,
+            paused: false,
+            deferred: Vec::new(),
+            connections: Connections::default(),
+            is_normal: false,
+            has_new_disk: false,
+            is_log_damaged: false,
+            had_partial_start: false,
+            next_turn: None,
+            next_apply: None,
+            next_sync: None,
+            sync_slowdown: 1,
+            syncs_stalled_until: 0,
+            disk_full_until: 0,
+            apply_slowdown: 1,
+            planned_crash: None,
+            has_led: false,
+            is_rolled_back: false,
+            rng: setup.stream(Stream::Member, number),
+        }
+    }
+
+    /// As far as the nemesis knows, the member's votes count, its log is complete, and nothing is wrong with its state.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.is_normal && !self.is_log_damaged && !self.had_partial_start && !self.damage.is_unreliable()
+    }
+
+    /// Replaces the disks with empty ones.
+    pub(crate) fn replace_disk(&mut self) {
+        self.disk.wipe();
+        self.backends.wipe();
+        (self.is_normal, self.is_log_damaged, self.had_partial_start) = (false, false, false);
+        (self.has_new_disk, self.removed) = (true, false);
+        self.config = (LogIndex(0), Configuration::default());
+        self.log_start = LogIndex(u64::MAX);
+        self.damage = StateDamage::default();
+    }
+}
+
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CrashKind {
+    /// The process dies. The operating system keeps everything that was written.
+    Process,
+    /// The machine loses power, and with it a part of what was not synced.
+    Power,
+    /// The disk is lost.
+    DiskLost,
+    /// The process dies, and a bit of its log flips before the next start.
+    LogBitRot,
+}

@@ -1,0 +1,214 @@
+//! Builds a member's process from its disks and the settings of the run.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::time::Duration;
+
+use quorate_core::replica;
+use quorate_core::request::Member as Published;
+use quorate_core::rng::Rng;
+use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
+use quorate_node::applier;
+use quorate_node::backend::BackendError;
+use quorate_node::boot::{self, BootError, BootOptions, StartOptions, Started, Storage};
+use quorate_node::driver::{self, Driver};
+use quorate_node::log_writer::LogWriter;
+use quorate_node::service::watch::Encoder;
+use quorate_node::service::{MemberStatus, Settings, WallClock};
+use quorate_node::wal;
+use quorate_node::wire::{Limits, Responder};
+
+use super::calls::CompactionWaiters;
+use super::{Process, lifecycle};
+use crate::devices::backend::SimBackends;
+use crate::devices::disk::SimDisk;
+use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
+use crate::plan::swarm::policies::Policies;
+use crate::plan::swarm::{Churn, Knobs};
+
+/// The options with which a member is started.
+#[derive(Clone, Debug)]
+pub struct Start<'a> {
+    /// The number of its machine.
+    pub machine: usize,
+    /// The member.
+    pub member: NodeId,
+    /// The initial voters. A member that has a log needs none.
+    pub voters: Vec<NodeId>,
+    /// A member without a log joins a running cluster.
+    pub joins: bool,
+    /// The voters of each active configuration, as reported by another member, if one was asked.
+    pub active_configs: Option<Vec<Vec<NodeId>>>,
+    /// The number of initial members.
+    pub initial_members: usize,
+    /// How the membership changes.
+    pub churn: Option<Churn>,
+    /// The cluster has excluded the incarnation on its disk.
+    pub is_excluded: bool,
+    /// A majority of the initial members is enough to begin the cluster.
+    pub begins_with_majority: bool,
+    /// The highest feature level that its build supports.
+    pub level: FeatureLevel,
+    /// The timeouts and size limits.
+    pub knobs: &'a Knobs,
+    /// The settings for authentication, quota and compaction.
+    pub policies: &'a Policies,
+    /// The member's clock.
+    pub now: Instant,
+}
+
+/// A simulated machine's disks.
+struct SimStorage<'a> {
+    disk: &'a SimDisk,
+    backends: &'a SimBackends,
+}
+
+impl Storage for SimStorage<'_> {
+    type Disk = SimDisk;
+    type Backends = SimBackends;
+
+    fn log(&mut self) -> io::Result<SimDisk> {
+        Ok(self.disk.clone())
+    }
+
+    fn state(&mut self, _: NodeId, _: Generation) -> Result<SimBackends, BackendError> {
+        Ok(self.backends.clone())
+    }
+
+    fn put_state_aside(&mut self) -> Result<(), BackendError> {
+        self.backends.wipe();
+        Ok(())
+    }
+
+    fn inventory(&mut self) -> io::Result<Option<boot::Inventory>> {
+        Ok(Some(self.backends.inventory()))
+    }
+
+    fn stamp(&mut self, stamp: boot::Stamp) {
+        self.backends.set_stamp(stamp);
+    }
+}
+
+impl Process {
+    /// Starts a member from the contents of its disks.
+    ///
+    /// # Errors
+    /// The disks cannot be used.
+    pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
+        let Start { member, joins, knobs, policies, now, .. } = *start;
+        let voters = start.voters.clone();
+        let active_configs = start.active_configs.clone();
+        let incarnation = Incarnation(rng.next_u64());
+        let watch = watch::Config {
+            progress_interval: Duration::from_secs(5),
+            stream_bytes_max: knobs.stream_bytes_max,
+            ring_bytes_max: knobs.ring_bytes_max,
+            history_bytes_max: knobs.history_bytes_max,
+            seed: rng.next_u64(),
+        };
+        let options = StartOptions {
+            boot: BootOptions { cluster: CLUSTER, member, voters, incarnation, joins, active_configs },
+            is_excluded: start.is_excluded,
+            begins_with_majority: start.begins_with_majority,
+            forces_new_cluster: false,
+            wal: wal::Options { segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments") },
+            applier: applier::Config {
+                member,
+                watch,
+                flush_entries: knobs.flush_batches,
+                slices: knobs.slices,
+                feature_level_max: start.level,
+                session_ttl: policies.session_ttl,
+                sessions_since: LogIndex(0),
+            },
+            replica: replica_config(start, rng),
+            now,
+        };
+        let boot_id = options.replica.boot_id;
+        let mut storage = SimStorage { disk, backends };
+        let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
+        let responder = Responder { cluster: CLUSTER, member };
+        let settings = Settings {
+            responder,
+            limits: Limits::default(),
+            quota_bytes: policies.quota_bytes,
+            initial_cluster: Vec::new(),
+            strict_reconfig_check: start.churn.is_none_or(|churn| churn.strict),
+            learners_max: start.churn.map_or(1, |churn| churn.learners_max),
+            election_timeout: Duration::from_nanos(knobs.election),
+            wall_clock: WallClock::default(),
+        };
+        let config_index = replica.raft().config_index();
+        let status = MemberStatus {
+            raft: replica.status().clone(),
+            applied: applier.applied(),
+            disk_bytes: 0,
+            is_diverged: replica.is_diverged(),
+        };
+        Ok(Self {
+            driver: Driver::new(replica),
+            boot_id,
+            events: Vec::new(),
+            effects: driver::Effects::default(),
+            log: LogWriter::new(wal),
+            published: applier.published(),
+            applier,
+            applier_inputs: VecDeque::new(),
+            applier_effects: applier::Effects { changes: Some(Vec::new()), ..applier::Effects::default() },
+            status,
+            settings,
+            encoder: Encoder::new(responder, knobs.fragment_bytes),
+            calls: BTreeMap::new(),
+            compaction_waiters: CompactionWaiters::default(),
+            transfers: BTreeMap::new(),
+            requests: 0,
+            responses: 0,
+            streams: BTreeMap::new(),
+            stream_ids: BTreeMap::new(),
+            outboxes: BTreeMap::new(),
+            watch_requests: BTreeMap::new(),
+            opened: 0,
+            secrets: rng.split(0x5EC2),
+            tampers: false,
+            removed_peers: BTreeSet::new(),
+            config_index,
+            boot_result: result,
+        })
+    }
+}
+
+fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
+    let Start { machine, member, knobs, policies, .. } = *start;
+    let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
+    replica::Config {
+        raft: raft::Config {
+            heartbeat: Duration::from_nanos(knobs.heartbeat),
+            election_timeout: Duration::from_nanos(knobs.election),
+            seed: rng.next_u64(),
+            append_bytes_max: knobs.append_bytes_max,
+            inflight_messages_max: knobs.inflight_messages_max,
+            inflight_bytes_max: knobs.inflight_bytes_max,
+            catchup_entries: knobs.catchup_entries,
+            catchup_bytes: knobs.catchup_bytes(),
+            feature_level_max: start.level,
+        },
+        boot_id: Incarnation(rng.next_u64()),
+        request_timeout: Duration::from_nanos(5_000_000_000 + 2 * knobs.election),
+        read_retry: Duration::from_nanos(knobs.read_retry),
+        apply_lag_max: knobs.apply_lag_max,
+        held_max: knobs.held_max,
+        lease_checkpoint: Duration::from_nanos(knobs.lease_checkpoint),
+        auto_compaction: policies.auto_compaction,
+        publish: Some(published),
+        initial_members: if start.joins { vec![] } else { (0..start.initial_members).map(initial_member).collect() },
+    }
+}
+
+fn initial_member(machine: usize) -> Published {
+    record(machine, initial_member_id(machine))
+}
+
+fn record(machine: usize, id: NodeId) -> Published {
+    let peer_urls = vec![peer_url(machine, 2380)];
+    Published { id, name: format!("m{machine}"), peer_urls, client_urls: vec![], is_learner: false }
+}

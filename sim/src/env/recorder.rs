@@ -1,0 +1,186 @@
+//! Records a run as a script that can be replayed, and as a timeline for reports.
+
+use bytes::Bytes;
+use quorate_core::LeaseId;
+use quorate_core::entry::RecoveryState;
+use quorate_core::raft::Role;
+use quorate_jepsen::history::Op;
+
+use super::Env;
+use super::member::CallId;
+use super::timeline::{TimedEvent, Timeline, TimelineEvent};
+use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
+use crate::plan::{script, wire};
+use crate::time::{MICRO, Nanos};
+
+/// The optional recordings of a run. Each one costs memory and time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recording {
+    /// The trace's log: a line for each event.
+    pub log: bool,
+    /// The clients' actions, as a script.
+    pub client_actions: bool,
+    /// The timeline.
+    pub timeline: bool,
+    /// In the timeline, the messages between members too.
+    pub frames: bool,
+}
+
+impl Recording {
+    /// An empty timeline, if one is to be recorded.
+    #[must_use]
+    pub fn timeline(self) -> Option<Timeline> {
+        self.timeline.then(|| Timeline::new(self.frames))
+    }
+}
+
+/// A bit that marks the placeholder ID of a lease whose grant was never answered. Simulated members never choose
+/// such IDs.
+const UNANSWERED_LEASE: i64 = 1 << 61;
+
+/// Keeps the recordings that [`Recording`] asks for.
+pub(crate) struct Recorder {
+    /// The clients' actions, if the run is recorded as a script.
+    pub(crate) client_actions: Option<Vec<ClientAction>>,
+    /// The faults that were drawn during the run, if it is recorded as a script.
+    pub(crate) leader_faults: Vec<ScheduledFault>,
+    pub(crate) timeline: Option<Timeline>,
+}
+
+impl Recorder {
+    pub(crate) fn new(recording: Recording) -> Self {
+        let client_actions = recording.client_actions.then(Vec::new);
+        Self { client_actions, leader_faults: Vec::new(), timeline: recording.timeline() }
+    }
+
+    /// Adds an event to the timeline, if there is one.
+    pub(crate) fn note(&mut self, at: Nanos, what: impl FnOnce() -> TimelineEvent) {
+        if let Some(timeline) = &mut self.timeline {
+            timeline.events.push(TimedEvent { at, event: what() });
+        }
+    }
+
+    /// Adds a frame to the timeline, if frames are recorded.
+    pub(crate) fn note_frame(&mut self, at: Nanos, what: impl FnOnce() -> TimelineEvent) {
+        if self.timeline.as_ref().is_some_and(|timeline| timeline.with_frames) {
+            self.note(at, what);
+        }
+    }
+
+    /// Replaces the placeholder ID in the client's last recorded grant with the real ID, which later actions use.
+    pub(crate) fn record_granted_lease(&mut self, client: usize, op: &Op) {
+        let mut client_actions = self.client_actions.iter_mut().flatten().rev();
+        let grant =
+            client_actions.find(|action| action.client == client && matches!(action.kind, ActionKind::Request { .. }));
+        if let Some(ClientAction { kind: ActionKind::Request { bytes, .. }, .. }) = grant {
+            *bytes = wire::encode(op).1;
+        }
+    }
+
+    /// Records a fault that a nemesis drew during the run.
+    pub(crate) fn record_fault(&mut self, at: Nanos, fault: Fault) {
+        let until = at + fault.span();
+        self.note(at, || TimelineEvent::Fault { text: fault.to_string(), members: fault.members(), until });
+        if self.client_actions.is_some() {
+            self.leader_faults.push(ScheduledFault { at: at / MICRO * MICRO, fault: fault.in_micros() });
+        }
+    }
+
+    /// Shortens the recorded partition that began at `at` to `span`, because it ended early.
+    pub(crate) fn shorten_recorded_fault(&mut self, at: Nanos, side: u64, span: Nanos) {
+        let is_it = |fault: &Fault| matches!(fault, Fault::Partition { side: other, .. } if *other == side);
+        let recorded = self.leader_faults.iter_mut().rev().find(|it| it.at == at / MICRO * MICRO && is_it(&it.fault));
+        let shorter = Fault::Partition { side, span }.in_micros();
+        recorded.into_iter().for_each(|it| it.fault = shorter);
+        let events = self.timeline.iter_mut().flat_map(|timeline| timeline.events.iter_mut().rev());
+        for event in events.take_while(|it| it.at >= at) {
+            if let TimelineEvent::Fault { text, members, until } = &mut event.event
+                && event.at == at
+                && *members == side
+            {
+                (*text, *until) = (shorter.to_string(), at + span);
+            }
+        }
+    }
+}
+
+impl Env {
+    /// Records that a client sends a request.
+    pub(crate) fn record_request(
+        &mut self,
+        now: Nanos,
+        CallId { client, call }: CallId,
+        member: usize,
+        (rpc, bytes): (Rpc, &Bytes),
+        token_choice: TokenChoice,
+        patience: Nanos,
+    ) {
+        let patience = patience / MICRO * MICRO;
+        self.record_action(now, client, || {
+            let bytes = match wire::operation(rpc, bytes) {
+                // A script always names the leases that it asks for. An ID that a member chose during a replay could be
+                // one that the script has for another lease. Once the grant is answered, `record_granted_lease` writes
+                // down the real ID.
+                Some(Op::LeaseGrant { id: None, ttl }) => {
+                    let id = Some(LeaseId(UNANSWERED_LEASE | (client as i64) << 32 | call.cast_signed()));
+                    wire::encode(&Op::LeaseGrant { id, ttl }).1
+                }
+                _ => bytes.clone(),
+            };
+            ActionKind::Request { member, patience, token_choice, rpc, bytes }
+        });
+        self.recorder.note(now, || TimelineEvent::RequestSent {
+            client,
+            call,
+            member,
+            text: script::describe(rpc, bytes),
+        });
+    }
+
+    /// Records a client's action, if the run is recorded as a script.
+    pub(crate) fn record_action(&mut self, now: Nanos, client: usize, what: impl FnOnce() -> ActionKind) {
+        if let Some(script) = self.recorder.client_actions.as_mut().filter(|_| self.stage.clients_are_active()) {
+            script.push(ClientAction { at: now / MICRO * MICRO, client, kind: what() });
+        }
+    }
+
+    /// Adds the member's status to the timeline if it has changed. A new commit index is added at most every 100 ms.
+    pub(crate) fn note_status(&mut self, now: Nanos, member: usize) {
+        let Some(timeline) = &mut self.recorder.timeline else { return };
+        let Some(process) = &self.machines[member].process else { return };
+        let raft = process.replica().raft();
+        let status = raft.status();
+        let (role, recovery_state) = (role_name(status.role), recovery_state_name(status.recovery_state));
+        let (term, commit) = (status.term.0, status.commit.0);
+        timeline.record_status(now, member, TimelineEvent::Status { member, role, recovery_state, term, commit });
+    }
+}
+
+fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Follower => "Follower",
+        Role::PreCandidate => "PreCandidate",
+        Role::Candidate => "Candidate",
+        Role::Leader => "Leader",
+    }
+}
+
+fn recovery_state_name(recovery_state: RecoveryState) -> &'static str {
+    match recovery_state {
+        RecoveryState::Bootstrapping => "Bootstrapping",
+        RecoveryState::Recovering => "Recovering",
+        RecoveryState::Normal => "Normal",
+    }
+}
+
+/// Describes an answer for the timeline.
+pub(crate) fn describe_answer(answer: &Answer) -> String {
+    match answer {
+        Ok(_) => "answered".into(),
+        Err(CallError::Status(status)) => format!("refused, {}", status.message),
+        Err(CallError::Refused) => "nobody listens".into(),
+        Err(CallError::Broken) => "the connection breaks".into(),
+    }
+}

@@ -1,0 +1,360 @@
+//! The end of a run. The final phase ends all faults and requires progress. It then cuts the power of all members, and
+//! requires that every acknowledged write is still there.
+
+use quorate_jepsen::history::Op;
+
+use self::drills::{Drills, drill_interval};
+use self::idle_reads::{IdleReads, may_be_quiet};
+use self::idle_restarts::IdleRestarts;
+use self::leader_rotation::{LeaderRotation, has_leases};
+use self::old_images::OldImages;
+use self::preparation::ProbePreparation;
+use self::probe::Probe;
+use self::rolling_restart::RollingRestart;
+use self::snapshot_allowance::SnapshotAllowance;
+use crate::actors::Actors;
+use crate::actors::provisioning::set_up_recorded_members;
+use crate::env::event::{Event, queue};
+use crate::env::recorder::describe_answer;
+use crate::env::timeline::TimelineEvent;
+use crate::env::{Env, RunStage};
+use crate::nemesis::Nemesis;
+use crate::nemesis::faults::heal_all;
+use crate::nemesis::stragglers::impair;
+use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::plan::call::Answer;
+use crate::plan::swarm;
+use crate::plan::swarm::{Setup, Stream};
+use crate::time::{MILLI, Nanos, SECOND};
+use crate::trace::Kind;
+
+mod drills;
+mod idle_reads;
+mod idle_restarts;
+mod leader_rotation;
+mod old_images;
+mod preparation;
+mod probe;
+mod rolling_restart;
+mod snapshot_allowance;
+
+/// The minimum number of operations per simulated minute. If faults prevented that many, clients catch up after
+/// healing.
+const OPERATIONS_PER_MINUTE_MIN: u64 = 5_000;
+
+/// The steps of the final phase, in order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Faults and clients are still active.
+    #[default]
+    Before,
+    /// A majority is healed, and must make progress without the others: a write and a read on each of its members.
+    MajorityHealed { step: usize },
+    /// In some runs all clients pause when the faults have ended, and each member must answer a read promptly. See
+    /// `idle_reads.rs`.
+    Quiet,
+    /// Faults have ended. Clients continue until this time, or until they have sent enough operations.
+    Recovering { until: Nanos },
+    /// Clients wait for their last answers.
+    Draining,
+    /// Authentication is turned off, and space is freed.
+    Preparing,
+    /// Half of the runs wait here until all leases have expired. In the others, leases are alive at the power cut.
+    Expiring,
+    /// A write and a read on every member, before the power cut and after it.
+    Probing { after_power_cut: bool, step: usize },
+    /// In half of the runs, between two rounds of probes: see `drills.rs`.
+    Drills,
+    /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs`.
+    Idle,
+    /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It ends
+    /// later if there are leases: once they have expired, or at `leases_until`.
+    CatchingUp { until: Nanos, leases_until: Nanos, changes_seen: usize },
+    /// The run is over.
+    Over,
+}
+
+impl Phase {
+    fn stage(self) -> RunStage {
+        match self {
+            Self::Before => RunStage::Faults,
+            Self::MajorityHealed { .. } | Self::Recovering { .. } => RunStage::Healing,
+            Self::Quiet => RunStage::Quiet,
+            _ => RunStage::Ending,
+        }
+    }
+}
+
+/// The current step of the final phase, and the state of each of its parts.
+pub(crate) struct FinalPhase {
+    phase: Phase,
+    pub(crate) probe: Probe,
+    pub(crate) drills: Drills,
+    pub(crate) idle_reads: IdleReads,
+    idle_restarts: IdleRestarts,
+    leader_rotation: LeaderRotation,
+    pub(crate) old_images: OldImages,
+    preparation: ProbePreparation,
+    pub(crate) rolling_restart: RollingRestart,
+    pub(crate) snapshot_allowance: SnapshotAllowance,
+}
+
+impl FinalPhase {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        Self {
+            phase: Phase::default(),
+            probe: Probe::default(),
+            drills: Drills::default(),
+            idle_reads: IdleReads::new(),
+            idle_restarts: IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
+            leader_rotation: LeaderRotation::default(),
+            old_images: OldImages::default(),
+            preparation: ProbePreparation::default(),
+            rolling_restart: RollingRestart::default(),
+            snapshot_allowance: SnapshotAllowance::default(),
+        }
+    }
+
+    /// Replaces the random streams with those of future number `sample`.
+    pub(crate) fn reseed(&mut self, sample: u64) {
+        self.idle_restarts.reseed(sample);
+    }
+
+    /// Whether the run is over.
+    pub(crate) fn is_over(&self) -> bool {
+        self.phase == Phase::Over
+    }
+
+    /// Takes the next step, and schedules the one after it.
+    pub(crate) fn step(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        nemesis: &mut Nemesis,
+        actors: &mut Actors,
+        now: Nanos,
+    ) -> Verdict {
+        match self.phase {
+            Phase::Before => {
+                env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
+                env.recorder.note(now, || TimelineEvent::Fault {
+                    text: "ends all faults".into(),
+                    members: 0,
+                    until: now,
+                });
+                let stragglers = nemesis.stragglers.take(env);
+                heal_all(env, now);
+                if let Some((stragglers, left)) = stragglers {
+                    self.probe.targets = left;
+                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                    self.phase = Phase::MajorityHealed { step: 0 };
+                    stragglers.into_iter().for_each(|(member, impairment)| impair(env, now, member, impairment));
+                } else if may_be_quiet(env) {
+                    self.probe.targets = env.members();
+                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                    self.phase = Phase::Quiet;
+                } else {
+                    self.begin_recovery(env, actors, now);
+                }
+            }
+            Phase::Quiet => {
+                if self.idle_reads.read_while_quiet(env, oracles, &mut self.probe, now)? {
+                    self.begin_recovery(env, actors, now);
+                }
+            }
+            Phase::MajorityHealed { step } => match self.probe.targets.get(step / 2).copied() {
+                Some(target) if now > self.probe.deadline => {
+                    return Err(oracles.no_progress(env, Some(target), "a majority was healed"));
+                }
+                Some(target) if self.probe.pending.is_none() => self.probe.send_step(env, oracles, now, target, step),
+                Some(_) => {}
+                None => {
+                    env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing of the stragglers".into());
+                    env.recorder.note(now, || TimelineEvent::Fault {
+                        text: "heals the others".into(),
+                        members: 0,
+                        until: now,
+                    });
+                    heal_all(env, now);
+                    self.begin_recovery(env, actors, now);
+                }
+            },
+            Phase::Recovering { until } => {
+                let enough = OPERATIONS_PER_MINUTE_MIN * env.setup.duration / (60 * SECOND);
+                let is_enough = env.setup.script.is_none() && env.totals.operations >= enough;
+                if (now >= until || is_enough) && self.rolling_restart.step(env, oracles, now)? {
+                    self.phase = Phase::Draining;
+                }
+            }
+            Phase::Draining => {
+                if actors.lock_clients.all_contenders_served(env, oracles, now)? && actors.are_idle() {
+                    self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
+                    self.phase = Phase::Preparing;
+                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                }
+            }
+            Phase::Preparing if self.preparation.is_over() => {
+                let waits = swarm::stream(env.setup.seed, Stream::Workload, 1_001).chance(1, 2);
+                // An embedding program may renew its leases forever.
+                self.phase =
+                    if waits && !env.is_embedded { Phase::Expiring } else { self.begin_probing(env, oracles, now) };
+            }
+            Phase::Expiring => {
+                if oracles.leases.check_all_ended(now, oracles.recovery_time_max(env))? {
+                    self.phase = self.begin_probing(env, oracles, now);
+                }
+            }
+            Phase::Preparing if now > self.probe.deadline => {
+                let text = format!("authentication or alarms are still on: {:?}", self.preparation);
+                return Err(Oracle::Liveness.violation(text));
+            }
+            Phase::Preparing => self.preparation.step(env, oracles, &mut self.probe, now),
+            Phase::Probing { after_power_cut, step } => self.probe_members(env, oracles, now, after_power_cut, step)?,
+            Phase::Drills => {
+                if self.drills.step(env, oracles, actors, &mut self.probe, now)? {
+                    self.phase = self.begin_probing(env, oracles, now);
+                }
+            }
+            Phase::Idle => {
+                if self.old_images.step(env, oracles, &mut self.probe, now)?
+                    && self.idle_restarts.step(env, oracles, &mut self.probe, &mut self.idle_reads, now)?
+                {
+                    let leases_until = now + self.leader_rotation.begin(env, oracles, now);
+                    self.phase = Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 };
+                    self.probe.deadline = now + 300 * SECOND;
+                }
+            }
+            Phase::CatchingUp { until, leases_until, changes_seen }
+                if now >= until && (now >= leases_until || !has_leases(oracles)) =>
+            {
+                let received = actors.changes_received();
+                let is_late = received > changes_seen || !actors.control_plane.all_caches_are_live();
+                if is_late && now < self.probe.deadline {
+                    // Slow readers need more time for many changes.
+                    self.phase = Phase::CatchingUp { until: now + 5 * SECOND, leases_until, changes_seen: received };
+                } else {
+                    if let Some(reference) = &oracles.reference {
+                        reference.check_leases_expired()?;
+                    }
+                    // Leases that expire may have created newer revisions since the last read.
+                    let settled = self.probe.last_read.unwrap_or(oracles.history.newest_revision);
+                    actors.check_progress(env, oracles, now, settled)?;
+                    (0..env.machines.len()).try_for_each(|member| oracles.check_rows(env, member))?;
+                    self.phase = Phase::Over;
+                }
+            }
+            Phase::CatchingUp { .. } => self.leader_rotation.step(env, oracles, now),
+            Phase::Over => {}
+        }
+        env.stage = self.phase.stage();
+        set_up_recorded_members(env, oracles, now);
+        let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
+        env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
+        Ok(())
+    }
+
+    fn begin_probing(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Phase {
+        self.probe.targets = oracles.probe_targets(env);
+        self.probe.deadline = now + oracles.recovery_time_max(env);
+        Phase::Probing { after_power_cut: false, step: 0 }
+    }
+
+    /// Lets the clients continue on the healed cluster.
+    fn begin_recovery(&mut self, env: &Env, actors: &mut Actors, now: Nanos) {
+        let until = match &env.setup.script {
+            // Until the script has been performed.
+            Some(script) => script.iter().map(|action| action.at + MILLI).max().unwrap_or(now),
+            None if env.setup.clients == 0 || env.is_embedded => now,
+            None => now + 60 * SECOND,
+        };
+        actors.lock_clients.observe_healing(now);
+        self.phase = Phase::Recovering { until };
+    }
+
+    /// Sends the next probe. After all members have answered, starts the drills, the power cut or the idle phase.
+    fn probe_members(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        now: Nanos,
+        after_power_cut: bool,
+        step: usize,
+    ) -> Verdict {
+        let target = self.probe.targets.get(step / 2).copied();
+        if now > self.probe.deadline {
+            let since = if after_power_cut { "the power cut of all members" } else { "healing" };
+            return Err(oracles.no_progress(env, target, since));
+        }
+        if self.probe.pending.is_some() {
+            return Ok(());
+        }
+        let Some(target) = target else {
+            // Voters and learners must match the member records, removed members must be gone, and the cluster must
+            // have the highest feature level that all members support.
+            if oracles.unfinished_change(env).is_some() {
+                return Ok(());
+            }
+            if after_power_cut {
+                self.phase = Phase::Idle;
+                self.probe.deadline = now + oracles.recovery_time_max(env);
+            } else if self.drills.begin(env, oracles) {
+                self.phase = Phase::Drills;
+            } else {
+                env.trace.event(now, Kind::Fault, 0, 1, &[], || "power cut of all members".into());
+                env.recorder.note(now, || TimelineEvent::Fault {
+                    text: "cuts the power of all members".into(),
+                    members: 0,
+                    until: now,
+                });
+                self.phase = Phase::Probing { after_power_cut: true, step: 0 };
+                self.probe.deadline = now + oracles.recovery_time_max(env);
+                self.probe.targets = oracles.probe_targets(env);
+                env.blackout(now, 100 * MILLI);
+                self.old_images.take(env);
+            }
+            return Ok(());
+        };
+        if !oracles.probe_targets(env).contains(&target) {
+            // The member was removed by a change that took effect late.
+            self.phase = Phase::Probing { after_power_cut, step: step + 1 };
+            return Ok(());
+        }
+        self.probe.send_step(env, oracles, now, target, step);
+        Ok(())
+    }
+
+    /// Handles the answer to a request on the probe's link, or its timeout if `answer` is `None`.
+    pub(crate) fn request_ended(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        now: Nanos,
+        call: u64,
+        answer: Option<Answer>,
+    ) -> Verdict {
+        if self.phase == Phase::Preparing {
+            return self.preparation.request_ended(env, oracles, &mut self.probe, now, call, answer);
+        }
+        if self.phase == Phase::Drills {
+            return self.drills.request_ended(env, oracles, now, call, answer);
+        }
+        let Some((_, id, op)) = self.probe.pending.take_if(|(pending, ..)| *pending == call) else {
+            return Ok(());
+        };
+        let client = env.link_of_probe();
+        let text = answer.as_ref().map_or("gives up".into(), describe_answer);
+        env.recorder.note(now, || TimelineEvent::RequestEnded { client, call, text });
+        if oracles.history.record_end(env, now, id, &op, answer)? {
+            if let Op::Range(_) = op {
+                self.probe.last_read = Some(oracles.history.newest_revision);
+            }
+            match &mut self.phase {
+                Phase::Probing { step, .. } | Phase::MajorityHealed { step } => *step += 1,
+                Phase::Idle => self.idle_restarts.read_answered(&mut self.idle_reads),
+                Phase::Quiet => self.idle_reads.read_answered(),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! Prepares the cluster for the probes: the root user turns authentication off, frees space and clears alarms.
+
+use std::collections::VecDeque;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_core::Revision;
+use quorate_core::auth::AuthCommand;
+use quorate_core::error::Error;
+use quorate_core::request::DeleteRangeRequest;
+use quorate_jepsen::history::{Op, OpId};
+
+use super::probe::Probe;
+use crate::env::Env;
+use crate::env::member::CallId;
+use crate::oracles::{Oracles, Verdict};
+use crate::plan::call::{Answer, CallError};
+use crate::plan::swarm::policies::Policies;
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed};
+use crate::plan::workload::client::{ClientRequest, encode_request};
+use crate::plan::workload::credentials::{ROOT, ROOT_PASSWORD};
+use crate::plan::workload::operator::{Task, everything};
+use crate::time::{Nanos, SECOND};
+
+/// The root user's remaining tasks.
+#[derive(Debug, Default)]
+pub(crate) struct ProbePreparation {
+    tasks: VecDeque<Task>,
+    token: Option<Token>,
+    pending: Option<(u64, Option<OpId>)>,
+    tries: usize,
+}
+
+impl ProbePreparation {
+    pub(crate) fn new(policies: &Policies, newest: Revision) -> Self {
+        let mut preparation = Self::default();
+        if policies.auth {
+            preparation.tasks.push_back(login());
+            preparation.tasks.push_back(Task::Background(BackgroundTask::Change(AuthCommand::Disable)));
+        }
+        if policies.restricts_clients() {
+            // The CORRUPT alarm would stop the tasks that follow.
+            preparation.tasks.push_back(Task::Background(BackgroundTask::Alarms));
+        }
+        if policies.quota_bytes.is_some() {
+            let range = everything();
+            preparation.tasks.push_back(Task::Op(Op::DeleteRange(DeleteRangeRequest { range, prev_kv: false })));
+            preparation.tasks.push_back(Task::Background(BackgroundTask::Leases));
+            preparation.tasks.push_back(Task::Op(Op::Compact(newest)));
+            preparation.tasks.push_back(Task::Background(BackgroundTask::Alarms));
+        }
+        preparation
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Sends the next task, unless a request is in flight.
+    pub(crate) fn step(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {
+        if self.pending.is_some() {
+            return;
+        }
+        let Some(mut task) = self.tasks.front().cloned() else { return };
+        let (token, member) = (self.token.clone(), self.tries % env.machines.len());
+        self.tries += 1;
+        if matches!(task, Task::Background(BackgroundTask::Leases)) && !has_applied_everything(env, oracles, member) {
+            return; // This member would miss some leases, and their space would not be freed.
+        }
+        if let Task::Op(Op::Compact(revision)) = &mut task {
+            *revision = oracles.history.newest_revision; // The delete has created a newer revision.
+        }
+        let link = env.link_of_probe();
+        let request = oracles.invoke_task(now, link, task);
+        let call = CallId { client: link, call: probe.next_call() };
+        let id = if let ClientRequest::Op(id, _) = &request { Some(*id) } else { None };
+        self.pending = Some((call.call, id));
+        oracles.audit.observe_request(now, link, call.call, &request, token.as_ref());
+        env.send_call(now, member, call, encode_request(&request), token, 3 * SECOND);
+    }
+
+    /// Handles the answer to the current task. A failed task is retried on the next member.
+    pub(crate) fn request_ended(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        probe: &mut Probe,
+        now: Nanos,
+        call: u64,
+        answer: Option<Answer>,
+    ) -> Verdict {
+        let Some((_, id)) = self.pending.take_if(|(pending, _)| *pending == call) else { return Ok(()) };
+        let Some(task) = self.tasks.pop_front() else { return Ok(()) };
+        if let (Some(id), Task::Op(op)) = (id, &task)
+            && oracles.history.record_end(env, now, id, op, answer.clone())?
+            && let Op::LeaseRevoke(lease) = op
+        {
+            oracles.leases.observe_revocation(*lease, now);
+        }
+
+        let says = |error: Error| matches!(&answer, Some(Err(CallError::Status(status))) if *status == error.into());
+        match (&task, &answer) {
+            (Task::Background(BackgroundTask::Login { .. }), Some(Ok(bytes))) => {
+                let reply: pb::AuthenticateResponse = wire::message(bytes.clone());
+                self.token = Some(reply.token.into());
+            }
+            (Task::Background(BackgroundTask::Alarms), Some(Ok(bytes))) => {
+                let no_space = alarmed(bytes, pb::AlarmType::Nospace).into_iter().map(BackgroundTask::Disarm);
+                let corrupt = alarmed(bytes, pb::AlarmType::Corrupt).into_iter().map(BackgroundTask::ClearCorrupt);
+                no_space.chain(corrupt).for_each(|task| self.tasks.push_front(Task::Background(task)));
+            }
+            (Task::Background(BackgroundTask::Leases), Some(Ok(bytes))) => {
+                listed(bytes).into_iter().for_each(|lease| self.tasks.push_front(Task::Op(Op::LeaseRevoke(lease))));
+            }
+            (Task::Op(Op::LeaseRevoke(_)), Some(answer)) if answer.is_ok() || says(Error::LeaseNotFound) => {
+                let until = now + oracles.recovery_time_max(env);
+                probe.set_deadline(until); // There may be hundreds of leases.
+            }
+            (_, Some(Ok(_))) => {}
+            (Task::Background(BackgroundTask::Login { .. }), _) if says(Error::AuthNotEnabled) => self.token = None,
+            (Task::Op(Op::Compact(_)), Some(Err(CallError::Status(_))))
+                if says(Error::Compacted { oldest: Revision(0) }) => {}
+            (Task::Background(BackgroundTask::Change(_)), Some(Err(CallError::Status(_)))) => {
+                self.tasks.push_front(task);
+                self.tasks.push_front(login());
+            }
+            _ => self.tasks.push_front(task),
+        }
+        Ok(())
+    }
+}
+
+fn has_applied_everything(env: &Env, oracles: &Oracles, member: usize) -> bool {
+    let applied = env.machines[member].process.as_ref().map(|process| process.published().applied);
+    applied.is_some_and(|applied| applied >= oracles.consensus.last_committed())
+}
+
+fn login() -> Task {
+    Task::Background(BackgroundTask::Login { name: ROOT.into(), password: ROOT_PASSWORD.into() })
+}

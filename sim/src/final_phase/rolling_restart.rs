@@ -1,0 +1,106 @@
+//! A rolling restart of a healed cluster under load. Each member is stopped gracefully once the previous one is ready.
+//!
+//! The oracle `rolling` requires that no call fails meanwhile. It also requires that no member reports a missing leader,
+//! because clients would end their watches.
+
+use quorate_core::error::Error;
+use quorate_node::lifecycle::{Admission, Gate};
+use quorate_node::status::{Code, Status};
+
+use crate::env::Env;
+use crate::oracles::{Oracle, Oracles, Verdict, Violation};
+use crate::plan::call::Rpc;
+use crate::plan::swarm::{Stream, stream};
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// The restart is skipped or ended if the members do not keep up with the clients for this long.
+const SETTLING_MAX: Nanos = 5 * SECOND;
+
+/// The progress of the rolling restart.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum RollingRestart {
+    /// The run has not come that far.
+    #[default]
+    Pending,
+    /// Member `next` is stopped as soon as all members are ready, unless `until` comes first.
+    Settling { next: usize, began: Option<Nanos>, until: Nanos },
+    /// `member` was told to stop in `epoch`, and has to be ready again by `until`.
+    Restarting { member: usize, epoch: u64, began: Nanos, until: Nanos },
+    /// The restart is complete, or the run has none.
+    Over,
+}
+
+impl RollingRestart {
+    /// When the first member was told to stop, if the restart is under way.
+    fn began(self) -> Option<Nanos> {
+        match self {
+            Self::Settling { began, .. } => began,
+            Self::Restarting { began, .. } => Some(began),
+            Self::Pending | Self::Over => None,
+        }
+    }
+
+    /// Takes the next step of the rolling restart. Returns whether it is over.
+    pub(crate) fn step(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) -> Result<bool, Violation> {
+        use RollingRestart::{Over, Pending, Restarting, Settling};
+        *self = match *self {
+            Pending if has_rolling_restart(env) => Settling { next: 0, began: None, until: now + SETTLING_MAX },
+            Settling { next, .. } if next == env.setup.members => Over,
+            Settling { next: member, began, .. } if is_settled(env) => {
+                let down = MILLI * (1 + stream(env.setup.seed, Stream::IdleRestart, 100 + member).below(300));
+                let epoch = env.machines[member].epoch;
+                env.stop_gracefully(now, member, down);
+                Restarting { member, epoch, began: began.unwrap_or(now), until: now + oracles.recovery_time_max(env) }
+            }
+            Settling { until, .. } if now >= until => Over,
+            Restarting { member, epoch, began, .. } if env.machines[member].epoch > epoch && is_ready(env, member) => {
+                Settling { next: member + 1, began: Some(began), until: now + SETTLING_MAX }
+            }
+            Restarting { member, until, .. } if now >= until => {
+                return Err(oracles.no_progress(env, Some(member), "it was told to restart"));
+            }
+            Pending => Over,
+            waiting => waiting,
+        };
+        Ok(matches!(self, Over))
+    }
+
+    /// Checks the error with which `member` has failed a call that arrived at time `arrived`.
+    pub(crate) fn check_failure(&self, member: usize, (rpc, arrived): (Rpc, Nanos), status: &Status) -> Verdict {
+        if status.code == Code::Unavailable && self.began().is_some_and(|began| arrived >= began) {
+            let text = format!("member {member} fails a {rpc:?} during a rolling restart: {status}");
+            return Err(Oracle::Rolling.violation(text));
+        }
+        Ok(())
+    }
+
+    /// Checks what `member` would answer to a call that requires a leader.
+    pub(crate) fn check_leader(&self, member: usize, gate: Gate) -> Verdict {
+        if self.began().is_some() && gate.admit(true) == Admission::Refuse(Error::NoLeader) {
+            let text = format!("member {member} reports that there is no leader during a rolling restart");
+            return Err(Oracle::Rolling.violation(text));
+        }
+        Ok(())
+    }
+}
+
+/// Whether this run has a rolling restart. A third of the runs do, if the cluster keeps a quorum without any one
+/// member.
+fn has_rolling_restart(env: &Env) -> bool {
+    let is_own_load = env.setup.script.is_none() && !env.is_embedded;
+    let is_static = env.setup.churn.is_none() && env.setup.members >= 3;
+    // Loading a snapshot for seconds delays calls beyond their timeout, with or without a stop.
+    let is_fast = env.setup.latencies.restore < SECOND;
+    is_own_load && is_static && is_fast && stream(env.setup.seed, Stream::IdleRestart, 2).chance(1, 3)
+}
+
+fn is_ready(env: &Env, member: usize) -> bool {
+    env.machines[member].process.as_ref().is_some_and(|process| process.gate().is_healthy())
+}
+
+/// Whether all members are ready and sound, follow one leader, and have applied what they know to be committed.
+fn is_settled(env: &Env) -> bool {
+    let is_settled =
+        |member: usize| is_ready(env, member) && env.machines[member].is_sound() && env.is_in_touch(member);
+    (0..env.setup.members).all(is_settled)
+}

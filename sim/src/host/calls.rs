@@ -1,0 +1,156 @@
+//! Passes clients' calls and watch requests to a member, and sends its answers and watch messages back.
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::LeaseId;
+use quorate_core::error::Error;
+use quorate_node::status::Status;
+
+use super::Host;
+use crate::env::event::{Event, queue};
+use crate::env::member::{CallId, CallProgress, Process, ResumedCall, Subscription};
+use crate::oracles::divergence::check_answer_allowed;
+use crate::oracles::lease::Requester;
+use crate::oracles::{Verdict, header};
+use crate::plan::call::{CallError, Rpc};
+use crate::plan::wire;
+use crate::plan::workload::Token;
+use crate::time::{MILLI, Nanos, long_tail};
+use crate::trace::Kind;
+
+impl Host<'_> {
+    /// Passes a request to the member's process, or refuses it if the process is down.
+    pub(crate) fn receive_request(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        call: CallId,
+        rpc: Rpc,
+        token: Option<Token>,
+        bytes: Bytes,
+    ) -> Verdict {
+        let machine = &self.env.machines[member];
+        let (local, wall) = (machine.clock.read(now), machine.wall.read(now));
+        self.oracles.record_arrival(self.env, now, member, call, local);
+        if let Some(reads) = &mut self.oracles.reads {
+            reads.observe_call(now, member, call);
+        }
+        self.env.trace.event(now, Kind::Client, member, call.call, &bytes, || format!("{call:?} {rpc:?}"));
+        match &mut self.env.machines[member].process {
+            None => self.env.send_answer(now, call, Err(CallError::Refused)),
+            Some(process) => {
+                if rpc == Rpc::LeaseKeepAlive {
+                    let request: pb::LeaseKeepAliveRequest = wire::message(bytes.clone());
+                    self.oracles.leases.observe_renewal(member, Requester::of(call), LeaseId(request.id));
+                }
+                process.set_wall_clock(wall);
+                process.call(local, call, rpc, token, bytes, self.actions.get_or_insert_default());
+                self.perform_actions(now, member)?;
+                self.env.schedule_turns(now, member);
+            }
+        }
+        Ok(())
+    }
+
+    /// Resumes a call. The client sees a broken connection if the process has restarted since `epoch`.
+    pub(crate) fn finish_call(&mut self, now: Nanos, member: usize, epoch: u64, resumed: ResumedCall) -> Verdict {
+        let local = self.env.machines[member].clock.read(now);
+        let Some(process) = self.env.process_if(member, epoch) else {
+            self.env.send_answer(now, resumed.call(), Err(CallError::Broken));
+            return Ok(());
+        };
+        let call = resumed.call();
+        let progress = process.finish(local, resumed);
+        self.oracles.audit.observe_call_progress(call.client, call.call, member, local);
+        match progress {
+            CallProgress::Answered(answer) => self.answer(now, member, call, answer)?,
+            CallProgress::Waiting => {}
+            // As in `answer`, clients must not see data from a diverged state.
+            CallProgress::Streaming(_) if self.env.is_diverged(member) || self.env.is_state_lost(member) => {
+                self.answer(now, member, call, Err(Error::Stopped.into()))?;
+            }
+            CallProgress::Streaming(resumed) => {
+                let at = now + 1 + long_tail(&mut self.env.machines[member].rng, 5 * MILLI);
+                let event = Event::FinishCall { member, epoch, resumed: Box::new(resumed) };
+                self.env.events.push(at, queue::member(member, 3), event);
+            }
+        }
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Checks a member's answer and sends it. If the member's state is diverged or lost, the client sees a broken
+    /// connection instead.
+    pub(crate) fn answer(&mut self, now: Nanos, member: usize, call: CallId, answer: Result<Bytes, Status>) -> Verdict {
+        self.oracles.leases.observe_renewal_reply(now, member, &Requester::of(call));
+        self.finish_in_flight(now, member, call, &answer)?;
+        if self.env.is_diverged(member) || self.env.is_state_lost(member) {
+            check_answer_allowed(self.env, now, member, answer.is_ok())?;
+            self.env.send_answer(now, call, Err(CallError::Broken));
+            return Ok(());
+        }
+        if let (Ok(bytes), Some(process)) = (&answer, &self.env.machines[member].process) {
+            let raft = process.replica().raft();
+            header::check(raft.identity().member, raft.status().term, bytes)?;
+        }
+        self.oracles.check_answer(self.env, now, member, call, &answer)?;
+        self.env.send_answer(now, call, answer.map_err(CallError::Status));
+        Ok(())
+    }
+
+    /// Opens a watch stream on the member, and passes it the first requests.
+    pub(crate) fn subscribe(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        subscription: Subscription,
+        token: Option<Token>,
+        requests: Vec<pb::WatchRequest>,
+    ) -> Verdict {
+        // Learners, and members that are starting or stopping, do not serve watches.
+        let serves = |process: &&mut Process| !process.is_learner() && process.accepts_streams();
+        let Some(process) = self.env.machines[member].process.as_mut().filter(serves) else {
+            self.env.break_stream(now, subscription);
+            return Ok(());
+        };
+        process.subscribe(subscription, token);
+        self.watch_requests(now, member, subscription, requests)
+    }
+
+    /// Passes the requests of a watch stream to the member's process.
+    pub(crate) fn watch_requests(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        subscription: Subscription,
+        requests: Vec<pb::WatchRequest>,
+    ) -> Verdict {
+        let local = self.env.machines[member].clock.read(now);
+        if let Some(process) = &mut self.env.machines[member].process {
+            for request in requests {
+                process.watch(local, subscription, request, self.actions.get_or_insert_default());
+            }
+            self.perform_actions(now, member)?;
+            self.env.schedule_turns(now, member);
+        }
+        Ok(())
+    }
+
+    /// Sends watch responses to their clients.
+    pub(crate) fn send_watch_messages(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        messages: &mut Vec<(Subscription, Bytes, u64)>,
+    ) {
+        for (subscription, bytes, cost) in messages.drain(..) {
+            // A member without a correct state serves no clients. The server does this in `grpc::Server::watch`.
+            if self.env.is_diverged(member) || self.env.is_state_lost(member) {
+                self.env.break_stream(now, subscription);
+                continue;
+            }
+            let (link, at) = self.env.reply_arrival(now, self.env.link_of_watcher(subscription.client));
+            self.env.events.push(at, queue::client(link, 1), Event::WatchMessage { subscription, bytes, cost });
+        }
+    }
+}

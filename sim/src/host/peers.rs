@@ -1,0 +1,157 @@
+//! Handles what a member receives from its peers: frames, and the news that it was removed or excluded.
+
+use bytes::Bytes;
+use quorate_core::NodeId;
+
+use super::Host;
+use crate::env::event::{Event, queue};
+use crate::env::frames::{Summary, describe};
+use crate::env::machine::{CrashKind, Machine};
+use crate::env::member::Actions;
+use crate::nemesis::former_member::FormerMember;
+use crate::oracles::lost_state::is_excluded_by_cluster;
+use crate::oracles::{Oracle, Verdict};
+use crate::time::{MILLI, Nanos, SECOND};
+use crate::trace::Kind;
+
+/// How long a process continues to run after it has learned of its removal. The server calls this `FAREWELL`.
+const REMOVAL_NOTICE_TIME: Nanos = SECOND;
+
+/// How often a member without a state asks its peers whether they have excluded it. The server does this in
+/// `peer::over`.
+const ASK_INTERVAL: Nanos = SECOND;
+
+impl Host<'_> {
+    /// Delivers a frame to machine `to`, unless it was lost in flight.
+    pub(crate) fn deliver(
+        &mut self,
+        now: Nanos,
+        (from, to): (usize, usize),
+        epoch: u64,
+        (sender, receiver): (NodeId, NodeId),
+        bytes: Bytes,
+        clock: &[Nanos],
+    ) -> Verdict {
+        // A cut link loses what is in flight, and so may the end of the sender's process. By now another member may be
+        // assigned to the receiving machine.
+        let is_another = self.env.machines[to].id != Some(receiver);
+        if is_another || !self.env.network.is_open(from, to) || epoch < self.env.machines[from].frames_valid_since {
+            self.env.trace.event(now, Kind::Network, to, from as u64, &[], || format!("lost in flight from {from}"));
+            return Ok(());
+        }
+        let logs = self.env.trace.has_log();
+        let text = if logs { describe(&bytes) } else { String::new() };
+        self.env.trace.event(now, Kind::Input, to, from as u64, &bytes, || format!("<- {from} {text}"));
+        if self.env.machines[to].process.is_some() {
+            let summary = Summary::of(&bytes);
+            self.oracles.check_frame(self.env, now, to, sender, &summary)?;
+            self.nemesis.late_frames.after_receiving(self.env, now, to, &summary);
+        }
+        if let Some(process) = &mut self.env.machines[to].process {
+            process.receive(sender, bytes);
+            self.oracles.leadership.observe_message(now, to, sender);
+            if let Some(reads) = &mut self.oracles.reads {
+                reads.observe_frame(to, clock);
+            }
+            self.env.schedule_turns(now, to);
+        } else if let FormerMember::Running(process, _) = &mut self.nemesis.former_member
+            && to + 1 == self.env.setup.members
+        {
+            process.receive(sender, bytes);
+        }
+        Ok(())
+    }
+
+    /// Lets the members connect to each other. A peer that knows of a member's removal tells that member. The server
+    /// does this in `Directory::admit`.
+    pub(crate) fn dial_peers(&mut self, now: Nanos) -> Verdict {
+        for machine in self.env.members() {
+            let Some(id) = self.env.machines[machine].id else { continue };
+            let others = self.env.members().into_iter().filter(|other| *other != machine);
+            let reached = others
+                .filter(|other| self.env.network.is_open(machine, *other) && self.env.network.is_open(*other, machine));
+            let awake = |machine: &usize| !self.env.machines[*machine].paused;
+            let reached: Vec<usize> = reached.filter(|other| awake(other) && awake(&machine)).collect();
+            let Some(process) = &self.env.machines[machine].process else { continue };
+            let is_told = reached.into_iter().any(|other| {
+                let Machine { id: Some(other), process: Some(peer), .. } = &self.env.machines[other] else {
+                    return false;
+                };
+                process.dials(*other) && peer.refuses(id)
+            });
+            if is_told && !self.env.machines[machine].removed {
+                self.learned_of_removal(now, machine, id)?;
+            }
+        }
+        self.env.events.push(now + SECOND, queue::NEMESIS, Event::DialPeers);
+        Ok(())
+    }
+
+    /// Handles a process's reports about removed members.
+    pub(crate) fn handle_removals(&mut self, now: Nanos, machine: usize, actions: &mut Actions) -> Verdict {
+        let id = self.env.machines[machine].id.expect("a running process belongs to a member");
+        for gone in actions.removed_peers.drain(..) {
+            self.oracles.membership.check_peer_removal(now, id, gone)?;
+        }
+        if std::mem::take(&mut actions.is_removed) {
+            self.learned_of_removal(now, machine, id)?;
+        }
+        Ok(())
+    }
+
+    fn learned_of_removal(&mut self, now: Nanos, machine: usize, id: NodeId) -> Verdict {
+        self.env.trace.event(now, Kind::Member, machine, id.0, &[], || format!("{id} learns that it was removed"));
+        self.oracles.membership.check_removed(id, "was told that it is removed")?;
+        self.env.machines[machine].removed = true;
+        self.env.events.push(now + REMOVAL_NOTICE_TIME, queue::NEMESIS, Event::Retire { member: machine, id });
+        Ok(())
+    }
+
+    /// Lets a member without a state ask its peers whether they have excluded its incarnation.
+    pub(crate) fn ask_if_excluded(&mut self, now: Nanos, member: usize, epoch: u64) -> Verdict {
+        let machine = &self.env.machines[member];
+        let Some(process) = machine.process.as_ref().filter(|it| machine.epoch == epoch && it.is_state_lost()) else {
+            return Ok(());
+        };
+        if !machine.paused && self.env.reached(member).any(|other| other.excludes(process)) {
+            self.env.trace.event(now, Kind::Member, member, 0, &[], || "is told that it is excluded".into());
+            return self.exclude_incarnation(now, member);
+        }
+        self.env.events.push(now + ASK_INTERVAL, queue::NEMESIS, Event::AskIfExcluded { member, epoch });
+        Ok(())
+    }
+
+    /// Checks that a member was right to conclude that its incarnation is excluded, and restarts it.
+    pub(crate) fn exclude_incarnation(&mut self, now: Nanos, member: usize) -> Verdict {
+        let machine = &self.env.machines[member];
+        let (Some(id), Some(process)) = (machine.id, &machine.process) else { return Ok(()) };
+        if !machine.damage.may_be_excluded {
+            return Err(Oracle::State.violation(format!("member {member} was excluded, although its state is correct")));
+        }
+        let incarnation = process.replica().raft().identity().incarnation;
+        let is_named = process.published().view.excludes((id, incarnation));
+        let is_over = is_named || (process.is_state_lost() && is_excluded_by_cluster(self.env, id, incarnation));
+        if !is_over && !self.env.machines[member].is_rolled_back {
+            return Err(Oracle::Exclusion
+                .violation(format!("member {member} was told that it is excluded, and no alarm names it")));
+        }
+        self.env.totals.incarnations_excluded += 1;
+        self.env.totals.stateless_excluded += u64::from(process.is_state_lost());
+        let machine = &mut self.env.machines[member];
+        // In half of the cases the member restarts before its peers notice.
+        let span = if machine.rng.chance(1, 2) { 50 * MILLI } else { 2 * self.env.setup.knobs.election };
+        let down = MILLI + machine.rng.below(span);
+        self.env.kill(now, member, down, CrashKind::Process);
+        let machine = &mut self.env.machines[member];
+        (machine.damage.is_excluded, machine.is_normal) = (true, false);
+        // The process may crash while it discards its log.
+        let fate = &mut machine.rng.split(machine.epoch);
+        if !self.env.is_healed && fate.chance(1, 2) {
+            let crash = if fate.chance(2, 3) { CrashKind::Power } else { CrashKind::Process };
+            machine.disk.set_crash_point(u32::try_from(fate.below(24)).expect("few changes"));
+            machine.planned_crash = Some((crash, 100 * MILLI));
+        }
+        self.oracles.membership.observe_lost_disk(id);
+        Ok(())
+    }
+}

@@ -1,0 +1,241 @@
+//! Starts a member's process on its machine's disks.
+
+use std::io;
+
+use quorate_core::entry::RecoveryState;
+use quorate_core::store::TooNew;
+use quorate_core::{LogIndex, NodeId};
+use quorate_node::boot::{BootError, BootResult};
+use quorate_node::wal;
+
+use super::Host;
+use crate::env::event::{Event, queue};
+use crate::env::machine::{CrashKind, Machine};
+use crate::env::member::{Process, Start};
+use crate::env::timeline::TimelineEvent;
+use crate::nemesis::faults::destroy_log;
+use crate::oracles::lost_state::check_started_state;
+use crate::oracles::storage::check_boot_result;
+use crate::oracles::{Oracle, Verdict};
+use crate::plan::addresses::initial_member_id;
+use crate::plan::swarm::Stream;
+use crate::reseed::reseeded;
+use crate::time::{MILLI, Nanos};
+use crate::trace::Kind;
+
+/// The delay before a member is started again, if no peer could tell it the membership.
+const START_RETRY_INTERVAL: Nanos = 200 * MILLI;
+
+/// What a starting member knows about its cluster, apart from its log.
+pub(crate) struct StartOptions {
+    /// The member joins a running cluster.
+    pub(crate) joins: bool,
+    /// The voters, as far as they are known.
+    pub(crate) voters: Vec<NodeId>,
+    /// The voters of each active configuration, if a peer was asked.
+    pub(crate) active_configs: Option<Vec<Vec<NodeId>>>,
+}
+
+impl Host<'_> {
+    /// Starts the member's process, unless it is running or the machine has left `epoch`.
+    pub(crate) fn start(&mut self, now: Nanos, member: usize, epoch: u64) -> Verdict {
+        let machine = &self.env.machines[member];
+        let Some(id) = machine.id.filter(|_| machine.epoch == epoch && machine.process.is_none()) else {
+            return Ok(());
+        };
+        if self.nemesis.former_member.is_on(self.env, member) {
+            return Ok(()); // It starts again without the old data.
+        }
+        let Some(mut options) = self.start_options(now, member, id) else { return Ok(()) };
+        let machine = &mut self.env.machines[member];
+        machine.joins = options.joins;
+        machine.epoch += 1;
+        machine.paused = false;
+        machine.has_led = false;
+        self.nemesis.late_frames.observe_start(member);
+        self.nemesis.transitions.observe_start(member);
+        self.oracles.deep_checks.observe_start(member);
+        (machine.next_turn, machine.next_apply, machine.next_sync) = (None, None, None);
+        let mut rng = self.env.setup.stream(Stream::Process, member).split(machine.epoch);
+        if let Some((_, sample)) = self.env.setup.future.filter(|_| self.env.is_reseeded) {
+            rng = reseeded(&rng, sample);
+        }
+        let local = machine.clock.read(now);
+        let process = loop {
+            let start = Start {
+                machine: member,
+                member: id,
+                voters: options.voters.clone(),
+                joins: options.joins,
+                active_configs: options.active_configs.clone(),
+                initial_members: self.env.setup.members,
+                churn: self.env.setup.churn,
+                is_excluded: self.env.machines[member].damage.is_excluded,
+                begins_with_majority: self.env.setup.late_start.is_some(),
+                level: self.env.machines[member].supported_level,
+                knobs: &self.env.setup.knobs,
+                policies: &self.env.setup.policies,
+                now: local,
+            };
+            let machine = &self.env.machines[member];
+            match Process::start(&start, &machine.disk, &machine.backends, &mut rng.clone()) {
+                // The member's own log does not prove that its peers can restore it.
+                Err(BootError::AskOthers(_)) => match self.ask_members(member, id, true) {
+                    Some(answer) => options = answer,
+                    None => {
+                        self.retry_start(now, member);
+                        return Ok(());
+                    }
+                },
+                result => break result,
+            }
+        };
+        let machine = &mut self.env.machines[member];
+        let is_damaged = machine.is_log_damaged || machine.damage.lost_log_start.is_some();
+        let process = match process {
+            Ok(process) => process,
+            Err(BootError::Removed) => {
+                self.env.trace.event(now, Kind::Member, member, 0, &[], || "was removed".into());
+                self.env.retire(now, member, id);
+                return Ok(());
+            }
+            Err(BootError::Io(error))
+                if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) =>
+            {
+                // The next start will not see the damage or the exclusion, only the files that this start left behind.
+                machine.had_partial_start |=
+                    machine.is_log_damaged || machine.damage.is_excluded || machine.damage.lost_log_start.is_some();
+                machine.damage.is_excluded = false;
+                self.env.disk_failed(now, member, &error);
+                return Ok(());
+            }
+            // Neither the readable part of its log nor the peers that it asked name enough members to restore it. It
+            // gets a new disk.
+            Err(reason) if reason.may_be_restored() && is_damaged && self.env.setup.churn.is_some() => {
+                self.env.trace.event(now, Kind::Disk, member, 0, &[], || format!("it does not start: {reason:?}"));
+                destroy_log(self.env, self.oracles, now, member, 100 * MILLI, CrashKind::DiskLost);
+                return Ok(());
+            }
+            Err(BootError::TooNew(reason)) => {
+                return self.stop_outdated_member(now, member, id, &reason);
+            }
+            Err(error) => return Err(Oracle::Recovery.violation(format!("member {member} does not start: {error:?}"))),
+        };
+        let had_partial_start = machine.had_partial_start;
+        check_boot_result(member, machine, &process)?;
+        (machine.is_log_damaged, machine.had_partial_start) = (false, false);
+        let (applied, hash) = (process.published().applied, process.published().hash);
+        let status = process.status().clone();
+        machine.is_normal = status.recovery_state == RecoveryState::Normal;
+        machine.has_new_disk &= !machine.is_normal;
+        let is_new_incarnation = process.boot_result != BootResult::Opened
+            || (had_partial_start && status.recovery_state == RecoveryState::Recovering);
+        self.oracles.divergence.check_recovered_state(
+            self.env,
+            &self.oracles.consensus,
+            member,
+            applied,
+            hash,
+            is_new_incarnation,
+        );
+        check_started_state(self.env, now, member, &process)?;
+        self.env.trace.event(now, Kind::Member, member, hash, &[], || {
+            format!("starts at {local:?} with {applied} applied, {status:?}")
+        });
+        self.oracles.membership.check_published(member, applied, process.published().view.members())?;
+        let machine = &mut self.env.machines[member];
+        self.oracles.level.observe_start(id, machine.supported_level);
+        let is_state_lost = process.is_state_lost();
+        let log_start = process.replica().raft().log_start();
+        self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
+        machine.process = Some(process);
+        if machine.damage.has_bit_rot {
+            machine.process.iter_mut().for_each(Process::report_damage); // The next scrub finds it again.
+        }
+        self.env.recorder.note(now, || {
+            let text = format!("starts with {applied} applied, {:?}, term {}", status.recovery_state, status.term);
+            TimelineEvent::Started { member, text }
+        });
+        if is_state_lost {
+            self.oracles.consensus.observe_start(member, log_start);
+        } else if self.env.is_diverged(member) {
+            self.oracles.consensus.observe_start(member, applied);
+        } else if applied > LogIndex(0) {
+            self.oracles.consensus.check_start(member, applied, hash)?;
+        } else {
+            self.oracles.consensus.observe_start(member, LogIndex(0));
+        }
+        self.env.totals.starts += 1;
+        self.oracles.observe_start(self.env, now, member, id);
+        self.oracles.check_published_state(self.env, now, member)?;
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Returns the options for the member's start, or `None` if it cannot start now.
+    fn start_options(&mut self, now: Nanos, machine: usize, id: NodeId) -> Option<StartOptions> {
+        let initial_members: Vec<NodeId> = (0..self.env.setup.members).map(initial_member_id).collect();
+        if self.env.setup.churn.is_none() {
+            // Any peer would name them.
+            let active_configs = Some(vec![initial_members.clone()]);
+            return Some(StartOptions { joins: false, voters: initial_members, active_configs });
+        }
+        if self.env.machines[machine].removed {
+            self.env.retire(now, machine, id);
+            return None;
+        }
+        // If the disk fails here, the start will see it, too.
+        let has_log = wal::exists(&mut self.env.machines[machine].disk).unwrap_or(true);
+        // A member with a new disk must not bootstrap the cluster. The operator cannot know whether a log was lost in
+        // any other way.
+        let Machine { joins, has_new_disk, .. } = self.env.machines[machine];
+        let joins = joins || (!has_log && has_new_disk && self.oracles.membership.is_bootstrapped());
+        match (joins, has_log) {
+            (false, _) => Some(StartOptions { joins: false, voters: initial_members, active_configs: None }),
+            (true, true) => Some(StartOptions { joins: true, voters: Vec::new(), active_configs: None }),
+            (true, false) => {
+                let options = self.ask_members(machine, id, false);
+                if options.is_none() {
+                    self.retry_start(now, machine);
+                }
+                options
+            }
+        }
+    }
+
+    /// Asks the peers for the voters, until one of them knows member `id`. With `decides`, that peer must also know the
+    /// active configurations, which a member needs if its log or its state is unusable. The server does this in
+    /// `peer::join` and `launch::consult`.
+    fn ask_members(&self, machine: usize, id: NodeId, decides: bool) -> Option<StartOptions> {
+        self.env.reached(machine).find_map(|process| {
+            let members = process.published().view.members();
+            members.get(id)?;
+            let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+            let active_configs = Some(process.quorum_info().active_configs()).filter(|sets| !sets.is_empty());
+            (active_configs.is_some() || !decides).then_some(StartOptions { joins: true, voters, active_configs })
+        })
+    }
+
+    /// Schedules another attempt to start the member, unless it was removed.
+    fn retry_start(&mut self, now: Nanos, machine: usize) {
+        let id = self.env.machines[machine].id.expect("only a machine with a member is started");
+        if self.oracles.membership.is_removed(id) {
+            // The member was removed, and nobody waits for it.
+            self.env.retire(now, machine, id);
+            return;
+        }
+        let epoch = self.env.machines[machine].epoch;
+        self.env.events.push(now + START_RETRY_INTERVAL, queue::NEMESIS, Event::Start { member: machine, epoch });
+    }
+
+    /// Retires a member that does not support the cluster's feature level. That is a violation unless the member was
+    /// removed.
+    pub(crate) fn stop_outdated_member(&mut self, now: Nanos, member: usize, id: NodeId, reason: &TooNew) -> Verdict {
+        if !self.oracles.membership.is_removed(id) {
+            return Err(Oracle::Level.violation(format!("member {member} has to stop: {reason}")));
+        }
+        self.env.trace.event(now, Kind::Member, member, id.0, &[], || format!("was removed, and stops: {reason}"));
+        self.env.retire(now, member, id);
+        Ok(())
+    }
+}

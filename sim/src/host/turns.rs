@@ -1,0 +1,100 @@
+//! Runs the turns of a member's three threads: the driver, the log writer and the applier.
+
+use quorate_node::applier::OpenError;
+
+use super::Host;
+use crate::oracles::lost_state::check_single_exclusion;
+use crate::oracles::storage::check_state_survives;
+use crate::oracles::{Oracle, Verdict};
+use crate::time::Nanos;
+use crate::trace::Kind;
+
+impl Host<'_> {
+    /// Runs the turn of the driver that was scheduled for `at`, unless it was rescheduled.
+    pub(crate) fn turn(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) -> Verdict {
+        let machine = &mut self.env.machines[member];
+        if machine.epoch != epoch || machine.next_turn != Some(at) {
+            return Ok(());
+        }
+        machine.next_turn = None;
+        let Some(process) = &mut machine.process else { return Ok(()) };
+        let local = machine.clock.read(now);
+        process.turn(local, self.actions.get_or_insert_default());
+        self.oracles.leases.observe_turn(now, member);
+        // The member may already have told its peers what it has made durable.
+        self.oracles.membership.check_raft(process.replica().raft(), machine.disk.durable_log())?;
+        self.env.trace.event(now, Kind::Output, member, local.0, &[], || format!("turn at {}", local.0));
+        self.perform_actions(now, member)?;
+        self.env.note_status(now, member);
+        self.oracles.check_between_turns(self.env, now, member)?;
+        self.oracles.record_config(self.env, member);
+        self.nemesis.transitions.observe_turn(self.env, self.oracles, now, member)?;
+        self.follow_gate(now, member)?;
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Completes the log sync that was scheduled to end at `at`, unless it was rescheduled.
+    pub(crate) fn finish_sync(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) -> Verdict {
+        let machine = &mut self.env.machines[member];
+        if machine.epoch != epoch || machine.next_sync != Some(at) {
+            return Ok(());
+        }
+        machine.next_sync = None;
+        let Some(process) = &mut machine.process else { return Ok(()) };
+        let (mark, log) = (machine.rng.chance(1, 50), machine.disk.durable_log());
+        let (start, held) = (log.start(), log.last());
+        match process.synced(mark) {
+            Ok(true) if !machine.disk.has_proven_records() => {
+                let text =
+                    format!("member {member} is idle, and would take damage to its last records for a torn write");
+                return Err(Oracle::Recovery.violation(text));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                self.env.disk_failed(now, member, &error);
+                return Ok(());
+            }
+        }
+        let digest = machine.disk.digest();
+        if log.start() > start {
+            self.oracles.membership.check_log_start(member, log.start(), &log.start_config())?;
+        }
+        if log.last() > held {
+            self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
+        }
+        self.env.trace.event(now, Kind::Disk, member, digest, &[], || "synced".into());
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Runs the turn of the applier that was scheduled for `at`, unless it was rescheduled.
+    pub(crate) fn run_applier(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) -> Verdict {
+        let inputs_max = self.env.setup.knobs.apply_inputs_max;
+        let machine = &mut self.env.machines[member];
+        if machine.epoch != epoch || machine.next_apply != Some(at) {
+            return Ok(());
+        }
+        machine.next_apply = None;
+        let Some(process) = &mut machine.process else { return Ok(()) };
+        if let Err(error) = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default()) {
+            if let OpenError::TooNew(reason) = error {
+                let id = machine.id.expect("a running process belongs to a member");
+                return self.stop_outdated_member(now, member, id, &reason);
+            }
+            return Err(Oracle::Backend.violation(format!("member {member} cannot store its state: {error}")));
+        }
+        let (digest, applied) = (machine.backends.digest(), process.published().applied);
+        self.env.trace.event(now, Kind::Backend, member, digest, &[], || format!("applied {applied}"));
+        process.check_watchers();
+        self.oracles.membership.check_published(member, applied, process.published().view.members())?;
+        self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
+        check_single_exclusion(member, process.published().view.alarms())?;
+        self.perform_actions(now, member)?;
+        self.oracles.check_published_state(self.env, now, member)?;
+        check_state_survives(self.env, member)?;
+        self.oracles.observe_own_record(self.env, member);
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+}

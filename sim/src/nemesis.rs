@@ -1,0 +1,123 @@
+//! Injects faults and ends them. The name comes from Jepsen.
+//!
+//! `faults.rs` applies the faults that need no state. A fault that waits for the right moment has its own type and
+//! file, and a field in [`Nemesis`].
+
+use self::faults::apply_fault;
+use self::former_member::FormerMember;
+use self::late_frames::LateFrames;
+use self::leader_disruption::LeaderDisruption;
+use self::leader_isolation::LeaderIsolation;
+use self::stragglers::Stragglers;
+use self::transitions::Transitions;
+use crate::env::Env;
+use crate::env::event::FaultEnd;
+use crate::env::timeline::TimelineEvent;
+use crate::oracles::Oracles;
+use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::swarm::{Setup, Stream};
+use crate::time::Nanos;
+use crate::trace::Kind;
+
+pub(crate) mod faults;
+pub(crate) mod former_member;
+pub(crate) mod late_frames;
+mod leader_disruption;
+mod leader_isolation;
+pub(crate) mod state_damage;
+pub(crate) mod stragglers;
+pub(crate) mod traffic;
+mod transitions;
+
+/// All faults that keep state.
+pub(crate) struct Nemesis {
+    pub(crate) former_member: FormerMember,
+    pub(crate) late_frames: LateFrames,
+    pub(crate) leader_disruption: LeaderDisruption,
+    pub(crate) leader_isolation: LeaderIsolation,
+    pub(crate) stragglers: Stragglers,
+    pub(crate) transitions: Transitions,
+}
+
+impl Nemesis {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        Self {
+            former_member: if setup.has_former_data { FormerMember::Awaited } else { FormerMember::Over },
+            late_frames: LateFrames::new(setup.machines()),
+            leader_disruption: LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
+            leader_isolation: LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
+            stragglers: Stragglers::default(),
+            transitions: Transitions::new(setup.stream(Stream::Schedule, 97), setup.machines()),
+        }
+    }
+
+    /// Replaces the random streams with those of future number `sample`.
+    pub(crate) fn reseed(&mut self, sample: u64) {
+        self.leader_disruption.reseed(sample);
+        self.leader_isolation.reseed(sample);
+        self.transitions.reseed(sample);
+    }
+
+    /// Injects fault `number` of the schedule, unless the cluster is healed.
+    pub(crate) fn run_scheduled_fault(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, number: usize) {
+        let scheduled: ScheduledFault = env.setup.schedule[number];
+        if env.is_healed {
+            return;
+        }
+        env.trace.event(now, Kind::Fault, 0, number as u64, &[], || scheduled.to_string());
+        self.inject(env, oracles, now, scheduled.fault);
+    }
+
+    /// Injects a fault, counts it, and adds it to the timeline.
+    pub(crate) fn inject(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
+        env.totals.faults += 1;
+        env.recorder.note(now, || TimelineEvent::Fault {
+            text: fault.to_string(),
+            members: fault.members(),
+            until: now + fault.span(),
+        });
+        self.apply(env, oracles, now, fault);
+    }
+
+    /// Applies a fault, unless the cluster is healed.
+    pub(crate) fn apply(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
+        if env.is_healed {
+            return;
+        }
+        apply_fault(env, oracles, now, fault);
+        match fault {
+            Fault::DisruptLeaders { after, span } => self.leader_disruption.begin(now, after, span),
+            Fault::IsolateLeaders { after, span } => self.leader_isolation.begin(now, after, span),
+            Fault::DisruptTransitions { span } => self.transitions.begin(now, span),
+            Fault::Straggler { member, impairment } => self.stragglers.planned.push((member, impairment)),
+            _ => {}
+        }
+    }
+
+    /// Ends a fault whose duration is over.
+    pub(crate) fn end_fault(&mut self, env: &mut Env, now: Nanos, end: FaultEnd) {
+        if env.is_healed {
+            return; // Every fault has ended already.
+        }
+        env.trace.event(now, Kind::Fault, 0, 0, &[], || format!("ends {end:?}"));
+        match end {
+            FaultEnd::Partition(side) => env.for_each_crossing_link(side, |network, from, to| network.heal(from, to)),
+            FaultEnd::Cut(from, to) => {
+                env.network.heal(from, to);
+                if let Some(to) = env.machines[to].id.filter(|_| !env.machines[from].paused) {
+                    env.with_process(now, from, |process| process.stream_opened(to));
+                }
+            }
+            FaultEnd::LeaderIsolation(since) => self.leader_isolation.end(env, now, since),
+            FaultEnd::Links(number) => env.network.end_degradation(number),
+            FaultEnd::Pause(member, epoch) if env.machines[member].epoch == epoch => env.resume(now, member),
+            FaultEnd::Pause(..) => {}
+            FaultEnd::SlowDisk(member, factor) => env.machines[member].sync_slowdown /= factor,
+            FaultEnd::Full(member) if now >= env.machines[member].disk_full_until => {
+                env.machines[member].disk.set_room(None);
+            }
+            FaultEnd::Full(_) => {}
+            FaultEnd::SlowApply(member, factor) => env.machines[member].apply_slowdown /= factor,
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Applies the faults that need no state of their own, and heals the cluster.
+
+use quorate_core::FeatureLevel;
+use quorate_core::rng::Rng;
+
+use super::state_damage::{diverge, lose_state, rot_state};
+use crate::devices::network::Quality;
+use crate::env::Env;
+use crate::env::event::{Event, FaultEnd, queue};
+use crate::env::machine::{CrashKind, Machine};
+use crate::oracles::Oracles;
+use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
+use crate::plan::schedule::Fault;
+use crate::time::Nanos;
+
+/// Applies a fault to the machines or the network. A fault that the cluster could not survive is skipped.
+pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
+    if env.is_healed {
+        return;
+    }
+    let delays_nobody = matches!(
+        fault,
+        Fault::Divergence { .. } | Fault::StateBitRot { .. } | Fault::WallClock { .. } | Fault::Straggler { .. }
+    );
+    if !delays_nobody {
+        env.last_disruption = now;
+    }
+    if let Fault::LossyLinks { span, .. } | Fault::Throttle { span, .. } = fault {
+        env.links_impaired_until = env.links_impaired_until.max(now + span);
+    }
+    let later = |env: &mut Env, span: Nanos, end: FaultEnd| {
+        env.events.push(now + span, queue::NEMESIS, Event::EndFault(end));
+    };
+    match fault {
+        Fault::Kill { member, down } => env.kill(now, member, down, CrashKind::Process),
+        Fault::Upgrade { member, level, down } if may_upgrade(env, member, FeatureLevel(level)) => {
+            let machine = &mut env.machines[member];
+            machine.supported_level = FeatureLevel(level);
+            machine.advertised_level = machine.advertised_level.max(machine.supported_level);
+            env.totals.upgrades += 1;
+            env.stop_gracefully(now, member, down);
+        }
+        Fault::Upgrade { .. } => {}
+        Fault::Power { member, down } => env.kill(now, member, down, CrashKind::Power),
+        Fault::Wipe { member, down } if may_lose_disk(env, &oracles.membership, member) => {
+            destroy_log(env, oracles, now, member, down, CrashKind::DiskLost)
+        }
+        Fault::LogBitRot { member, down }
+            if may_lose_disk(env, &oracles.membership, member) && may_start_over(env, &oracles.membership, member) =>
+        {
+            destroy_log(env, oracles, now, member, down, CrashKind::LogBitRot);
+        }
+        Fault::Wipe { .. } | Fault::LogBitRot { .. } => {}
+        Fault::Divergence { member } => diverge(env, oracles, member),
+        Fault::StateBitRot { member } => rot_state(env, now, member),
+        Fault::LoseState { member, down } => lose_state(env, oracles, now, member, down),
+        Fault::Blackout { down } => env.blackout(now, down),
+        Fault::Pause { member, span } => env.pause(now, member, span),
+        Fault::Partition { side, span } => {
+            env.for_each_crossing_link(side, |network, from, to| network.cut(from, to));
+            later(env, span, FaultEnd::Partition(side));
+        }
+        Fault::Cut { from, to, span } => {
+            env.network.cut(from, to);
+            later(env, span, FaultEnd::Cut(from, to));
+        }
+        Fault::LossyLinks { links, loss_ppm, duplicate_ppm, reorder_ppm, reorder_delay_max, span } => {
+            let quality = Quality { loss_ppm, duplicate_ppm, reorder_ppm, reorder_delay_max, ..Quality::PERFECT };
+            let number = env.network.degrade(links, quality);
+            later(env, span, FaultEnd::Links(number));
+        }
+        Fault::SlowDisk { member, factor, span } => {
+            env.machines[member].sync_slowdown *= factor;
+            later(env, span, FaultEnd::SlowDisk(member, factor));
+        }
+        Fault::DiskStall { member, span } => {
+            let until = &mut env.machines[member].syncs_stalled_until;
+            *until = (*until).max(now + span);
+        }
+        Fault::SlowApply { member, factor, span } => {
+            env.machines[member].apply_slowdown *= factor;
+            later(env, span, FaultEnd::SlowApply(member, factor));
+        }
+        Fault::DiskError { member, operation } => {
+            let machine = &mut env.machines[member];
+            let rng = Rng::new(machine.rng.next_u64());
+            machine.disk.fail_next(operation, rng);
+        }
+        Fault::DiskFull { member, room, span } => {
+            let machine = &mut env.machines[member];
+            machine.disk.set_room(Some(room));
+            machine.disk_full_until = machine.disk_full_until.max(now + span);
+            later(env, span, FaultEnd::Full(member));
+        }
+        Fault::CrashPoint { member, changes, power, down } => {
+            let machine = &mut env.machines[member];
+            machine.disk.set_crash_point(changes);
+            machine.planned_crash = Some((if power { CrashKind::Power } else { CrashKind::Process }, down));
+        }
+        Fault::Throttle { links, bandwidth, queue, span } => {
+            let number = env.network.degrade(links, Quality { bandwidth, queue, ..Quality::PERFECT });
+            later(env, span, FaultEnd::Links(number));
+        }
+        Fault::ClockRate { member, ppm } => {
+            env.machines[member].clock.set_rate(now, ppm);
+            env.reschedule_turns(now, member);
+        }
+        Fault::WallClock { member, by } => env.machines[member].wall.jump(by),
+        // These faults have state of their own, so `Nemesis::apply` starts them.
+        Fault::DisruptLeaders { .. }
+        | Fault::IsolateLeaders { .. }
+        | Fault::DisruptTransitions { .. }
+        | Fault::Straggler { .. } => {}
+        Fault::Transfer { member } => {
+            if let Some(leader) = env.leader()
+                && let Some(to) = env.machines[member].id
+                && let Some(process) = &mut env.machines[leader].process
+            {
+                if member == leader {
+                    process.step_down();
+                } else {
+                    process.transfer(to);
+                }
+                env.schedule_turns(now, leader);
+            }
+        }
+    }
+}
+
+/// Kills the member's process, and wipes its disk or corrupts its log.
+pub(crate) fn destroy_log(
+    env: &mut Env,
+    oracles: &mut Oracles,
+    now: Nanos,
+    member: usize,
+    down: Nanos,
+    crash: CrashKind,
+) {
+    env.kill(now, member, down, crash);
+    if let Some(id) = env.machines[member].id {
+        oracles.membership.observe_lost_disk(id);
+    }
+}
+
+/// Whether every member will support the cluster's feature level after this machine gets a build of `level`. The
+/// cluster's level may rise to the lowest level that any machine has ever advertised. No member downgrades while
+/// the membership changes, because the member that holds the level down may be removed.
+fn may_upgrade(env: &Env, member: usize, level: FeatureLevel) -> bool {
+    if env.setup.churn.is_some() && level < env.machines[member].supported_level {
+        return false;
+    }
+    let after = env.members().into_iter().map(|other| {
+        let Machine { supported_level: build, advertised_level: advertised, .. } = env.machines[other];
+        if other == member { (level, advertised.max(level)) } else { (build, advertised) }
+    });
+    let (builds, advertised): (Vec<_>, Vec<_>) = after.unzip();
+    builds.iter().min() >= advertised.iter().min()
+}
+
+/// Ends every fault permanently.
+pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
+    env.is_healed = true;
+    let quality = Quality { delay_min: 200_000, delay_tail: 100_000, ..Quality::HEALTHY };
+    // Each cut has an event that would end it. Resetting the network ends all of them now.
+    env.network.reset(quality);
+    // Machines without a member are healed, too: one may be assigned later.
+    for member in 0..env.machines.len() {
+        env.cut_stop_short(now, member);
+        env.restore_speed(now, member);
+        env.resume(now, member);
+        let machine = &mut env.machines[member];
+        machine.disk.heal();
+        machine.planned_crash = None;
+        if machine.id.is_some() && machine.process.is_none() {
+            let epoch = machine.epoch;
+            env.events.push(now, queue::NEMESIS, Event::Start { member, epoch });
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Injects faults into members that have just joined the cluster, changed their configuration, or stored a snapshot
+//! chunk. These moments are short, so faults at random times rarely hit them.
+
+use quorate_core::LogIndex;
+use quorate_core::entry::RecoveryState;
+use quorate_core::raft::{Role, Status};
+use quorate_core::rng::Rng;
+
+use crate::env::Env;
+use crate::env::event::{Event, queue};
+use crate::oracles::{Oracles, Verdict};
+use crate::plan::schedule::Fault;
+use crate::reseed::reseeded;
+use crate::time::{MICRO, MILLI, Nanos};
+
+/// A member's recovery state and the index of its configuration. A change of either is a transition.
+pub(crate) type Stage = (RecoveryState, LogIndex);
+
+/// The state of [`Fault::DisruptTransitions`].
+#[derive(Debug)]
+pub(crate) struct Transitions {
+    rng: Rng,
+    /// Transitions are disrupted until this time.
+    until: Nanos,
+    /// The stage of each machine's process after its last turn.
+    stages: Vec<Option<Stage>>,
+}
+
+impl Transitions {
+    pub(crate) fn new(rng: Rng, machines: usize) -> Self {
+        Self { rng, until: 0, stages: vec![None; machines] }
+    }
+
+    pub(crate) fn reseed(&mut self, sample: u64) {
+        self.rng = reseeded(&self.rng, sample);
+    }
+
+    /// Disrupts transitions for `span`.
+    pub(crate) fn begin(&mut self, now: Nanos, span: Nanos) {
+        self.until = self.until.max(now + span);
+    }
+
+    pub(crate) fn observe_start(&mut self, member: usize) {
+        self.stages[member] = None;
+    }
+
+    /// Detects a transition after a member's turn. Checks it if it is a readmission, and may disrupt it.
+    pub(crate) fn observe_turn(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) -> Verdict {
+        let machine = &env.machines[member];
+        let Some(raft) = machine.process.as_ref().map(|process| process.replica().raft()) else { return Ok(()) };
+        let stage = (raft.status().recovery_state, raft.config_index());
+        let Some(before) = self.stages[member].replace(stage).filter(|before| *before != stage) else { return Ok(()) };
+        if (before.0, stage.0) == (RecoveryState::Recovering, RecoveryState::Normal) {
+            oracles.membership.check_readmission(raft.identity())?;
+        }
+        // A leader that still leads after its own removal is the rarest case, so it is always disrupted.
+        let Status { role, config, .. } = raft.status();
+        let is_leaving = *role == Role::Leader && config.members().all(|(id, _)| id != raft.identity().member);
+        self.may_disrupt(env, now, member, if is_leaving { 1 } else { 3 });
+        Ok(())
+    }
+
+    /// With probability 1/`one_in`, kills or partitions the member immediately or within the time of a sync.
+    pub(crate) fn may_disrupt(&mut self, env: &mut Env, now: Nanos, member: usize, one_in: u64) {
+        let Transitions { rng, until, .. } = self;
+        if now >= *until || !rng.chance(1, one_in) {
+            return;
+        }
+        let at = now + MICRO + if rng.chance(1, 2) { 0 } else { rng.below(2 * env.setup.latencies.sync) };
+        let (down, span) = (MILLI * (1 + rng.below(200)), env.setup.knobs.election / 10 * (1 + rng.below(30)));
+        let fault = match rng.below(if env.machines.len() > 1 { 3 } else { 2 }) {
+            0 => Fault::Kill { member, down },
+            1 => Fault::Power { member, down },
+            _ => Fault::Partition { side: 1 << member, span },
+        };
+        env.recorder.record_fault(at, fault);
+        env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
+    }
+}

@@ -1,0 +1,145 @@
+//! The list of all oracles that keep state, and the events that several of them observe.
+
+use quorate_core::{NodeId, Revision};
+use quorate_jepsen::witness::{Watermarks, Witness};
+
+use super::audit::Audit;
+use super::consensus::Consensus;
+use super::divergence::Divergence;
+use super::history::ClientHistory;
+use super::incremental_check::{CheckedPrefix, IN_TRANSIT_MAX};
+use super::leadership::Leadership;
+use super::lease::Leases;
+use super::level::Level;
+use super::lock::Locks;
+use super::lost_state::StatelessLeader;
+use super::membership::Membership;
+use super::reads::Reads;
+use super::reference::Reference;
+use super::replication::Replication;
+use super::restart::Restarts;
+use super::space::Space;
+use super::starvation::Starvation;
+use super::storage::DeepChecks;
+use super::terms::Terms;
+use super::votes::Votes;
+use crate::env::Env;
+use crate::plan::addresses::initial_member_id;
+use crate::plan::swarm::Setup;
+use crate::time::{Nanos, SECOND};
+
+/// All oracles that keep state. To add one, give it a field here, and call it where its events happen.
+pub(crate) struct Oracles {
+    pub(crate) audit: Audit,
+    pub(crate) checked: CheckedPrefix,
+    pub(crate) consensus: Consensus,
+    pub(crate) deep_checks: DeepChecks,
+    pub(crate) divergence: Divergence,
+    pub(crate) history: ClientHistory,
+    pub(crate) leadership: Leadership,
+    pub(crate) leases: Leases,
+    pub(crate) level: Level,
+    pub(crate) locks: Locks,
+    pub(crate) membership: Membership,
+    /// `None` if the membership changes during the run.
+    pub(crate) reads: Option<Reads>,
+    /// `None` if the run does not use the reference model.
+    pub(crate) reference: Option<Reference>,
+    pub(crate) replication: Replication,
+    pub(crate) restarts: Restarts,
+    pub(crate) space: Space,
+    pub(crate) starvation: Starvation,
+    pub(crate) stateless_leader: StatelessLeader,
+    pub(crate) terms: Terms,
+    pub(crate) votes: Votes,
+}
+
+impl Oracles {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        let (knobs, policies) = (&setup.knobs, setup.policies);
+        Self {
+            audit: Audit::new(policies.uses_reference, policies.quota_bytes, policies.session_ttl),
+            checked: CheckedPrefix::default(),
+            consensus: Consensus::default(),
+            deep_checks: DeepChecks::new(setup.machines()),
+            divergence: Divergence::default(),
+            history: ClientHistory::new(),
+            leadership: Leadership::new(knobs.election, knobs.heartbeat),
+            leases: Leases::new(knobs.election),
+            level: Level::new((0..setup.members).map(initial_member_id)),
+            locks: Locks::default(),
+            membership: Membership::new(setup.churn),
+            reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
+            reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
+            replication: Replication::new(knobs.heartbeat),
+            restarts: Restarts::default(),
+            space: Space::new(policies.quota_bytes),
+            starvation: Starvation::new(knobs.heartbeat),
+            stateless_leader: StatelessLeader::default(),
+            terms: Terms::default(),
+            votes: Votes::default(),
+        }
+    }
+
+    /// Notifies the oracles that member `id` has started on machine `member`.
+    pub(crate) fn observe_start(&mut self, env: &Env, now: Nanos, member: usize, id: NodeId) {
+        self.restarts.observe_start(now, id, self.consensus.last_committed());
+        self.observe_own_record(env, member);
+        self.audit.observe_start(member);
+        self.leadership.observe_start(member);
+        self.starvation.observe_start(member);
+        self.terms.observe_start(member);
+        self.leases.observe_start(now, member);
+        if let Some(reference) = &self.reference {
+            self.space.observe_start(member, reference.last_committed());
+        }
+    }
+
+    /// Drops the part of the history that `witness` explains and that no later event can refer to. `awaited` is the
+    /// oldest revision that a client still waits for. Returns whether the history was pruned.
+    pub(crate) fn prune_history(
+        &mut self,
+        env: &mut Env,
+        now: Nanos,
+        witness: Witness,
+        awaited: Option<Revision>,
+    ) -> bool {
+        let (index, compacted) = self.checked.advance_horizon(env, &self.consensus, now);
+        let oldest = self.leases.awaited_revisions().chain(awaited).fold(compacted, Revision::min);
+        let lost = self.checked.decided_before(index).saturating_sub(PROPOSAL_LIFETIME_MAX);
+        let is_over = |lease, before| self.leases.has_ended_before(lease, before);
+        let watermarks = Watermarks { oldest_revision: oldest, lost_before: lost, is_lease_over: &is_over };
+        if !self.checked.checkpoint(&mut self.history.recorded, witness, &watermarks) {
+            return false;
+        }
+        self.leases.prune(now.saturating_sub(LEASE_MEMORY));
+        self.consensus.prune(index);
+        self.audit.prune(now.saturating_sub(IN_TRANSIT_MAX));
+        self.divergence.prune(index);
+        if let Some(reference) = &mut self.reference {
+            reference.prune(index.min(self.space.prune(now.saturating_sub(LEASE_MEMORY))));
+        }
+        true
+    }
+
+    /// Copies the oracles' own counters into the totals of the run.
+    pub(crate) fn collect_totals(&self, env: &mut Env) {
+        env.totals.simulated_nanos = env.events.now();
+        env.totals.leader_changes = self.consensus.terms_led().saturating_sub(1) as u64;
+        env.totals.leases_expired = self.leases.expired;
+        env.totals.audit = self.audit.counters;
+        if let Some(reference) = &self.reference {
+            (env.totals.commands_compared, env.totals.alarms_raised) = (reference.compared, reference.raised);
+        }
+        env.totals.levels_raised = self.level.times_raised();
+        env.totals.joint_changes = self.membership.joint_changes;
+    }
+}
+
+/// A proposal reaches a log within this time after it was sent, or never. No pause or slow clock delays it for
+/// longer.
+const PROPOSAL_LIFETIME_MAX: Nanos = 120 * SECOND;
+
+/// How long the oracles remember ended leases and requests for space, because members that were down may still
+/// report them.
+const LEASE_MEMORY: Nanos = 600 * SECOND;

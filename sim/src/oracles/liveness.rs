@@ -1,0 +1,169 @@
+//! `liveness`: which members must make progress after healing, how long they may take, and what they must finish.
+
+use quorate_core::NodeId;
+use quorate_core::entry::RecoveryState;
+use quorate_core::request::{Alarm, AlarmKind};
+use quorate_node::lifecycle::Phase;
+
+use super::consensus::Consensus;
+use super::restart::is_listed;
+use super::{Oracle, Oracles, Violation};
+use crate::env::Env;
+use crate::env::machine::Machine;
+use crate::env::member::Process;
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// The base of the time within which a healed cluster must work again.
+const RECOVERY_TIME_MAX: Nanos = 30 * SECOND;
+
+/// Returns the time to send a member the whole log and to apply it, with this run's batch sizes.
+pub(crate) fn catch_up_time_max(env: &Env, consensus: &Consensus) -> Nanos {
+    let (knobs, latencies) = (&env.setup.knobs, &env.setup.latencies);
+    let few_sent = if knobs.append_bytes_max < 1_000 { knobs.inflight_messages_max.min(16) } else { 1_000 };
+    let sending = (2 * latencies.sync + 4 * latencies.turn + 2 * MILLI) / few_sent;
+    let applying = 2 * latencies.apply / (knobs.slices.batch_entries as u64).min(1_000);
+    consensus.last_committed().0 * (sending + applying)
+}
+
+impl Oracles {
+    /// Returns the time within which a healed cluster must work again. Several members may have to catch up, one after
+    /// the other.
+    pub(crate) fn recovery_time_max(&self, env: &Env) -> Nanos {
+        RECOVERY_TIME_MAX + 20 * env.setup.knobs.election + 3 * catch_up_time_max(env, &self.consensus)
+    }
+
+    /// Whether the member records are unusable, because the membership never changes or because no leader has lasted
+    /// long enough to record the initial members.
+    fn has_no_member_records(&self, env: &Env) -> bool {
+        env.setup.churn.is_none() || self.membership.latest().is_empty()
+    }
+
+    /// Returns the machines of the voters, which must answer at the end of the run.
+    pub(crate) fn probe_targets(&self, env: &Env) -> Vec<usize> {
+        if self.has_no_member_records(env) {
+            return env.members();
+        }
+        let voters = self.membership.latest().values().filter(|member| !member.is_learner);
+        voters.filter_map(|member| env.machine_of(member.id)).collect()
+    }
+
+    /// Returns the machines of all members in the records. This leaves out a member that was removed while it was down
+    /// and knows no remaining member. It never learns of its removal, so a watcher would wait there forever.
+    fn recorded_members(&self, env: &Env) -> Vec<usize> {
+        if self.has_no_member_records(env) {
+            return env.members();
+        }
+        self.membership.latest().keys().filter_map(|id| env.machine_of(*id)).collect()
+    }
+
+    /// Returns the machines that clients choose from.
+    pub(crate) fn members_to_ask(&self, env: &Env) -> Vec<usize> {
+        if env.stage.is_final() { self.recorded_members(env) } else { env.members() }
+    }
+
+    /// Returns the violation for a member that has not answered in time, or for a change that has not finished.
+    pub(crate) fn no_progress(&self, env: &Env, target: Option<usize>, since: &str) -> Violation {
+        let unfinished = self.unfinished_change(env).map_or(String::new(), |text| format!("\n  {text}"));
+        let status = |machine: &Machine| {
+            machine.process.as_ref().map_or("down".into(), |p| format!("{:?}", p.replica().raft().status()))
+        };
+        let members: Vec<String> = env.machines.iter().map(status).collect();
+        let text = format!(
+            "no progress on member {target:?} within {} ms after {since}:\n  {}{unfinished}",
+            self.recovery_time_max(env) / MILLI,
+            members.join("\n  ")
+        );
+        Oracle::Liveness.violation(text)
+    }
+
+    /// Describes a change of the membership, an exclusion, a feature level raise or a start that has not finished.
+    pub(crate) fn unfinished_change(&self, env: &Env) -> Option<String> {
+        self.unfinished_membership_change(env)
+            .or_else(|| self.unfinished_exclusion(env))
+            .or_else(|| unfinished_level_raise(env))
+            .or_else(|| self.unfinished_start(env))
+    }
+
+    /// Describes how the Raft configuration or the running members still differ from the member records.
+    fn unfinished_membership_change(&self, env: &Env) -> Option<String> {
+        env.setup.churn?;
+        let leader = env.leader()?;
+        let config = &env.machines[leader].process.as_ref()?.replica().raft().status().config;
+        let records = self.membership.latest();
+        let runs = |id: &NodeId| env.machine_of(*id).is_some();
+        let voters = records.values().filter(|member| !member.is_learner && runs(&member.id)).map(|member| member.id);
+        let is_reached = config.outgoing.is_empty()
+            && voters.clone().all(|id| config.voters.contains_key(&id))
+            && config.voters.keys().all(|id| records.get(id).is_some_and(|member| !member.is_learner));
+        if !is_reached {
+            return Some(format!("the leader has {config}, the records have {:?}", records.values()));
+        }
+        // Learners must have almost everything that was committed by now, and be admitted.
+        let commit = env.machines[leader].process.as_ref()?.status().commit;
+        let behind = records.values().filter_map(|member| env.machine_of(member.id)).find(|machine| {
+            let process = env.machines[*machine].process.as_ref();
+            let is_normal = |process: &Process| process.status().recovery_state == RecoveryState::Normal;
+            process.is_none_or(|process| process.published().applied.0 + 100 < commit.0 || !is_normal(process))
+        });
+        if let Some(machine) = behind {
+            return Some(format!("the member on machine {machine} is not admitted, or behind commit index {commit}"));
+        }
+        // A removed member must have learned of its removal, if it knows any remaining member.
+        let unaware = env.members().into_iter().find(|machine| {
+            let id = env.machines[*machine].id.expect("a member runs there");
+            let process = env.machines[*machine].process.as_ref();
+            let known =
+                process.map(|process| process.replica().raft().status().config.voters.clone()).unwrap_or_default();
+            self.membership.is_removed(id) && known.keys().any(|other| records.contains_key(other))
+        });
+        unaware.map(|machine| format!("the member on machine {machine} was removed and still runs"))
+    }
+
+    /// Describes a member whose state is still damaged, or an exclusion that has not finished. Removed members do not
+    /// count, because they may never learn of their removal.
+    pub(crate) fn unfinished_exclusion(&self, env: &Env) -> Option<String> {
+        let is_member = |member: &usize| env.machines[*member].id.is_some_and(|id| !self.membership.is_removed(id));
+        if let Some(member) = (0..env.machines.len()).find(|member| env.is_diverged(*member) && is_member(member)) {
+            return Some(format!("the state of member {member} has diverged"));
+        }
+        if let Some(member) = env.machines.iter().position(|machine| machine.damage.has_bit_rot) {
+            return Some(format!("the stored state of member {member} has bit rot"));
+        }
+        let is_lost = |member: &usize| env.machines[*member].damage.lost_log_start.is_some() && is_member(member);
+        if let Some(member) = (0..env.machines.len()).find(is_lost) {
+            return Some(format!("member {member} has lost its state"));
+        }
+        let leader = env.machines[env.leader()?].process.as_ref()?;
+        // A majority was always correct, so every exclusion or CORRUPT alarm must be cleared eventually.
+        let is_owed = |alarm: &Alarm| alarm.excluded().is_some() || alarm.kind == AlarmKind::Corrupt;
+        let alarm = leader.published().view.alarms().find(is_owed)?;
+        Some(format!("the alarm {alarm:?} is on"))
+    }
+
+    /// Describes a member that is not ready, or that another member lists with an outdated name or client URL.
+    fn unfinished_start(&self, env: &Env) -> Option<String> {
+        let targets = self.probe_targets(env);
+        let processes = || targets.iter().filter_map(|member| env.machines[*member].process.as_ref());
+        processes().find_map(|process| {
+            let own = process.own_record();
+            if process.gate().phase() != Phase::Serving {
+                return Some(format!("member {} is {:?}", own.id, process.gate().phase()));
+            }
+            let mut records = processes().filter_map(|other| other.published().view.members().get(own.id));
+            let outdated = records.find(|record| !is_listed(own, Some(record)))?;
+            Some(format!("{own:?} is still listed as {outdated:?}"))
+        })
+    }
+}
+
+/// Describes the feature level if it is not the highest that all members support.
+fn unfinished_level_raise(env: &Env) -> Option<String> {
+    let process = env.machines[env.leader()?].process.as_ref()?;
+    let config = &process.replica().raft().status().config;
+    // A member without a machine has not advertised a level.
+    let builds =
+        config.members().map(|(id, _)| env.machine_of(id).map(|machine| env.machines[machine].supported_level));
+    let supported = builds.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+    let level = process.published().view.feature_level();
+    (level != supported).then(|| format!("the feature level is {level}, and all members support {supported}"))
+}

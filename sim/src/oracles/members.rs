@@ -1,0 +1,236 @@
+//! Passes the frames, commits and published states of members to the oracles that check them.
+
+use quorate_core::NodeId;
+use quorate_core::entry::Entry;
+use quorate_core::raft::{Body, Message, Role};
+use quorate_core::replica::{LeaderRequest, PeerMessage};
+use quorate_jepsen::history::{Op, Response};
+
+use super::consensus::check_durable;
+use super::lease::Requester;
+use super::{Oracles, Verdict, memory, reload};
+use crate::env::Env;
+use crate::env::frames::Summary;
+use crate::env::member::Committed;
+use crate::plan::workload::Token;
+use crate::time::Nanos;
+
+/// The history's client ID for automatic compactions, which members start themselves.
+const MEMBERS: u64 = u64::MAX;
+
+impl Oracles {
+    /// Checks a frame that arrives at machine `to`.
+    pub(crate) fn check_frame(
+        &mut self,
+        env: &Env,
+        now: Nanos,
+        to: usize,
+        sender: NodeId,
+        summary: &Summary,
+    ) -> Verdict {
+        let machine = &env.machines[to];
+        let Some(process) = &machine.process else { return Ok(()) };
+        match *summary {
+            Summary::Short(PeerMessage::LeaderRequest {
+                request_id,
+                boot_id,
+                request: LeaderRequest::KeepAlive(id),
+            }) => {
+                self.leases.observe_renewal(to, Requester::Member { id: sender, boot_id, request_id }, id);
+            }
+            Summary::Short(PeerMessage::Raft(ref message)) => {
+                let raft = process.replica().raft();
+                if !process.has_input() && machine.next_sync.is_none() && !self.membership.is_removed(sender) {
+                    self.terms.check_message(to, raft.status(), sender, message)?;
+                }
+                if raft.status().role == Role::Leader {
+                    let is_ready = !process.can_apply() && !machine.damage.is_unreliable();
+                    self.replication.check_message(now, (to, raft, is_ready), sender, message)?;
+                }
+            }
+            Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: u64::MAX, .. }) => {
+                self.replication.observe_lost_snapshot(to, sender, snapshot);
+            }
+
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Notifies the oracles that machine `from` sends a frame to `receiver`.
+    pub(crate) fn observe_frame_sent(
+        &mut self,
+        env: &Env,
+        now: Nanos,
+        from: usize,
+        receiver: NodeId,
+        summary: &Summary,
+    ) {
+        match *summary {
+            Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, .. }) => {
+                self.leases.observe_renewal_reply(now, from, &Requester::Member { id: receiver, boot_id, request_id });
+            }
+            Summary::Short(PeerMessage::Raft(Message { body: Body::Stale, .. })) => {
+                self.terms.observe_stale_sent(from, receiver)
+            }
+            Summary::Short(PeerMessage::Raft(Message {
+                term, body: Body::VoteReply { granted: true, .. }, ..
+            })) => {
+                if let Some(voter) = env.machines[from].id {
+                    self.votes.observe_vote(voter, receiver, term);
+                }
+            }
+            Summary::Append => self.replication.observe_sent(from, receiver, None),
+            Summary::Chunk(ref chunk) => self.replication.observe_sent(from, receiver, Some(chunk.snapshot)),
+            _ => {}
+        }
+    }
+
+    /// Checks the invariants that hold between two turns of a member's driver.
+    pub(crate) fn check_between_turns(&mut self, env: &mut Env, now: Nanos, member: usize) -> Verdict {
+        let machine = &mut env.machines[member];
+        let raft = machine.process.as_ref().map(|process| process.replica().raft());
+        let kept = raft.map_or(0, |raft| raft.status().last.0 - raft.log_start().0);
+        // A deep check reads the whole log, so it is rarer for long logs. It always runs after a snapshot.
+        let is_deep = machine.rng.chance(1, 64 + kept / 4) | self.deep_checks.take_restored(member);
+        let Some(process) = &env.machines[member].process else { return Ok(()) };
+        let raft = process.replica().raft();
+        let id = raft.identity().member;
+        self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
+        if raft.status().role == Role::Leader {
+            let machines = env.machines.iter().enumerate().filter(|(other, _)| !env.machines[*other].is_rolled_back);
+            let processes = machines.map(|(_, machine)| Some((machine.process.as_ref()?, &machine.disk)));
+            let followers =
+                processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
+            self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
+            self.replication.check_match_indexes(member, raft)?;
+        }
+        check_durable(member, raft, &env.machines[member].disk.durable_log())?;
+        memory::check_commands(member, process)?;
+        if is_deep {
+            process.replica().check_deep();
+        }
+        if raft.status().role == Role::Leader {
+            self.stateless_leader.check_leader_has_state(env, &self.consensus, now, member)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Notifies the membership oracle if the latest configuration in the member's log has changed.
+    pub(crate) fn record_config(&mut self, env: &mut Env, machine: usize) {
+        let Some(process) = &env.machines[machine].process else { return };
+        let raft = process.replica().raft();
+        let (index, config) = (raft.config_index(), &raft.status().config);
+        let seen = &env.machines[machine].config;
+        if env.setup.churn.is_some() && (seen.0 != index || seen.1 != *config) {
+            self.membership.observe_configuration(index, config);
+            env.machines[machine].config = (index, config.clone());
+        }
+    }
+
+    /// Checks the committed entries and snapshots that consensus has passed to the applier.
+    pub(crate) fn check_commits(
+        &mut self,
+        env: &mut Env,
+        now: Nanos,
+        member: usize,
+        committed: &mut Vec<Committed>,
+    ) -> Verdict {
+        for item in committed.drain(..) {
+            match item {
+                Committed::Entries(term, entries) => {
+                    self.consensus.check_commit(member, term, &entries)?;
+                    self.membership.check_commit(&entries)?;
+                    self.level.check_commit(&entries)?;
+                    self.check_committed_entries(env, now, &entries)?;
+                }
+                Committed::Snapshot(index) => self.consensus.check_snapshot_install(member, index)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs committed entries through the reference model, and records the compactions and alarms that result.
+    fn check_committed_entries(&mut self, env: &mut Env, now: Nanos, entries: &[Entry]) -> Verdict {
+        let Some(reference) = &mut self.reference else { return Ok(()) };
+        for compaction in reference.check_commit(now, entries)? {
+            self.history.compacted_revision = self.history.compacted_revision.max(compaction.at);
+            env.totals.auto_compactions += 1;
+            let id = self.history.recorded.invoke(MEMBERS, now, Op::Compact(compaction.at));
+            self.history.recorded.complete(id, now, Response::Compact(compaction.revision));
+        }
+        for (at, id) in self.reference.as_mut().expect("checked above").take_no_space_alarms() {
+            let machine = env.machine_of(id);
+            let reference = self.reference.as_ref().expect("checked above");
+            // A member that has been removed since may have raised the alarm before.
+            machine.map_or(Ok(()), |machine| self.space.check_alarm(reference, machine, id, at))?;
+        }
+        Ok(())
+    }
+
+    /// Notifies the `published` oracle of a starting member's own record in the state that it has just published.
+    pub(crate) fn observe_own_record(&mut self, env: &Env, member: usize) {
+        if let Some(process) = env.machines[member].process.as_ref().filter(|it| it.gate().holds_connections()) {
+            let (own, published) = (process.own_record(), process.published());
+            self.restarts.observe_record(own, published.view.members().get(own.id), published.applied);
+        }
+    }
+
+    /// Checks the state that a member has published.
+    pub(crate) fn check_published_state(&mut self, env: &Env, now: Nanos, member: usize) -> Verdict {
+        if env.is_diverged(member) || env.is_state_lost(member) {
+            return Ok(());
+        }
+        let Some(process) = &env.machines[member].process else { return Ok(()) };
+        let published = process.published();
+        if let Some(reference) = &mut self.reference {
+            let time = env.machines[member].clock.read(now);
+            self.audit.observe_published(reference, member, published.applied, time);
+            reference.check_published(member, published.applied, &published.view)?;
+        }
+        if process.can_apply() || !self.deep_checks.are_rows_due(member, published.applied) {
+            return Ok(());
+        }
+        self.check_rows(env, member)
+    }
+
+    /// Checks the rows that a member stores, unless its applier still has work or its state is damaged.
+    pub(crate) fn check_rows(&self, env: &Env, member: usize) -> Verdict {
+        let Some(process) = &env.machines[member].process else { return Ok(()) };
+        if process.can_apply() || env.is_diverged(member) || env.is_state_lost(member) {
+            return Ok(());
+        }
+        let published = process.published();
+        memory::check_versions(member, process, env.machines[member].backends.versions_read(), env.machines.len())?;
+        process.store().check_deep(&published.rows);
+        reload::check(member, process.store(), &published.rows)?;
+        let Some(reference) = &self.reference else { return Ok(()) };
+        reference.check_rows(member, published.applied, published.view.logical_bytes(), &published.rows)
+    }
+
+    /// Checks that a member that has become ready is a voter.
+    pub(crate) fn check_vote(&self, env: &Env, now: Nanos, member: usize) -> Verdict {
+        let Some(process) = &env.machines[member].process else { return Ok(()) };
+        let raft = process.replica().raft();
+        let config = raft.config_at(raft.status().commit).expect("the log has its last committed configuration");
+        self.restarts.check_vote(now, (raft.identity().member, raft.identity().incarnation), &config)
+    }
+
+    /// Tries every open session on a member that has just become ready, because clients rarely happen to send the right
+    /// token.
+    pub(crate) fn check_sessions(&self, env: &Env, now: Nanos, member: usize) -> Verdict {
+        let machine = &env.machines[member];
+        let (Some(process), Some(reference)) = (&machine.process, &self.reference) else { return Ok(()) };
+        let (id, published) = (process.own_record().id, process.published());
+        // A copy, because looking a session up extends it.
+        let mut sessions = published.sessions.lock().expect("no holder panics").clone();
+        let is_open = |token: &&Token| reference.session(token).is_some_and(|it| it.is_open(published.applied));
+        let mut refused = self
+            .restarts
+            .tokens()
+            .filter(is_open)
+            .filter(|token| sessions.user(machine.clock.read(now), token).is_none());
+        refused.try_for_each(|token| self.restarts.check_refusal(now, id, token, env.setup.policies.session_ttl))
+    }
+}

@@ -1,0 +1,223 @@
+//! The name and the promise of every oracle, and the files that check it.
+
+use std::fmt;
+
+use super::Violation;
+
+/// Defines [`Oracle`] from a list of variants, each with its promise, its name and the files that report its violations.
+macro_rules! oracles {
+    ($($(#[doc = $promise:literal])+ $variant:ident = $name:literal in [$($file:literal),+ $(,)?],)+) => {
+        /// A promise of the cluster that the simulator checks.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Oracle {
+            $($(#[doc = $promise])+ $variant,)+
+        }
+
+        impl Oracle {
+            /// All oracles.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// Returns the name that reports and [`Violation::oracle`] use.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)+
+                }
+            }
+
+            #[cfg(test)]
+            fn files(self) -> &'static [&'static str] {
+                match self {
+                    $(Self::$variant => &[$($file),+],)+
+                }
+            }
+        }
+    };
+}
+
+oracles! {
+    /// A term has at most one leader.
+    Leader = "leader" in ["oracles/consensus.rs"],
+    /// A leader has the votes of a quorum in its own term.
+    Votes = "votes" in ["oracles/votes.rs"],
+    /// Members that talk to each other agree on the term.
+    Terms = "terms" in ["oracles/terms.rs"],
+    /// The committed entry at an index is the same for all members, forever.
+    Committed = "committed" in ["oracles/consensus.rs"],
+    /// A leader's log has all entries that were committed in earlier terms.
+    Completeness = "completeness" in ["oracles/consensus.rs"],
+    /// The disk has everything that a member considers durable.
+    Durable = "durable" in ["oracles/consensus.rs"],
+    /// A follower durably has the entries up to the leader's match index.
+    Matched = "matched" in ["oracles/consensus.rs"],
+    /// A leader credits a follower only with entries that the follower has acknowledged in its term, and sends it the
+    /// entries that it lacks.
+    Replication = "replication" in ["oracles/replication.rs"],
+    /// A majority of the voters has durably stored each entry that a leader commits.
+    Quorum = "quorum" in ["oracles/membership.rs"],
+    /// A member applies each entry once and in order.
+    Apply = "apply" in ["oracles/consensus.rs"],
+    /// All members have the same state after the same index, and only a diverged member is reported as diverged.
+    State = "state" in ["host/peers.rs", "oracles/consensus.rs", "oracles/divergence.rs"],
+    /// A leader that does not hear from a quorum steps down.
+    Leadership = "leadership" in ["oracles/leadership.rs"],
+    /// The answer to a request to transfer leadership is true.
+    Transfer = "transfer" in ["oracles/transfer.rs"],
+    /// A linearizable read is confirmed only by messages that a majority sent after the read arrived.
+    Reads = "reads" in ["oracles/reads.rs"],
+    /// Records and configurations follow from the log; removed members have no influence.
+    Membership = "membership" in ["actors/admins.rs", "oracles/membership.rs"],
+    /// The feature level only rises, and only to a level that all members support.
+    Level = "level" in ["host/start.rs", "oracles/level.rs"],
+    /// Results, revisions, alarms and users are those that follow from the log.
+    Reference = "reference" in ["oracles/reference.rs"],
+    /// A member stores the rows that its state needs, and no others.
+    Rows = "rows" in ["oracles/reference/rows.rs"],
+    /// A member's rows load as the state that it has.
+    Reload = "reload" in ["oracles/reload.rs"],
+    /// Automatic compaction keeps the configured history, and never lowers the compacted revision.
+    Compaction = "compaction" in ["oracles/reference.rs"],
+    /// Responses are strictly serializable; all members create the same revisions, each once.
+    History = "history" in ["oracles/history.rs", "oracles/incremental_check.rs"],
+    /// Invalid requests are refused, and only those are refused as invalid.
+    Validation = "validation" in ["oracles/validation.rs"],
+    /// An answer names the cluster, its member and the term.
+    Header = "header" in ["oracles/header.rs"],
+    /// Requests are authorized by users and roles and limited by quota and alarms; hashes agree.
+    Audit = "audit" in ["oracles/audit.rs"],
+    /// The NOSPACE alarm is raised only if there is no space.
+    Space = "space" in ["oracles/space.rs"],
+    /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
+    Lease = "lease" in [
+        "oracles/lease.rs",
+        "oracles/lease/time_to_live.rs",
+        "oracles/reference.rs",
+        "oracles/reference/lifetimes.rs",
+    ],
+    /// Watchers receive the events that happened. `oracles/watch.rs` lists the nine promises.
+    Watch = "watch" in [
+        "actors/control_plane.rs",
+        "actors/external_watches.rs",
+        "actors/lock_clients.rs",
+        "actors/watch_clients.rs",
+        "oracles/watch.rs",
+    ],
+    /// Watchers that request it get progress notifications while nothing changes.
+    Progress = "progress" in ["actors/control_plane.rs", "actors/external_watches.rs", "actors/watch_clients.rs"],
+    /// A lock has one holder, and an election one leader; all waiters get their turn.
+    Lock = "lock" in ["actors/lock_clients.rs", "oracles/lock.rs"],
+    /// The cache of a controller equals the store, and keeps up with it.
+    Cache = "cache" in ["actors/control_plane.rs", "oracles/cache.rs"],
+    /// A gRPC proxy answers its clients' watch requests in order, keeps their streams open, and serves only valid
+    /// replies from its cache.
+    Proxy = "proxy" in ["oracles/proxy.rs"],
+    /// A diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that
+    /// lost its state does not serve, and leads only if no other can.
+    Exclusion = "exclusion" in ["host/peers.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
+    /// A member restarts, distinguishes a damaged log from an intact one, keeps its log as long as its votes count,
+    /// and stays out of the cluster if its log belongs to a former cluster.
+    Recovery = "recovery" in [
+        "final_phase/old_images.rs",
+        "host/actions.rs",
+        "host/start.rs",
+        "host/turns.rs",
+        "nemesis/former_member.rs",
+        "oracles/lost_state.rs",
+        "oracles/storage.rs",
+    ],
+    /// A member never serves an older state than it has served before, across restarts and lost disks.
+    Served = "served" in ["oracles/restart.rs"],
+    /// A member reports ready only once its name and client URLs are published.
+    Published = "published" in ["oracles/restart.rs"],
+    /// A member accepts the token of every login that was sent after its start.
+    Session = "session" in ["oracles/restart.rs"],
+    /// A stopping member hands its leadership over first, and finishes the calls that it has accepted.
+    Stop = "stop" in ["host/gate.rs"],
+    /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
+    Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
+    /// A member can store its applied state, and keeps the one that its durable log continues.
+    Backend = "backend" in ["host/turns.rs", "oracles/storage.rs"],
+    /// A member can decode every frame that another member sends.
+    Codec = "codec" in ["host/actions.rs"],
+    /// A healed majority makes progress in bounded time, whatever is wrong with the other members. After all are
+    /// healed, everything works in bounded time.
+    Liveness = "liveness" in ["final_phase.rs", "oracles/liveness.rs"],
+    /// On a healed cluster every kind of call succeeds and has its effect, while a client writes.
+    Availability = "availability" in ["final_phase/drills/calls.rs"],
+    /// A follower that needs a snapshot, and a watcher that is behind, catch up while a client writes.
+    Load = "load" in ["final_phase/drills.rs", "final_phase/drills/snapshot.rs"],
+    /// A leader that serves later requests does not let an earlier request time out.
+    Starvation = "starvation" in ["oracles/starvation.rs"],
+    /// A member keeps neither requests that have timed out nor old versions of its rows.
+    Memory = "memory" in ["oracles/memory.rs"],
+    /// While no client writes, a member that follows the leader answers a read within an election timeout, even after
+    /// a restart.
+    Idle = "idle" in ["final_phase/idle_reads.rs"],
+    /// No part of the cluster is busy forever.
+    Livelock = "livelock" in ["world.rs"],
+    /// No assertion fails, including the expensive ones in `check_deep` that a server skips.
+    Assertion = "assertion" in ["run.rs"],
+    /// A member that reports ready is a voter, unless it is a learner or has waited several seconds for its vote.
+    Voting = "voting" in ["oracles/restart.rs"],
+}
+
+impl Oracle {
+    /// Returns a violation of this oracle's promise. `text` describes what happened.
+    pub(crate) fn violation(self, text: impl Into<String>) -> Violation {
+        Violation::new(self.name(), text)
+    }
+}
+
+impl fmt::Display for Oracle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+
+    /// The name of each variant, with the files that report its violations.
+    type Files = BTreeMap<String, BTreeSet<String>>;
+
+    fn scan(directory: &Path, source: &Path, found: &mut Files) {
+        for entry in fs::read_dir(directory).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                scan(&path, source, found);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let text = fs::read_to_string(&path).unwrap();
+                let code: String = text.split("#[cfg(test)]\nmod tests {").next().unwrap().split_whitespace().collect();
+                let file = path.strip_prefix(source).unwrap().to_str().unwrap();
+                assert!(file == "oracles/oracle.rs" || !code.contains("Violation::new("), "{file} bypasses `Oracle`");
+                for (at, _) in code.match_indices(".violation(") {
+                    let (_, variant) = code[..at].rsplit_once("Oracle::").expect("a variant comes first");
+                    found.entry(variant.into()).or_default().insert(file.into());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_table_lists_all_oracles_and_where_they_are_checked() {
+        let files = |oracle: &Oracle| oracle.files().iter().map(|file| (*file).to_owned()).collect();
+        let table: Files = Oracle::ALL.iter().map(|oracle| (format!("{oracle:?}"), files(oracle))).collect();
+        let (source, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Files::new());
+        scan(&source, &source, &mut found);
+        assert_eq!(table, found);
+    }
+
+    #[test]
+    fn a_violation_names_its_oracle() {
+        for oracle in Oracle::ALL {
+            assert_eq!(oracle.violation("").kind(), Some(*oracle));
+        }
+        assert_eq!(Violation::new("of another program", "").kind(), None);
+    }
+}

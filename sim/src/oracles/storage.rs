@@ -1,0 +1,94 @@
+//! Checks of a member's storage: how it starts on its disks, and what survives a power cut.
+
+use quorate_core::entry::RecoveryState;
+use quorate_core::{Generation, LogIndex};
+use quorate_node::boot::BootResult;
+
+use super::{Oracle, Verdict};
+use crate::env::Env;
+use crate::env::machine::Machine;
+use crate::env::member::Process;
+
+/// The average number of entries that a member applies between two checks of all its rows.
+const ROWS_CHECKED_EVERY: u64 = 199;
+
+/// Decides when the expensive checks of a member's whole log and of all its rows are due.
+#[derive(Debug)]
+pub(crate) struct DeepChecks {
+    /// For each machine, whether its process has loaded a snapshot since the last turn of its driver.
+    has_restored: Vec<bool>,
+    /// For each machine, the applied index at which its rows were last checked.
+    rows_checked: Vec<LogIndex>,
+}
+
+impl DeepChecks {
+    pub(crate) fn new(machines: usize) -> Self {
+        Self { has_restored: vec![false; machines], rows_checked: vec![LogIndex(0); machines] }
+    }
+
+    pub(crate) fn observe_start(&mut self, member: usize) {
+        self.has_restored[member] = false;
+    }
+
+    pub(crate) fn observe_restore(&mut self, member: usize) {
+        self.has_restored[member] = true;
+    }
+
+    /// Records that the member's disks were replaced by an older image.
+    pub(crate) fn observe_rollback(&mut self, member: usize) {
+        self.rows_checked[member] = LogIndex(0);
+    }
+
+    /// Returns whether the member has loaded a snapshot since the last call.
+    pub(crate) fn take_restored(&mut self, member: usize) -> bool {
+        std::mem::take(&mut self.has_restored[member])
+    }
+
+    /// Returns whether the member's rows are to be checked now. That happens at most once per index, because an applier
+    /// has many turns without a new entry.
+    pub(crate) fn are_rows_due(&mut self, member: usize, applied: LogIndex) -> bool {
+        applied.0.is_multiple_of(ROWS_CHECKED_EVERY)
+            && std::mem::replace(&mut self.rows_checked[member], applied) != applied
+    }
+}
+
+/// Checks that a starting member discards its log if, and only if, the log is damaged or no longer counts.
+pub(crate) fn check_boot_result(member: usize, machine: &Machine, process: &Process) -> Verdict {
+    // Other members may need a sound log. It is discarded together with the lost state only if it does not count.
+    let may_give_up = machine.damage.lost_log_start.is_some() && !machine.is_normal;
+    let Machine { is_log_damaged, had_partial_start, .. } = *machine;
+    match &process.boot_result {
+        // An earlier start detected the damage. It died before it had begun the log of a new incarnation, or while
+        // it moved the old log aside.
+        BootResult::DiscardFinished { .. } if had_partial_start => {}
+        BootResult::DiscardFinished { .. } => {
+            return Err(Oracle::Recovery
+                .violation(format!("member {member} finishes discarding a log that it never began to discard")));
+        }
+        // An earlier start detected the damage, and died after it had begun the log of a new incarnation.
+        BootResult::Opened if had_partial_start && process.status().recovery_state != RecoveryState::Normal => {}
+        BootResult::Discarded { damage, .. } if !is_log_damaged && !machine.damage.is_excluded && !may_give_up => {
+            let text = format!("member {member} discards its log: {damage}");
+            return Err(Oracle::Recovery.violation(text));
+        }
+        BootResult::Created | BootResult::Opened if is_log_damaged => {
+            let text = format!("member {member} does not detect that its log is damaged");
+            return Err(Oracle::Recovery.violation(text));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Checks that the durable log names an applied state that would survive a power cut now.
+pub(crate) fn check_state_survives(env: &Env, member: usize) -> Verdict {
+    let machine = &env.machines[member];
+    let Some(process) = &machine.process else { return Ok(()) };
+    let first = Generation::first(process.replica().raft().identity().incarnation);
+    let generation = machine.disk.durable_log().generation().unwrap_or(first);
+    if machine.damage.is_unreliable() || machine.backends.is_complete(generation) {
+        return Ok(());
+    }
+    let text = format!("the durable log of member {member} continues state {generation}, which is gone");
+    Err(Oracle::Backend.violation(text))
+}

@@ -1,0 +1,10 @@
+//! The limits on requests that simulated members have, and that clients test.
+
+/// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
+pub const TXN_OPS_MAX: usize = 128;
+
+/// A larger write is refused. (etcd: `--max-request-bytes`)
+pub const REQUEST_BYTES_LIMIT: usize = 3 << 19;
+
+/// A smaller request is not too large, even with the bytes that the log adds.
+pub const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_LIMIT - 64;

@@ -1,0 +1,239 @@
+//! The event loop of a simulation. Everything that happens is an event in one queue, and events are handled one by one.
+
+use std::sync::Arc;
+
+use crate::actors::Actors;
+use crate::actors::proxy::Proxy;
+use crate::env::event::{Event, queue};
+use crate::env::member::{Actions, CallId};
+use crate::env::recorder::Recording;
+use crate::env::{Env, RunStage};
+use crate::final_phase::FinalPhase;
+use crate::host::Host;
+use crate::nemesis::Nemesis;
+use crate::oracles::divergence::check_divergence_detected;
+use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::plan::call::Answer;
+use crate::plan::swarm::Setup;
+use crate::time::{MILLI, Nanos, SECOND};
+use crate::trace::Kind;
+
+mod embedding;
+mod history_check;
+#[cfg(test)]
+mod tests;
+
+/// More events than this within one simulated second are a livelock.
+const EVENTS_PER_SECOND_MAX: u64 = 500_000;
+
+/// The simulation of one seed.
+pub(crate) struct World {
+    pub(crate) env: Env,
+    oracles: Oracles,
+    nemesis: Nemesis,
+    actors: Actors,
+    final_phase: FinalPhase,
+    /// The buffer for [`Host::actions`].
+    actions: Option<Box<Actions>>,
+    /// The current simulated second, and the number of events in it so far.
+    events_this_second: (Nanos, u64),
+}
+
+impl World {
+    /// Sets up the simulation at time 0, and schedules its first events.
+    pub(crate) fn new(setup: Arc<Setup>, recording: Recording) -> Self {
+        let (oracles, nemesis, final_phase) = (Oracles::new(&setup), Nemesis::new(&setup), FinalPhase::new(&setup));
+        let mut env = Env::new(setup, recording);
+        let actors = Actors::new(&mut env);
+        let mut world = Self { env, oracles, nemesis, actors, final_phase, actions: None, events_this_second: (0, 0) };
+        world.schedule_start();
+        world
+    }
+
+    fn schedule_start(&mut self) {
+        let env = &mut self.env;
+        for member in env.members() {
+            let at = env.machines[member].rng.below(env.setup.knobs.start_spread);
+            let is_late = member + 1 == env.setup.members;
+            let at = at + env.setup.late_start.filter(|_| is_late).unwrap_or(0);
+            let is_former = self.nemesis.former_member.is_on(env, member);
+            let event = if is_former { Event::FormerMemberStep } else { Event::Start { member, epoch: 0 } };
+            env.events.push(at, queue::NEMESIS, event);
+        }
+        for (number, fault) in env.setup.schedule.iter().enumerate() {
+            env.events.push(fault.at, queue::NEMESIS, Event::ScheduledFault(number));
+        }
+        self.actors.schedule(env);
+        env.events.push(env.setup.duration, queue::NEMESIS, Event::FinalPhaseStep);
+    }
+
+    /// Returns the simulated time.
+    pub(crate) fn now(&self) -> Nanos {
+        self.env.events.now()
+    }
+
+    /// Handles events until the run is over, and advances madsim's clock with them. Returns the first violation.
+    pub(crate) fn run(&mut self) -> Verdict {
+        let (time, mut reached) = (madsim::time::TimeHandle::current(), 0);
+        self.actors.proxy = Proxy::start(&mut self.env);
+        while let Some((now, event)) = self.env.events.pop() {
+            if now > reached {
+                time.advance(std::time::Duration::from_nanos(now - reached));
+                reached = now;
+            }
+            self.reseed_when_due(now);
+            self.step(now, event)?;
+            if self.final_phase.is_over() {
+                break;
+            }
+        }
+        self.check_whole_run()
+    }
+
+    /// Replaces all random streams once the time in [`Setup::future`] has come.
+    fn reseed_when_due(&mut self, now: Nanos) {
+        if let Some((_, sample)) = self.env.setup.future.filter(|(from, _)| now >= *from && !self.env.is_reseeded) {
+            self.env.reseed(sample);
+            self.nemesis.reseed(sample);
+            self.actors.reseed(sample);
+            self.final_phase.reseed(sample);
+        }
+    }
+
+    /// Handles one event, unless it is intercepted or this simulated second has had too many.
+    fn step(&mut self, now: Nanos, event: Event) -> Verdict {
+        let (second, count) = &mut self.events_this_second;
+        *count += 1;
+        if now / SECOND > *second {
+            (*second, *count) = (now / SECOND, 0);
+        }
+        if *count > EVENTS_PER_SECOND_MAX {
+            let text = format!("{EVENTS_PER_SECOND_MAX} events within a second: the simulation makes no progress");
+            return Err(Oracle::Livelock.violation(text));
+        }
+        self.check_history_so_far(now)?;
+        if let Some(proxy) = &mut self.actors.proxy
+            && proxy.intercept(&mut self.env, &self.oracles, now, &event)?
+        {
+            return Ok(());
+        }
+        if let Some(member) = self.env.paused_receiver(&event) {
+            self.env.machines[member].deferred.push(event);
+        } else if let Some((link, until)) = self.actors.lock_clients.sleeping_until(&self.env, now, &event) {
+            self.env.postpone(link, until, event);
+        } else if let Some(link) = self.quiet_client(&event) {
+            self.env.events.push(now + 10 * MILLI, queue::client(link, 2), event);
+        } else if let Some(event) = self.host().pass_gate(now, event) {
+            self.dispatch(now, event)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the client that `event` would make act, if clients are pausing.
+    fn quiet_client(&mut self, event: &Event) -> Option<usize> {
+        match *event {
+            _ if self.env.stage != RunStage::Quiet => None,
+            Event::ClientStep { link, .. } => self.actors.on_link(link).pauses_when_quiet().then_some(link),
+            Event::ClientAction(number) => Some(self.env.setup.script.as_ref()?.get(number)?.client),
+            _ => None,
+        }
+    }
+
+    /// Passes an event to the part that handles it.
+    fn dispatch(&mut self, now: Nanos, event: Event) -> Verdict {
+        let Self { env, oracles, nemesis, actors, final_phase, .. } = self;
+        match event {
+            // Members
+            Event::Start { member, epoch } => self.host().start(now, member, epoch)?,
+            Event::Turn { member, epoch, at } => self.host().turn(now, member, epoch, at)?,
+            Event::Synced { member, epoch, at } => self.host().finish_sync(now, member, epoch, at)?,
+            Event::Apply { member, epoch, at } => self.host().run_applier(now, member, epoch, at)?,
+            Event::Frame { from, to, epoch, sender, receiver, bytes, clock } => {
+                self.host().deliver(now, (from, to), epoch, (sender, receiver), bytes, &clock)?;
+            }
+            Event::Request { member, call, rpc, token, bytes } => {
+                self.host().receive_request(now, member, call, rpc, token, bytes)?
+            }
+            Event::FinishCall { member, epoch, resumed } => self.host().finish_call(now, member, epoch, *resumed)?,
+            Event::Subscribe { member, subscription, token, requests } => {
+                self.host().subscribe(now, member, subscription, token, requests)?
+            }
+            Event::WatchRequest { member, subscription, request } => {
+                self.host().watch_requests(now, member, subscription, vec![*request])?
+            }
+            Event::WatchBytesRead { member, subscription, bytes } => {
+                env.with_process(now, member, |process| process.taken(subscription, bytes))
+            }
+            Event::Unsubscribe { member, subscription } => {
+                env.with_process(now, member, |process| process.unsubscribe(subscription))
+            }
+            Event::HistoryRead { member, epoch, input } => {
+                if env.machines[member].epoch == epoch {
+                    env.with_process(now, member, |process| process.history_read(*input));
+                }
+            }
+            Event::DialPeers => self.host().dial_peers(now)?,
+            Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
+            Event::Retire { member, id } => env.retire(now, member, id),
+
+            // Clients
+            Event::ClientStep { link, timer } => actors.on_link(link).step(env, oracles, now, link, timer),
+            Event::ClientAction(number) => actors.perform_client_action(env, oracles, now, number),
+            Event::Answer { call, answer } => {
+                let bytes: &[u8] = answer.as_deref().unwrap_or_default();
+                env.trace.event(now, Kind::Client, call.client, call.call, bytes, || {
+                    format!("{call:?} answered {answer:?}")
+                });
+                self.end_request(now, call, Some(answer))?;
+            }
+            Event::RequestTimeout { call } => self.end_request(now, call, None)?,
+            Event::WatchMessage { subscription, bytes, cost } => {
+                let actor = actors.on_link(env.link_of_watcher(subscription.client));
+                actor.stream_message(env, oracles, now, subscription, bytes, cost)?;
+            }
+            Event::WatchBroken { subscription } => {
+                actors.on_link(env.link_of_watcher(subscription.client)).stream_broke(env, now, subscription)
+            }
+            Event::WatchRead { subscription } => actors.watch_clients.watch_read(env, oracles, now, subscription)?,
+            Event::RenewLease { link, lease } => actors.lock_clients.renew_lease(env, oracles, now, link, lease),
+            Event::Proxy(timer) => {
+                let proxy = actors.proxy.as_mut().expect("only a proxy sets this timer");
+                proxy.handle_timer(env, oracles, now, timer)?;
+            }
+
+            // Faults
+            Event::ScheduledFault(number) => nemesis.run_scheduled_fault(env, oracles, now, number),
+            Event::LaterFault(fault) => nemesis.apply(env, oracles, now, fault),
+            Event::EndFault(end) => nemesis.end_fault(env, now, end),
+            Event::DisruptLeader { leader, epoch } => {
+                nemesis.leader_disruption.disrupt(env, oracles, now, leader, epoch)
+            }
+            Event::IsolateLeader { leader, epoch } => {
+                nemesis.leader_isolation.isolate(env, oracles, now, leader, epoch)
+            }
+            Event::FormerMemberStep => nemesis.former_member.step(env, oracles, &mut nemesis.late_frames, now)?,
+
+            // Deadlines and the end of the run
+            Event::DivergenceDeadline { member, epoch, since } => {
+                check_divergence_detected(env, now, member, epoch, since)?
+            }
+            Event::FinalPhaseStep => final_phase.step(env, oracles, nemesis, actors, now)?,
+        }
+        Ok(())
+    }
+
+    /// Passes an answer, or a timeout if `answer` is `None`, to the client that sent the request.
+    fn end_request(&mut self, now: Nanos, call: CallId, answer: Option<Answer>) -> Verdict {
+        let Self { env, oracles, actors, final_phase, .. } = self;
+        if call.client == env.link_of_probe() {
+            final_phase.request_ended(env, oracles, now, call.call, answer)
+        } else {
+            actors.on_link(call.client).request_ended(env, oracles, now, call, answer)
+        }
+    }
+
+    fn host(&mut self) -> Host<'_> {
+        let Self { env, oracles, nemesis, final_phase, actions, .. } = self;
+        Host { env, oracles, nemesis, final_phase, actions }
+    }
+}

@@ -1,0 +1,83 @@
+//! Lets another program drive the simulation. It sends requests, opens watches, injects faults and advances the time.
+
+use quorate_core::Revision;
+use quorate_core::request::KeyRange;
+
+use super::World;
+use crate::actors::Outgoing;
+use crate::env::event::{Event, queue};
+use crate::oracles::Verdict;
+use crate::plan::call::Answer;
+use crate::plan::schedule::Fault;
+use crate::plan::script::RequestKind;
+use crate::plan::workload::watcher::Notification;
+use crate::time::{Nanos, SECOND};
+
+impl World {
+    /// Handles all events up to the time `until`. Returns the first violation.
+    pub(crate) fn advance(&mut self, until: Nanos) -> Verdict {
+        while self.env.events.next_at().is_some_and(|at| at <= until) && !self.final_phase.is_over() {
+            let Some((now, event)) = self.env.events.pop() else { break };
+            self.step(now, event)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request of `client` to `member`. The client must not have another request in flight.
+    /// [`World::take_answers`] returns the answer.
+    pub(crate) fn send_external_request(
+        &mut self,
+        now: Nanos,
+        client: usize,
+        member: usize,
+        kind: RequestKind,
+        timeout: Nanos,
+    ) {
+        let Self { env, oracles, actors, .. } = self;
+        env.is_embedded = true;
+        let request = oracles.invoke_request(now, client, kind);
+        actors.key_clients.choose_member(client, member);
+        actors.key_clients.send_request(env, oracles, now, client, Outgoing { request, token: None, timeout });
+    }
+
+    /// Returns the answers since the last call, each with its client. `None` is a timeout.
+    pub(crate) fn take_answers(&mut self) -> Vec<(usize, Option<Answer>)> {
+        std::mem::take(&mut self.actors.key_clients.external_answers)
+    }
+
+    /// Watches `range` from revision `from`, or from now. The watch begins on `member`, and moves to the next member
+    /// whenever its stream breaks. Returns the number of the watch.
+    pub(crate) fn open_external_watch(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        range: KeyRange,
+        from: Option<Revision>,
+    ) -> usize {
+        self.env.is_embedded = true;
+        self.actors.external_watches.add(&mut self.env, now, member, range, from)
+    }
+
+    /// Returns the notifications since the last call, each with the number of its watch.
+    pub(crate) fn take_notifications(&mut self) -> Vec<(usize, Notification)> {
+        std::mem::take(&mut self.actors.external_watches.notifications)
+    }
+
+    pub(crate) fn close_external_watch(&mut self, now: Nanos, number: usize) {
+        self.actors.external_watches.close(&mut self.env, now, number);
+    }
+
+    pub(crate) fn inject_fault(&mut self, now: Nanos, fault: Fault) {
+        self.nemesis.inject(&mut self.env, &mut self.oracles, now, fault);
+    }
+
+    /// Runs the final phase and checks the whole history. Returns the first violation.
+    pub(crate) fn end_run(&mut self, now: Nanos) -> Verdict {
+        self.env.events.push(now, queue::NEMESIS, Event::FinalPhaseStep);
+        while !self.final_phase.is_over() {
+            let next = self.env.events.next_at().unwrap_or(now);
+            self.advance(next + SECOND)?;
+        }
+        self.check_whole_run()
+    }
+}

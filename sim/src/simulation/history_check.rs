@@ -1,0 +1,53 @@
+//! Checks the history, and the clients' notifications against it, during the run and at its end.
+
+use quorate_jepsen::watch::Truth;
+use quorate_jepsen::witness::Witness;
+
+use super::World;
+use crate::oracles::Verdict;
+use crate::time::Nanos;
+
+impl World {
+    /// Checks and prunes the history, if it has grown enough since the last check.
+    pub(super) fn check_history_so_far(&mut self, now: Nanos) -> Verdict {
+        // A member that is rolled back to an old image returns to a state that no disk has now.
+        if !self.oracles.checked.is_due(&self.oracles.history.recorded) || self.final_phase.old_images.are_taken() {
+            return Ok(());
+        }
+        let is_pruned = match self.oracles.checked.check_history(&self.oracles.history)? {
+            Some(witness) => {
+                self.check_notifications(self.truth(&witness))?;
+                self.oracles.prune_history(&mut self.env, now, witness, self.actors.oldest_awaited_revision())
+            }
+            // Later events may make the history decidable.
+            None => false,
+        };
+        let (history, totals) = (&self.oracles.history.recorded, &mut self.env.totals);
+        totals.retained_operations_max = totals.retained_operations_max.max(history.operations().count() as u64);
+        self.oracles.checked.schedule_next(history.events().len(), is_pruned);
+        Ok(())
+    }
+
+    /// Completes the totals, and runs the checks that need the end of the history.
+    pub(super) fn check_whole_run(&mut self) -> Verdict {
+        self.oracles.collect_totals(&mut self.env);
+        let Some(witness) = self.oracles.checked.check_history(&self.oracles.history)? else {
+            self.env.totals.undecided += 1;
+            return Ok(());
+        };
+        let truth = self.truth(&witness);
+        self.check_notifications(truth)?;
+        self.actors.check_complete(&mut self.env, &mut self.oracles, truth, self.final_phase.probe.last_read)
+    }
+
+    fn truth<'a>(&self, witness: &'a Witness) -> Truth<'a> {
+        Truth { kv: &witness.kv, compacted: self.oracles.history.compacted_revision }
+    }
+
+    /// Compares the notifications and the lease keys that clients have received with the history.
+    fn check_notifications(&mut self, truth: Truth<'_>) -> Verdict {
+        self.actors.check_notifications(&mut self.env, &mut self.oracles, truth)?;
+        self.env.totals.leases_asked += self.oracles.leases.check_attached_keys(truth.kv)?;
+        Ok(())
+    }
+}

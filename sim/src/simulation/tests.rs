@@ -1,0 +1,105 @@
+//! Tests of faults and oracles that need a whole simulation.
+
+use std::sync::Arc;
+
+use quorate_core::Incarnation;
+
+use super::World;
+use crate::env::machine::CrashKind;
+use crate::env::recorder::Recording;
+use crate::nemesis::faults::{apply_fault, heal_all};
+use crate::nemesis::state_damage::{lose_state, may_lose_state};
+use crate::oracles::divergence::check_answer_allowed;
+use crate::oracles::lost_state::is_excluded_by_cluster;
+use crate::oracles::quorum_budget::may_lose_disk;
+use crate::plan::schedule::Fault;
+use crate::plan::swarm::Setup;
+use crate::time::{MILLI, SECOND};
+
+/// Three healthy members whose logs begin behind compacted entries.
+fn world() -> World {
+    let mut setup = (0..)
+        .map(|seed| Setup::draw_with(seed, Some(20 * SECOND)))
+        .find(|it| it.members == 3 && it.churn.is_none() && !it.policies.has_operator() && it.network.bandwidth == 0)
+        .expect("one of many");
+    (setup.schedule, setup.degraded_links) = (Vec::new(), Vec::new());
+    (setup.knobs.catchup_entries, setup.knobs.flush_batches) = (1, 1);
+    let mut world = World::new(Arc::new(setup), Recording::default());
+    world.advance(10 * SECOND).expect("no fault");
+    world
+}
+
+#[test]
+fn states_are_lost_only_while_another_member_can_restore_them() {
+    let mut world = world();
+    let now = world.now();
+    assert!((0..3).all(|member| may_lose_state(&world.env, &world.oracles, member).is_some()));
+    lose_state(&mut world.env, &world.oracles, now, 0, MILLI);
+    lose_state(&mut world.env, &world.oracles, now, 1, MILLI);
+    assert_eq!(may_lose_state(&world.env, &world.oracles, 2), None, "nobody else has one");
+    assert!(
+        !may_lose_disk(&world.env, &world.oracles.membership, 2)
+            && !may_lose_disk(&world.env, &world.oracles.membership, 0),
+        "they are about to be excluded"
+    );
+    world.advance(now + SECOND / 2).expect("they start");
+    assert!(world.env.is_state_lost(0) && world.env.is_state_lost(1) && !world.env.is_state_lost(2));
+    assert_eq!(world.oracles.unfinished_exclusion(&world.env), Some("member 0 has lost its state".into()));
+    assert_eq!(check_answer_allowed(&world.env, now, 0, true).unwrap_err().oracle, "exclusion");
+    assert_eq!(check_answer_allowed(&world.env, now, 2, true), Ok(()));
+    world.advance(now + 30 * SECOND).expect("they are rebuilt");
+    assert!((0..3).all(|member| !world.env.is_state_lost(member)));
+    // A member may crash while it discards its log. Then it starts once more without a state.
+    assert!(world.env.totals.stateless_starts >= 2);
+    assert_eq!(world.env.totals.stateless_excluded, world.env.totals.stateless_starts);
+}
+
+#[test]
+fn an_incarnation_that_a_quorum_needs_is_not_excluded() {
+    let mut world = world();
+    let now = world.now();
+    let identity = world.env.machines[0].process.as_ref().expect("it runs").replica().raft().identity().clone();
+    // No peer learns that the member has no state.
+    apply_fault(&mut world.env, &mut world.oracles, now, Fault::Partition { side: 1, span: 10 * SECOND });
+    lose_state(&mut world.env, &world.oracles, now, 0, MILLI);
+    world.advance(now + 10 * MILLI).expect("it starts");
+    assert!(world.env.is_state_lost(0));
+    assert!(!is_excluded_by_cluster(&world.env, identity.member, identity.incarnation));
+    assert_eq!(world.host().exclude_incarnation(now + 10 * MILLI, 0).unwrap_err().oracle, "exclusion");
+    let other = Incarnation(identity.incarnation.0 ^ 1);
+    assert!(is_excluded_by_cluster(&world.env, identity.member, other), "no configuration names it");
+}
+
+/// A learner may join after all faults have ended. The liveness check does not wait for a machine that is still slow.
+#[test]
+fn machines_without_a_member_are_healed_too() {
+    let setup = (0..).map(Setup::draw).find(|setup| setup.machines() > setup.members).expect("one of many");
+    let mut world = World::new(Arc::new(setup), Recording::default());
+    let last = world.env.machines.len() - 1;
+    assert_eq!(world.env.machines[last].id, None);
+    world.env.machines[last].sync_slowdown *= 50;
+    heal_all(&mut world.env, 0);
+    assert_eq!(world.env.machines[last].sync_slowdown, 1);
+}
+
+/// A member may store its admission and die before it reports it. It must not then count both as a learner that may
+/// be promoted without a log and as a member that has its log.
+#[test]
+fn the_disk_of_a_member_that_starts_admitted_is_not_new() {
+    let mut setup = (0..).map(Setup::draw).find(|setup| setup.machines() == 1).expect("one of many");
+    setup.schedule = Vec::new();
+    let mut world = World::new(Arc::new(setup), Recording::default());
+    world.advance(5 * SECOND).expect("no fault");
+    world.env.machines[0].has_new_disk = true;
+    world.env.kill(world.now(), 0, MILLI, CrashKind::Process);
+    world.advance(6 * SECOND).expect("it starts");
+    assert!(world.env.machines[0].is_normal && !world.env.machines[0].has_new_disk);
+}
+
+#[test]
+fn a_frame_that_cannot_be_decoded_is_a_violation() {
+    let mut world = World::new(Arc::new(Setup::draw(1)), Recording::default());
+    assert_eq!(world.host().perform_actions(0, 0), Ok(()));
+    world.actions.get_or_insert_default().malformed = 1;
+    assert_eq!(world.host().perform_actions(0, 0).unwrap_err().oracle, "codec");
+}
