@@ -1,11 +1,12 @@
 //! The applier: applies committed entries, commits their rows to the backend, publishes the new state, and feeds the
 //! watchers.
 //!
-//! Synchronous, like the driver. The server's `member` runs it on a thread of its own, because a backend stalls its
+//! Synchronous, like the driver. The server's `runtime` runs it on a thread of its own, because a backend stalls its
 //! writer now and then, and consensus must not wait for that. The simulator calls the same [`Applier::turn`].
 
 mod output;
 mod read;
+mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -23,7 +24,8 @@ use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, No
 pub use self::output::Output;
 pub use self::read::HistoryRead;
 use self::read::Read;
-use crate::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use self::transfer::SnapshotReader;
+use crate::backend::{Backend, BackendError, Backends, Defragmentation, Verification};
 
 /// What does not change while an applier runs.
 #[derive(Clone, Debug)]
@@ -228,17 +230,6 @@ pub struct Applier<B: Backends> {
     is_state_lost: bool,
     /// See [`Applier::answering_only`].
     boot_id: Option<BootId>,
-}
-
-/// A snapshot being read for a follower.
-#[derive(Debug)]
-struct SnapshotReader<S> {
-    rows: Arc<S>,
-    to: NodeId,
-    index: LogIndex,
-    term: Term,
-    /// Where the next chunk begins.
-    next: Vec<u8>,
 }
 
 /// What readers of `B` read.
@@ -555,65 +546,6 @@ impl<B: Backends> Applier<B> {
             level: self.store.feature_level(),
         });
         Ok(())
-    }
-
-    fn read_snapshot(&mut self, snapshot: SnapshotId, to: NodeId, effects: &mut Effects<Snap<B>>) {
-        let reader = self.outgoing.entry(snapshot).or_insert_with(|| {
-            let (index, term) = self.store.applied();
-            SnapshotReader { rows: Arc::new(self.backend.snapshot()), to, index, term, next: Vec::new() }
-        });
-        let (rows, from, bytes) = (Arc::clone(&reader.rows), reader.next.clone(), self.config.slices.chunk_bytes);
-        effects.history.push(HistoryRead(Read::Chunk { snapshot, rows, from, bytes }));
-    }
-
-    fn chunk_read(
-        &mut self,
-        snapshot: SnapshotId,
-        rows: Vec<(Blob, Blob)>,
-        next: Option<Vec<u8>>,
-        effects: &mut Effects<Snap<B>>,
-    ) {
-        // It may have been dropped meanwhile.
-        let Some(reader) = self.outgoing.remove(&snapshot) else { return };
-        let (to, index, term, last) = (reader.to, reader.index, reader.term, next.is_none());
-        self.outgoing.extend(next.map(|next| (snapshot, SnapshotReader { next, ..reader })));
-        effects.driver.push(replica::Input::SnapshotRead { snapshot, to, index, term, rows, last });
-    }
-
-    fn write_snapshot(
-        &mut self,
-        snapshot: SnapshotId,
-        sequence: u64,
-        rows: &[(Blob, Blob)],
-        last: bool,
-        effects: &mut Effects<Snap<B>>,
-    ) -> Result<(), OpenError> {
-        let generation = self.generation.next();
-        if sequence == 0 {
-            self.incoming = None;
-            self.incoming = Some((snapshot, self.backends.fill(generation)?));
-        }
-        let (id, mut filling) = self.incoming.take().expect("chunk 0 starts the folder");
-        assert_eq!(id, snapshot, "one snapshot is received at a time");
-        for (key, value) in rows {
-            filling.row(key, value)?;
-        }
-        if last {
-            filling.finish()?;
-        } else {
-            self.incoming = Some((snapshot, filling));
-        }
-        effects.driver.push(replica::Input::SnapshotWritten { snapshot, sequence, generation });
-        Ok(())
-    }
-
-    /// Removes what was received of a snapshot. If another one is being received by now, that has removed it already.
-    fn abandon_snapshot(&mut self, snapshot: SnapshotId) -> Result<(), BackendError> {
-        if self.incoming.as_ref().is_some_and(|(id, _)| *id != snapshot) {
-            return Ok(());
-        }
-        self.incoming = None;
-        self.backends.retain(self.generation)
     }
 
     fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut Effects<Snap<B>>) {
