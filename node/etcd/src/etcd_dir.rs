@@ -9,7 +9,7 @@
 //! Each entry is decided by the rules of the etcd version that wrote it, and becomes a command with the same effect.
 //! The decision depends only on the state at that entry, so all members translate it alike.
 //!
-//! Everything here turns bytes into values. `server::takeover` has the files.
+//! Everything here turns bytes into values. `quorate_storage::takeover` reads the files.
 
 mod access;
 mod members;

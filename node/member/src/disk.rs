@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// A folder of files. The real one is `server::file_disk::FileDisk`; the simulator has one that loses, tears and
+/// A folder of files. The real one is `quorate_storage::file_disk::FileDisk`; the simulator has one that loses, tears and
 /// damages.
 ///
 /// What callers may assume, and no more:

@@ -5,7 +5,7 @@
 //! <data-dir>/member/wal/             the write-ahead log, see quorate_core::format::wal; or a link to where it is
 //! <data-dir>/member/wal.moved-<n>/   the log as it was when it was moved to `--wal-dir`; not used any more
 //! <data-dir>/member/log-stamp        text: how far the log had got at the last start or stop, see boot::Stamp
-//! <data-dir>/member/kv/<generation>/ applied state, see server::fjall
+//! <data-dir>/member/kv/<generation>/ applied state, see crate::fjall
 //! <data-dir>/member/kv.damaged-<n>/  applied state that is not used any more; for people to look at and remove
 //! <data-dir>/member/removed          exists if the member was removed from its cluster: it does not start again
 //! <data-dir>/member/lock             empty; whoever uses the directory has it locked, and nobody removes it
