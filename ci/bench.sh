@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Quorate and a real etcd by turns, on the same file system, with the same load.
+# Benchmarks Quorate and etcd alternately, on the same file system and with the same load.
 #   ci/bench.sh: prints medians and their ratios
 #   BENCH_SECONDS=3 BENCH_RUNS=5 BENCH_MEMBERS=1,3 BENCH_CLIENTS=1,64,512 BENCH_OPS=put,txn,get,sget,watch BENCH_KEYS=100000
-#   ci/bench.sh kubernetes [FLAGS]: prints how many Kubernetes nodes each carries; flags are those of `quorate-load kubernetes`
-#   ci/bench.sh large [FLAGS]: puts, memory and restarts of a large store; flags are those of `quorate-load large`
-# All:
-#   BENCH_DIR: where the data goes (default: a folder under target/, so that it is a disk and not memory)
-#   BENCH_ONLY=etcd or quorate: measure one of them alone
-#   QUORATE_ETCD=folder: the etcd to compare with (default: 3.7.5, which needs Go). A single member of 3.5.0 to 3.5.4 answers a put
-#   before it is synced (etcd#14370).
+#   ci/bench.sh kubernetes [FLAGS]: prints how many Kubernetes nodes each supports; FLAGS go to `quorate-load kubernetes`
+#   ci/bench.sh large [FLAGS]: measures puts, memory and restarts of a large store; FLAGS go to `quorate-load large`
+# Variables for all modes:
+#   BENCH_DIR: the directory for the data (default: under target/, because a temporary directory may be in memory)
+#   BENCH_ONLY=etcd or quorate: measure only that server
+#   QUORATE_ETCD: the directory of the etcd to compare with (default: 3.7.5, which needs Go). Note that a single member
+#   of etcd 3.5.0 to 3.5.4 acknowledges a put before it is synced (etcd#14370).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

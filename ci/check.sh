@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Format, lints, documentation and the forbidden dependencies between packages. Tests are `cargo test --workspace`.
+# Checks formatting, lints, documentation and the dependency rules. To run the tests, use `cargo test --workspace`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 step() { printf '\n== %s\n' "$*"; }
 
-# .cargo/config.toml says how to compile; a RUSTFLAGS variable would replace it.
+# These variables would override the compiler flags in .cargo/config.toml.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 step "format"
@@ -14,7 +14,7 @@ cargo fmt --all --check
 (cd jepsen/clients/rust && cargo fmt --check)
 
 step "lock files"
-# The workspaces beside this one: what they lock must fit what the packages ask for.
+# These separate workspaces depend on our packages, so their lock files can go out of date.
 for workspace in fuzz jepsen/clients/rust; do
   cargo metadata --manifest-path $workspace/Cargo.toml --locked --format-version 1 >/dev/null
 done
@@ -32,13 +32,13 @@ shellcheck ci/{etcd,etcd-flags,kubeadm,nss,sim-coverage,sim-coverage/rustc,takeo
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
 
-step "files of tests"
-# Each is a module of its package's test program, or a program itself: one that is neither would never run.
+step "test files"
+# A test file runs only if it is a module of its package's test program, or a test program itself.
 for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
   package=${file%/tests/*} name=$(basename "$file" .rs)
   [ -e "$package/tests/main.rs" ] && [ "$name" != main ] || continue
   grep -qx "mod $name;" "$package/tests/main.rs" || grep -qx "name = \"$name\"" "$package/Cargo.toml" || {
-    echo "$file is in no test program"
+    echo "$file is not part of any test program"
     exit 1
   }
 done
@@ -65,9 +65,9 @@ forbid() {
 }
 
 step "forbidden dependencies"
-# What is deterministic draws no entropy, reads no clock and starts no thread.
+# The core is deterministic, so it must not use randomness, clocks or threads.
 forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
-# The simulator runs the real code without the real world.
+# The simulator runs the server's code without a real network or storage engine.
 forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|quorate-cli|quorate-node'
 forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|quorate-etcd'
 forbid quorate-etcd 'tonic|tokio|fjall|rustix'
@@ -76,6 +76,6 @@ forbid quorate-storage 'tonic|hyper|rustls'
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
 forbid quorate-jepsen 'tonic|tokio|fjall|madsim' --no-default-features
-grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must say #![no_std]"; exit 1; }
+grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
 
 echo "all checks passed"

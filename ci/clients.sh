@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs other people's clients against three members: each program in jepsen/clients/ puts, gets, watches, leases and locks,
-# and checks what it is told.
-#   ci/clients.sh [python|node|go|rust ...]     all of them unless said otherwise
-#   QUORATE_BIN=path: the server; otherwise Quorate is built in release
-# A client whose runtime is missing is skipped, unless QUORATE_CI=1.
+# Tests third-party client libraries against three members. Each program in jepsen/clients/ uses puts, gets, watches,
+# leases and locks, and checks the responses.
+#   ci/clients.sh [python|node|go|rust ...]     the default is all clients
+#   QUORATE_BIN: the server to test (default: a release build)
+# A client whose runtime is missing is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -17,7 +17,7 @@ mkdir -p "$built"
 three_members "$server" clients "${CLIENTS_PORT:-}"
 
 # --- the clients -----------------------------------------------------------------------------------------------------
-# A virtual environment with a client's requirements.
+# venv CLIENT: creates a virtual environment with the client's requirements.
 venv() {
   python3 -m venv --help >/dev/null 2>&1 || return 77
   [ -x "$built/venv-$1/bin/python" ] || python3 -m venv "$built/venv-$1"
@@ -50,12 +50,12 @@ for client in "${@:-python node go rust}"; do
   for client in $client; do
     ran=$((ran + 1))
     code=0
-    # A shell of its own, in which a failing command ends the client.
+    # Use a subshell, so that a failed command stops only this client.
     (set -e; $client "$endpoints") >"$tmp/$client.out" 2>&1 || code=$?
     case $code in
       0) tail -n 1 "$tmp/$client.out" ;;
       77)
-        echo "skipped: $client is not here"
+        echo "skipped: the runtime for the $client client is not installed"
         [ "${QUORATE_CI:-}" != 1 ] || failed=$((failed + 1))
         ;;
       *)

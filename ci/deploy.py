@@ -1,7 +1,7 @@
-"""Starts the members of each file in node/deploy/ as the file says, and asks them as its probes do. See deploy.sh.
+"""Starts the members that each file in node/deploy/ describes, and runs the file's probes. See deploy.sh.
 
-Of a file's text only paths are replaced, since a test may not write to the system's, and the address 0.0.0.0 by a member's
-own: in containers every member has its own network, here they share one.
+The test changes two things in a file. It replaces paths, because it must not write to system directories. It also
+replaces 0.0.0.0 with each member's own address, because the members share one network here, unlike in containers.
 """
 import configparser
 import os
@@ -19,7 +19,7 @@ SERVER, TMP = sys.argv[1:]
 CTL = os.path.join(os.path.dirname(SERVER), "quoratectl")
 CERTS = os.path.join(TMP, "certs")
 PATIENCE = 60
-# The most resident memory of a member that has little to do.
+# The limit for the resident memory of a lightly loaded member.
 IDLE_BYTES_MAX = 30_000_000
 
 
@@ -73,7 +73,7 @@ def ctl(endpoint, *args, env=None):
 
 
 def serves(what, members, endpoints):
-    """Every member is ready, and all have what one was told."""
+    """Checks that every member is ready, and that a write to one member reaches all of them."""
     for member in members:
         wait(f"{what}: no member is ready:\n{member.text()}", member.is_ready)
     ctl(endpoints[0], "put", "greeting", what)
@@ -84,7 +84,7 @@ def serves(what, members, endpoints):
 
 
 def stays_small(members, endpoints):
-    """Members take little memory after some requests and scrapes."""
+    """Checks that the members use little memory after some requests and metrics scrapes."""
     tls = ssl.create_default_context(cafile=f"{CERTS}/ca.crt")
     tls.load_cert_chain(f"{CERTS}/tls.crt", f"{CERTS}/tls.key")
     for n in range(100):
@@ -106,7 +106,7 @@ def stop(members):
 
 
 def probe(container, kind, address):
-    """Whether the container's probe of this kind succeeds."""
+    """Returns whether the container's probe of this kind succeeds."""
     get = container[f"{kind}Probe"]["httpGet"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     url = f"http://{get.get('host', address)}:{ports[get['port']]}{get['path']}"
@@ -123,7 +123,7 @@ def read(file):
 
 
 def unit():
-    """The unit with the example of its configuration. systemd is told when a member is ready."""
+    """Tests the systemd unit with its example configuration. A member must notify systemd when it is ready."""
     parser = configparser.ConfigParser(strict=False, interpolation=None)
     parser.optionxform = str
     parser.read_string(read("quorate.service"))
@@ -137,7 +137,7 @@ def unit():
             if variable != "ETCD_INITIAL_CLUSTER":
                 env[variable] = env[variable].replace("10.0.0.1", f"10.0.0.{n}")
         env["ETCD_NAME"] = name
-        if n > 1:  # Here they share a loopback address.
+        if n > 1:  # In this test, the members share a loopback address.
             env["ETCD_LISTEN_CLIENT_URLS"] = env["ETCD_LISTEN_CLIENT_URLS"].split(",")[0]
         ready = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         ready.bind(f"{TMP}/notify-{name}")
@@ -155,7 +155,7 @@ def unit():
 
 
 def compose():
-    """The members of the compose file, and their health checks."""
+    """Tests the members of the compose file, and their health checks."""
     members = []
     services = yaml.safe_load(read("compose.yaml"))["services"]
     for n, (name, service) in enumerate(services.items(), start=1):
@@ -171,7 +171,7 @@ def compose():
 
 
 def static_pod():
-    """The static pod, as kubeadm's, and its probes."""
+    """Tests the kubeadm-style static pod, and its probes."""
     container = yaml.safe_load(read("static-pod.yaml"))["spec"]["containers"][0]
     pki = "/etc/kubernetes/pki/etcd/"
     paths = {f"{pki}server.": f"{CERTS}/tls.", f"{pki}peer.": f"{CERTS}/tls.", pki: f"{CERTS}/"}
@@ -183,7 +183,7 @@ def static_pod():
 
 
 def stateful_set():
-    """The pods of the StatefulSet, and their probes."""
+    """Tests the pods of the StatefulSet, and their probes."""
     files = list(yaml.safe_load_all(read("statefulset.yaml")))
     spec = next(file for file in files if file["kind"] == "StatefulSet")["spec"]
     container = spec["template"]["spec"]["containers"][0]

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs the members that the files in node/deploy/ describe, with their own command lines, variables, certificates and probes.
-#   ci/deploy.sh             systemd unit, compose file, static pod, StatefulSet
-#   ci/deploy.sh --release   the same with the programs of a release archive, which is built twice and must be the same.
-#                            They must also pass ci/nss.sh
-#   QUORATE_BIN=path: the server, a release build since its memory is measured, with quoratectl beside it; otherwise both are
-#   built in release
-# Addresses and names are those of the files, in a network of the test's own, so it needs root.
+# Tests the files in node/deploy/ by running members with their command lines, variables, certificates and probes.
+#   ci/deploy.sh             tests the systemd unit, the compose file, the static pod and the StatefulSet
+#   ci/deploy.sh --release   uses the programs from a release archive. The archive is built twice, both builds must be
+#                            identical, and the programs must also pass ci/nss.sh
+#   QUORATE_BIN: the server, with quoratectl in the same directory (default: both are built). It must be a release build,
+#   because the test measures its memory use.
+# The test needs root, because it uses the files' addresses and host names in a private network namespace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,8 +21,8 @@ if [ "${1:-}" = --release ]; then
   (cd "$tmp/one" && sha256sum --check --quiet SHA256SUMS)
   tar --extract --file "$tmp"/one/*.tar.gz --strip-components 1 --directory "$tmp"
   server=$tmp/quorate
-  # Static: it runs in an image that has nothing else.
-  ! ldd "$server" 2>/dev/null | grep '=>' || { echo "the release needs libraries"; exit 1; }
+  # The server must be statically linked, because its container image has no libraries.
+  ! ldd "$server" 2>/dev/null | grep '=>' || { echo "the released server is not statically linked"; exit 1; }
   ci/nss.sh "$tmp"
 else
   [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate --bin quoratectl

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Makes a real etcd 3.7.5 and Quorate do the same, and compares every field of every answer. A difference is shown with
-# its seed, the operation, both answers and a shortened script.
-#   ci/differential.sh [A..B] [operations per seed]     0..8 and 1000 unless said otherwise: about half a minute
-#   ci/differential.sh 0..200 5000                      the whole of it: a million operations
-#   JOBS=n: seeds at once. QUORATE_BIN=path. ETCD_BIN=path: another etcd; otherwise 3.7.5 is built from Go's modules.
-# Without Go there is nothing to compare with: skipped, unless QUORATE_CI=1.
+# Sends the same operations to etcd 3.7.5 and Quorate, and compares every field of every response. For a difference, it
+# prints the seed, the operation, both responses and a shortened script.
+#   ci/differential.sh [A..B] [operations per seed]     the defaults, 0..8 and 1000, take about half a minute
+#   ci/differential.sh 0..200 5000                      the full test, with a million operations
+#   JOBS: the number of seeds that run in parallel
+#   QUORATE_BIN: the server to test (default: a release build)
+#   ETCD_BIN: the etcd to compare with (default: 3.7.5, built from its Go modules)
+# If etcd must be built and Go is missing, the test is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,7 +14,7 @@ target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 if [ -z "${ETCD_BIN:-}" ]; then
   if ! command -v go >/dev/null; then
-    echo "skipped: no go to build etcd 3.7.5 with"
+    echo "skipped: building etcd 3.7.5 needs Go, which is not installed"
     [ "${QUORATE_CI:-}" != 1 ]
     exit
   fi

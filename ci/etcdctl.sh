@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs real etcdctls against three members of ours: each line of ci/etcdctl.steps must print what ci/etcdctl-3.x.expected
-# has recorded of a real etcd.
-#   ci/etcdctl.sh                         Quorate, built in release
-#   ci/etcdctl.sh --record PATH/etcd      runs the steps against three real etcds and rewrites ci/etcdctl-3.x.expected
-#   ETCDCTL=path: the only etcdctl to use, 3.4 or 3.5. Otherwise both are used. With QUORATE_CI=1 or CI=true,
-#   ci/etcd.sh provides a missing one; without, it is skipped.
-#   CHECK_PERF=1: check perf as well, which takes a minute
+# Runs the real etcdctl against three Quorate members. Each line of ci/etcdctl.steps must print the output that was
+# recorded from etcd in ci/etcdctl-3.x.expected.
+#   ci/etcdctl.sh                         tests a release build of Quorate
+#   ci/etcdctl.sh --record PATH/etcd      runs the steps against three etcd members and rewrites ci/etcdctl-3.x.expected
+#   ETCDCTL=path: use only this etcdctl, version 3.4 or 3.5. By default, both versions are used. A missing version is
+#   skipped, unless QUORATE_CI=1 or CI=true is set, in which case ci/etcd.sh provides it.
+#   CHECK_PERF=1: also run `etcdctl check perf`, which takes a minute
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -14,8 +14,8 @@ record=
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 
-# --- one etcdctl, or each in turn ------------------------------------------------------------------------------------
-# The output is taken whole before it is looked at: a reader that left early would kill etcdctl by its second line.
+# --- choose the etcdctl versions -------------------------------------------------------------------------------------
+# Capture the whole output first. A reader that exits after the first line would kill etcdctl with SIGPIPE.
 is() { [ -n "$2" ] && [[ $("$2" version 2>/dev/null) == "etcdctl version: $1."* ]]; }
 if [ -z "${ETCDCTL:-}" ]; then
   may_fetch=
@@ -35,7 +35,7 @@ if [ -z "${ETCDCTL:-}" ]; then
     if is "${etcdctl%% *}" "${etcdctl#* }"; then
       ETCDCTL=${etcdctl#* } "$0" "$@" || result=1
     else
-      echo "skipped: no etcdctl ${etcdctl%% *}"
+      echo "skipped: etcdctl ${etcdctl%% *} is not installed"
       [ "${QUORATE_CI:-}" != 1 ] || result=1
     fi
   done
@@ -55,7 +55,7 @@ fi
 . ci/members.sh
 three_members "$server" smoke "${ETCDCTL_PORT:-}" --log-level info
 
-# --- what the steps may use ------------------------------------------------------------------------------------------
+# --- helpers for the steps -------------------------------------------------------------------------------------------
 E1=127.0.0.1:$port E2=127.0.0.1:$((port + 2)) E3=127.0.0.1:$((port + 4))
 ctl() { ETCDCTL_API=3 ETCDCTL_ENDPOINTS=${ENDPOINTS:-$E1,$E2,$E3} "$etcdctl" "$@"; }
 ctl1() { ENDPOINTS=$E1 ctl "$@"; }
@@ -66,7 +66,7 @@ ctl3() { ENDPOINTS=$E3 ctl "$@"; }
 watching() {
   local out pid
   out=$(mktemp "$tmp/watch.XXXXXX")
-  # Its own process group: only so do all its processes hear the interrupt.
+  # Use a separate process group, so that the interrupt reaches all processes of the watch.
   set -m
   (eval "$2") >"$out" 2>&1 &
   pid=$!
@@ -89,7 +89,7 @@ watching() {
   cat "$out"
 }
 
-# eventually COMMAND: repeats COMMAND until it prints nothing.
+# eventually_empty COMMAND: repeats COMMAND until it prints nothing.
 eventually_empty() {
   for _ in $(seq 100); do
     [ -z "$("$@")" ] && echo empty && return
@@ -98,7 +98,7 @@ eventually_empty() {
   echo "still there: $("$@")"
 }
 
-# Takes out what no two clusters have in common: IDs, addresses, times, log lines.
+# Removes the values that differ between clusters: IDs, addresses, times and log lines.
 normalise() {
   sed -E -e '/^\{"level":/d' \
     -e 's/"(cluster_id|member_id|raft_term|ID|leader|lease|id)":[0-9]+/"\1":N/g; s/"took":"[^"]*"/"took":T/' \
@@ -109,7 +109,7 @@ normalise() {
     -e "s/127\.0\.0\.1:$((port + 1))/P1/g; s/127\.0\.0\.1:$((port + 3))/P2/g; s/127\.0\.0\.1:$((port + 5))/P3/g"
 }
 
-# A status table without its figures, blanks and order.
+# Normalizes a status table by removing its numbers and spaces, and sorting its rows.
 shape() {
   sed -E 's/127\.0\.0\.1:[0-9]+/EP/; s/\| +[0-9a-f]{12,16} +\|/| ID |/; s/\| +[0-9.]+ +\|/| V |/; s/[0-9.]+ [kMG]?B/S/; s/\| +[0-9]+ \|/| N |/g; s/\| +[0-9]+ \|/| N |/g; s/-+/-/g; s/ +/ /g' |
     awk 'NR <= 3 || /^\+/ { print; next } { print | "sort" } END { close("sort") }'
@@ -131,7 +131,7 @@ while IFS= read -r line <&3; do
   esac
   number=$((number + 1))
   name=$(printf '%03d' $number)
-  # In this shell, so that one step can use what another has found out.
+  # Run the step in this shell, so that later steps can use its variables.
   eval "$line" >"$tmp/raw" 2>&1 </dev/null
   code=$?
   { printf '$ %s\n' "$line"; normalise <"$tmp/raw"; printf '[exit %d]\n' $code; } >"$tmp/actual/$name"

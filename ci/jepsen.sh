@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Inflicts faults on clusters of real servers while clients use them, and checks every answer.
-#   ci/jepsen.sh [FLAGS]              five minutes of everything; all members must serve 20 s after each fault, also on a busy machine
-#   ci/jepsen.sh pairs [FLAGS]        every fault with every workload: four hours, of ten clusters together; 5 s after each fault
-#   ci/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three; 5 s after each
-#   ci/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication; 20 s
-#   ci/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD; 20 s
-# FLAGS are those of `quorate-jepsen run`. MINUTES=n: another time. QUORATE_BIN=path: another server.
+# Injects faults into clusters of real servers under client load, and checks every response.
+#   ci/jepsen.sh [FLAGS]              a five-minute mix of all faults and workloads
+#   ci/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten parallel clusters for four hours in total
+#   ci/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
+#   ci/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
+#   ci/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD
+# After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
+# 20 s, which is enough on a busy machine.
+# FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and QUORATE_BIN names the server to test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -17,7 +19,7 @@ if [ "${QUORATE_CI:-}" = 1 ] && ! { command -v faketime && command -v ip && comm
   apt-get update -qq && apt-get install -y -qq faketime iproute2 nftables
 fi
 
-# run NAME [FLAGS]: one cluster, with a folder and a seed of its own.
+# run NAME [FLAGS]: tests one cluster, with its own directory and seed.
 seed=${JEPSEN_SEED:-1} server=${QUORATE_BIN:-$target/release/quorate}
 run() {
   local dir=$target/jepsen-$1
@@ -25,17 +27,17 @@ run() {
   "$target/release/quorate-jepsen" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
 }
 
-# start NAME [FLAGS]: likewise, beside others. Most of the time they wait for elections, so few cores are enough for all.
+# start NAME [FLAGS]: tests one cluster in the background. Clusters mostly wait for elections, so they can share a few cores.
 jobs=() logs=() recovery_max=5s
 start() {
   logs+=("$target/jepsen-$1.log")
-  # By default so light a load would never write a table, cut the log, or need a snapshot to catch up.
+  # With the default settings, this light load would never write a table, truncate the log or need a snapshot.
   [[ " $* " == *' -- '* ]] || set -- "$@" -- --snapshot-count 200 --snapshot-catchup-entries 50
   run "$1" --recovery-max "$recovery_max" "${@:2}" >"${logs[-1]}" 2>&1 &
   jobs+=($!) seed=$((seed + 1))
 }
 
-# Waits for all that were started, and prints their verdicts and a table of their faults.
+# Waits for all background clusters, and prints their results and a table of their faults.
 finish() {
   local status=0 job
   for job in "${jobs[@]}"; do wait "$job" || status=1; done
@@ -61,7 +63,7 @@ case ${1:-} in
     finish
     ;;
   routes)
-    # A proxy pauses between its attempts to reconnect.
+    # Allow more time, because a proxy waits between attempts to reconnect.
     recovery_max=20s load=(--time "${MINUTES:-20}m" --rate 200)
     start auth --auth "${load[@]}" "${@:2}"
     for via in grpc-proxy json-gateway; do
@@ -71,18 +73,18 @@ case ${1:-} in
     finish
     ;;
   mixed)
-    old=${2:?name the older server} recovery_max=20s load=(--time "${MINUTES:-5}m" --rate 500)
+    old=${2:?pass the path of the older server} recovery_max=20s load=(--time "${MINUTES:-5}m" --rate 500)
     start one-old --server "$server" --server "$old" "${load[@]}" "${@:3}"
     start two-old --server "$old" --server "$old" "${load[@]}" "${@:3}"
     finish
     ;;
   *)
-    # Network namespaces need rights that not every machine gives.
+    # Network namespaces need privileges that some machines do not grant.
     network=proxies
     if { ip link add qj-try type bridge && ip link delete qj-try && nft list tables; } >/dev/null 2>&1; then
       network=namespaces
     fi
-    # share NAME TENTHS [FLAGS]: a part of the time. Each seed begins with other faults.
+    # share NAME TENTHS [FLAGS]: tests one cluster for this many tenths of the time. Each seed starts with different faults.
     share() {
       run "$1" --time $((${MINUTES:-5} * 6 * $2))s --recovery-max 20s "${@:3}"
       seed=$((seed + 1))

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Kills members with SIGKILL under load, often the leader: no acknowledged write may be lost, and a leader must answer
-# within 3 election timeouts in 48 of 50 cases and within 6 in all.
-# Then again with the victim's disk wiped before it comes back under its old name.
+# Kills members, often the leader, with SIGKILL under load. No acknowledged write may be lost. A leader must respond
+# within 3 election timeouts in 48 of 50 cases, and always within 6.
+# The script then repeats the test, but wipes the killed member's disk before it restarts under the same name.
 #   KILL9_ROUNDS=50 KILL9_MEMBERS=1,3,5 KILL9_WIPE_MEMBERS=3,5 KILL9_SEED=1 QUORATE_BIN=path
-# On a failure the data and logs stay where the output says.
+# After a failure, the data and logs are kept, and the output shows their location.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,6 +16,6 @@ load() {
     --rounds "${KILL9_ROUNDS:-50}" --seed "${KILL9_SEED:-1}" "${@:2}"
 }
 load kill --members "${KILL9_MEMBERS:-1,3,5}"
-echo "== the victim's disk is wiped"
+echo "== repeating the test with wiped disks"
 load wipe --members "${KILL9_WIPE_MEMBERS:-3,5}" --wipe
 rm -rf "$dir"

@@ -32,7 +32,7 @@ if [ "${1:-}" != --inside ]; then
   [ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
   server=$(realpath "${QUORATE_BIN:-$target/debug/quorate}") etcd=$(realpath "$(ci/etcd.sh)/etcd")
   tmp=$(mktemp -d)
-  # The mounts inside this directory end with their namespace.
+  # The mounts inside this directory disappear with their namespace.
   trap 'rm -rf --one-file-system "$tmp"' EXIT
   PATH=$(realpath "$QUORATE_KUBERNETES"):$PATH timeout --foreground --signal KILL 900 \
     unshare --net --mount --pid --fork --kill-child --mount-proc ci/kubeadm.sh --inside "$tmp" "$server" "$etcd" "${1:-}"
@@ -52,7 +52,7 @@ fail() {
   exit 1
 }
 
-# retry WHAT COMMAND...: runs the command until it succeeds, for three minutes at most.
+# retry WHAT COMMAND...: retries the command until it succeeds, for at most three minutes.
 retry() {
   local until=$((SECONDS + 180)) pod
   until "${@:2}" >"$tmp/retry.log" 2>&1; do
@@ -170,7 +170,7 @@ minor=$("$server" --version | sed -n 's/^etcd Version: \([0-9]*\.[0-9]*\)\..*/\1
 [[ ${name##*:} =~ ^$minor\.[0-9]+-quorate$ ]] || fail "the tag of $name is not a version of etcd $minor"
 echo "ok: a new member from kubeadm $(kubeadm version --output short) passes its probes and serves"
 
-# The etcd to compare with may be of any version, so it runs without the flags that depend on the version.
+# The etcd version is not known, so run etcd without the version-specific flags.
 node 3
 init 3 certs all
 init 3 etcd local
@@ -187,7 +187,7 @@ stop 3 etcd
 echo "ok: a member keeps etcd's data when its image changes"
 [ "$mode" = --full ] || exit 0
 
-# The shell brings the dynamic loader, which kube-apiserver may need although ldd lists nothing for it.
+# Include a shell to get the dynamic loader. kube-apiserver may need the loader even though ldd lists no libraries.
 image kube-apiserver 0:0 "$(command -v kube-apiserver)" /bin/sh
 init 1 kubeconfig all
 init 1 control-plane apiserver

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs a real kube-apiserver on three members with TLS, creates 600 objects, and kills the leader with SIGKILL meanwhile.
+# Runs a real kube-apiserver on three members with TLS, and kills the leader with SIGKILL while it creates 600 objects.
 # Every request must succeed, and a list and a watch must show every object.
-#   QUORATE_BIN=path: the server; otherwise Quorate is built in release
-# Needs Go, which takes some ten minutes to build the API server, and curl, openssl and root, for a network of its own.
+#   QUORATE_BIN: the server to test (default: a release build)
+# The script needs curl, openssl, Go, and root for a network namespace. Building the API server takes about ten minutes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,6 +1,7 @@
-# Sourced: starts three members on ports of their own, and ends them when the script ends.
-#   three_members SERVER TOKEN PORT [FLAG...]   PORT=: some port, other ones each time, so that two runs do not meet
-# Then $port is the first of six ports, client and peer by turns; $endpoints are the clients'; logs are $tmp/m1.log to m3.log.
+# Source this file to start three members, which are killed when the script exits.
+#   three_members SERVER TOKEN PORT [FLAG...]   an empty PORT selects a random one, so that parallel runs rarely collide
+# Afterwards, $port is the first of six ports, which alternate between client and peer ports. $endpoints lists the client
+# addresses, and the logs are $tmp/m1.log to $tmp/m3.log.
 
 tmp=$(mktemp -d)
 pids=()
@@ -31,7 +32,7 @@ three_members() {
     sleep 0.2
   done
   tail -n 20 "$tmp"/m*.log
-  echo "the cluster does not become healthy"
+  echo "the cluster did not become healthy"
   exit 1
 }
 

@@ -1,4 +1,4 @@
-"""The part of ci/monitoring.sh that runs the members and Prometheus, and asks."""
+"""Runs the members and Prometheus for ci/monitoring.sh, and evaluates the queries."""
 
 import base64
 import json
@@ -54,7 +54,7 @@ def start_members(server, folder, ports):
 
 
 def load(urls, stop):
-    """Writes, reads and leases through every member, a few of each a second."""
+    """Sends a few writes, reads and lease requests per second to every member."""
     text = lambda words: base64.b64encode(words.encode()).decode()
     for n in range(1_000_000):
         url = urls[n % len(urls)]
@@ -63,13 +63,13 @@ def load(urls, stop):
             ask(f"{url}/v3/kv/range", {"key": text("k"), "range_end": text("l"), "limit": 10})
             ask(f"{url}/v3/lease/keepalive", {"ID": 1})
         except (OSError, urllib.error.URLError):
-            pass  # A member that has no leader yet.
+            pass  # The member has no leader yet.
         if stop.wait(0.05):
             return
 
 
 def queries():
-    """All expressions, each with where it is from. Thresholds of alerts are cut off: a healthy cluster exceeds none."""
+    """Yields each query with its source. Alert thresholds are removed, because a healthy cluster exceeds none."""
     for line in pathlib.Path("ci/monitoring.queries").read_text().splitlines():
         if line and not line.startswith("#"):
             yield "etcd", line
@@ -79,7 +79,7 @@ def queries():
             expression = target["expr"].replace("$__rate_interval", "1m").replace("$cluster", "etcd")
             yield "dashboard", expression.replace("$instance", ".*")
     rules = (ours / "alerts.yml").read_text()
-    # A healthy cluster has no series of alarms.
+    # A healthy cluster has no time series for alarms.
     for name in sorted(set(re.findall(r"\b(?:etcd|grpc_server|os_fd)_[a-z_]+", rules)) - {"etcd_debugging_server_alarms"}):
         yield "alerts", name
 
@@ -97,7 +97,7 @@ def main(server):
         targets = [url.removeprefix("http://") for url in urls]
         job = {"job_name": "etcd", "static_configs": [{"targets": targets}]}
         config = {"global": {"scrape_interval": "1s"}, "scrape_configs": [job]}
-        (folder / "prometheus.yml").write_text(json.dumps(config))  # JSON is YAML.
+        (folder / "prometheus.yml").write_text(json.dumps(config))  # JSON is valid YAML.
         try:
             processes.extend(start_members(server, folder, ports))
             threading.Thread(target=load, args=(urls, stop), daemon=True).start()

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Runs three members and a Prometheus that scrapes them, and asks it everything that dashboards and alerts ask: etcd's published
-# ones (ci/monitoring.queries) and ours (node/deploy/monitoring). Each query must return data. Also tests our alerts.
-# Usage: ci/monitoring.sh [SERVER]    SERVER: target/debug/quorate unless given; may be an etcd
-# Without Prometheus it is skipped, unless QUORATE_CI=1: then Debian's package is installed.
+# Runs three members and Prometheus, and checks that every dashboard and alert query returns data. This covers etcd's
+# published queries (ci/monitoring.queries) and ours (node/deploy/monitoring). The script also tests our alert rules.
+# Usage: ci/monitoring.sh [SERVER]    SERVER is Quorate or etcd (default: target/debug/quorate)
+# If Prometheus is missing, the test is skipped. With QUORATE_CI=1, the script installs Debian's package instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if ! command -v prometheus promtool >/dev/null; then
   if [ "${QUORATE_CI:-}" != 1 ]; then
-    echo "skipped: there is no prometheus"
+    echo "skipped: Prometheus is not installed"
     exit 0
   fi
   apt-get update -qq && apt-get install -y -qq prometheus >&2

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# What takes too long for every merge. Each part runs whatever became of the one before; the end says which failed.
+# Runs the tests that take too long for every merge. It continues after a failure, and lists the failed parts at the end.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
-# .cargo/config.toml says how to compile; a RUSTFLAGS variable would replace it.
+# These variables would override the compiler flags in .cargo/config.toml.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 failed=()
@@ -12,7 +12,7 @@ part() {
   "$@" || failed+=("$*")
 }
 
-# Runs the manual's example of a planted mistake: its seed must still fail, and the story and the page must be written.
+# Runs the manual's mutant example. Its seed must still fail, and it must write the shrunk schedule and the HTML report.
 documented_example() {
   local command status=0 out=${CARGO_TARGET_DIR:-target}
   command=$(sed -n 's/^\(cargo run .* --mutant .*\) --shrink story \(.*\) --report run.html$/\1 \2/p' docs/guides/simulator.md)
@@ -23,14 +23,14 @@ documented_example() {
 
 day=$(($(date +%s) / 86400))
 part ci/sim.sh 0..1000
-# Seeds that nobody has seen yet, other ones every night: every day has ten thousand of its own. They reach every rare branch.
+# Each day has its own 10,000 new seeds. The first 4,000 must reach every required coverage mark.
 part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
 # Simulated code that a campaign does not run must be listed with the reason.
 part ci/sim-coverage.sh 0..1000
-# Failures still come down to stories, and the matrix counts right.
+# Tests shrinking and the kill matrix, which both need mutants.
 part cargo test --release --locked -p quorate-sim --features mutants
-# Every planted mistake is still noticed, on the rest of the day's seeds: one try each. The slowest need about 200 CPU
-# seconds, so the default of 600 would fail by chance every few nights. A row that takes all its time runs some 5000 seeds.
+# Every mutant must still be detected once, using the rest of the day's seeds. The slowest need about 200 CPU seconds,
+# so the default limit of 600 would fail by chance every few nights. The limit of 1800 allows about 5,000 seeds.
 part cargo run --release --locked -p quorate-sim --features mutants -- mutants --tries 1 --cpu 1800 --from "$((day * 10000 + 4000))"
 part documented_example
 part env CHECK_PERF=1 QUORATE_CI=1 ci/etcdctl.sh
@@ -63,7 +63,7 @@ part ci/fuzz.sh
 part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh
 part ci/bench.sh
-# Two hundred nodes are no burden. Every watch must bring every event, and no call may fail.
+# 200 nodes are a light load, so every watch must deliver every event and no call may fail.
 part env BENCH_ONLY=quorate ci/bench.sh kubernetes --nodes 200 --limit-ms 30000
 
 printf '\n'

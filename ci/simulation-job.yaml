@@ -1,10 +1,10 @@
-# A campaign of the simulator as a Kubernetes Indexed Job: each pod runs its shard of the seeds for at most four hours.
+# Runs a simulator campaign as a Kubernetes Indexed Job. Each pod runs one shard of the seeds, for about four hours at most.
 #   kubectl create configmap quorate-simulation --from-literal=repository=URL --from-literal=commit=REF \
 #     --from-literal=seeds=0..20000
 #   kubectl create -f ci/simulation-job.yaml
-# A pod whose shard fails is not tried again: the same seed fails again anywhere. Its log ends with the path of the run's
-# page, on the node, and the command that reproduces it. A pod that was evicted is, and goes on where its node's ledger ends;
-# so is one that could not fetch or build the code.
+# A failed shard is not retried, because the same seed fails on every machine. The pod's log ends with the path of the
+# HTML report on the node, and the command that reproduces the failure. A pod is retried if it was evicted, or could not
+# fetch or build the code. It then resumes from the ledger on its node.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -36,7 +36,7 @@ spec:
           env:
             - name: SHARDS
               value: "8"
-            # The same path in the pod and on the node: the log names it.
+            # Use the same path in the pod and on the node, because the log prints it.
             - name: LEDGER
               value: /var/lib/quorate-simulation
             - name: CARGO_TARGET_DIR

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# etcd's own black-box tests, as its Go modules publish them, against our server and etcd's command lines.
-#   ci/suites.sh                     both suites, common and e2e: about an hour
-#   ci/suites.sh e2e '^TestCtlV3Get'   those of one suite whose names match
-# QUORATE_BIN: the server; CTL: another command line, which also poses as etcdutl; SUITES_OUT: where the logs go.
-# JOBS: tests that run at once (default 2); most of their time they wait.
-# Every test runs alone in network and process namespaces of its own, so fixed ports cannot collide: this needs root.
-# Fails if a test fails that ci/suites.txt does not name.
+# Runs etcd's own black-box tests, from its published Go modules, against Quorate with etcd's command-line tools.
+#   ci/suites.sh                       runs both suites, common and e2e, which takes about an hour
+#   ci/suites.sh e2e '^TestCtlV3Get'   runs the tests of one suite whose names match
+#   QUORATE_BIN: the server to test
+#   CTL: a program to use instead of both etcdctl and etcdutl
+#   SUITES_OUT: the directory for the logs
+#   JOBS: the number of tests that run in parallel (default: 2). The tests spend most of their time waiting.
+# The script needs root, because each test runs in its own network and PID namespaces so that fixed ports cannot collide.
+# It fails if a test fails that is not listed in ci/suites.txt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -15,7 +17,7 @@ lists=$PWD/ci/suites.txt
 build=$target/etcd-3.7 out=${SUITES_OUT:-$target/suites}
 export GOFLAGS=-mod=readonly CGO_ENABLED=0
 [ "$(id -u)" = 0 ] && command -v go >/dev/null || {
-  echo "skipped: this needs root, for namespaces, and Go"
+  echo "skipped: this needs Go, and root for namespaces"
   [ "${QUORATE_CI:-}" != 1 ]
   exit
 }
@@ -37,16 +39,16 @@ rm -rf "$out" && mkdir -p "$out/bin"
 ln -s "$(realpath "$QUORATE_BIN")" "$out/bin/etcd"
 ln -s "$(realpath "${CTL:-$tools/etcdctl}")" "$out/bin/etcdctl"
 ln -s "$(realpath "${CTL:-$tools/etcdutl}")" "$out/bin/etcdutl"
-# The names in the sections of ci/suites.txt with this title.
+# Prints the test names from the sections of ci/suites.txt that have this title.
 names() { awk -v section="[$1]" '/^\[/ { is_in = index($0, section) == 1 } is_in && /^Test/' "$lists"; }
 
-# one SUITE TEST: runs it in a folder of its own, and prints what became of it.
+# one SUITE TEST: runs one test in its own directory, and prints the result.
 one() {
   local suite=$1 test=$2 room verdict
   local log=$out/$suite.$test.log
   room=$(mktemp -d "$out/room.XXXXXX")
   cp -r "$tests" "$room/tests" && chmod -R u+w "$room" && mkdir "$room/tmp"
-  # The address and the route are for tests that ask for the host's own address.
+  # Some tests look up the host's own address, so they need an address and a route.
   (cd "$room/tests/$suite" && TMPDIR=$room/tmp ETCD_VERIFY=all timeout 180 \
     unshare --net --pid --fork --kill-child --mount-proc bash -c \
     'ip link set lo up; ip addr add 10.99.0.1/32 dev lo; ip route add default dev lo src 10.99.0.1; exec "$@"' - \

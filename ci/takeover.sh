@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Stops a real etcd after a random script, and compares Quorate's takeover of its data with etcd's own restart.
-#   ci/takeover.sh [A..B] [VERSION...]      by default seeds 0..6, which are each kind of run once, on 3.4 to 3.7
+#   ci/takeover.sh [A..B] [VERSION...]      the default is seeds 0..6, one for each kind of run, on 3.4 to 3.7
 #   ci/takeover.sh 0..2 3.4 3.7             only these versions are fetched or built
-#   QUORATE_BIN=path: the server to test. OPS=n: the most requests in a script.
+#   QUORATE_BIN=path: the server to test. OPS=n: the maximum number of requests in a script.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes a certificate authority and one certificate from it, for trying things: members show it to clients and to each
-# other, and clients show it to members.
-#   node/deploy/certs.sh FOLDER NAME_OR_ADDRESS...
+# Creates a certificate authority (CA) and one certificate signed by it, for experiments. Members use the certificate as
+# their server and peer certificate, and clients use it as their client certificate.
+#   node/deploy/certs.sh DIRECTORY NAME_OR_ADDRESS...
 set -euo pipefail
 umask 077
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds a release archive: static, stripped programs, which run on any Linux of this processor's kind.
-#   node/deploy/release.sh [FOLDER]     writes quorate-VERSION-linux-ARCH.tar.gz and SHA256SUMS; default target/release-archives
-# The same commit gives the same archive on the same toolchain and path.
+# Builds a release archive of static, stripped programs, which run on any Linux with this machine's CPU architecture.
+#   node/deploy/release.sh [DIRECTORY]  writes quorate-VERSION-linux-ARCH.tar.gz and SHA256SUMS (default: target/release-archives)
+# The archive is reproducible: the same commit, toolchain and source path produce the same bytes.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -27,7 +27,7 @@ trap 'rm -rf "$folder"' EXIT
 mkdir "$folder/$name"
 install -m 755 "$target/$triple/release/quorate" "$target/$triple/release/quoratectl" "$folder/$name/"
 install -m 644 README.md LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$folder/$name/"
-# No time, owner or order of the machine that packs it.
+# Keep this machine's timestamps, file owners and directory order out of the archive.
 when=$(git log -1 --format=%ct 2>/dev/null || echo 0)
 tar --create --directory "$folder" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$when" "$name" |
   gzip --no-name --best >"$out/$name.tar.gz"
