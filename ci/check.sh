@@ -25,10 +25,7 @@ cargo clippy -p quorate-sim --features mutants --all-targets --locked -- -D warn
 cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
 
 step "scripts"
-if [ "${QUORATE_CI:-}" = 1 ] && ! command -v shellcheck >/dev/null; then
-  apt-get update -qq && apt-get install -y -qq shellcheck
-fi
-shellcheck ci/{etcd,etcd-flags,kubeadm,nss,sim-coverage,sim-coverage/rustc,takeover}.sh
+ci/lint-scripts.sh
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
 
@@ -36,7 +33,7 @@ step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.
 for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
   package=${file%/tests/*} name=$(basename "$file" .rs)
-  [ -e "$package/tests/main.rs" ] && [ "$name" != main ] || continue
+  if [ ! -e "$package/tests/main.rs" ] || [ "$name" = main ]; then continue; fi
   grep -qx "mod $name;" "$package/tests/main.rs" || grep -qx "name = \"$name\"" "$package/Cargo.toml" || {
     echo "$file is not part of any test program"
     exit 1
@@ -58,7 +55,7 @@ forbid() {
   local found
   found=$(grep -xE "$names" <<<"$tree" || true)
   if [ -n "$found" ]; then
-    echo "$package must not depend on:" $found
+    echo "$package must not depend on: ${found//$'\n'/ }"
     exit 1
   fi
   echo "$package: $(wc -l <<<"$tree") packages, none of $names"

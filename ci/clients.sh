@@ -46,8 +46,8 @@ rust() {
 }
 
 failed=0 ran=0
-for client in "${@:-python node go rust}"; do
-  for client in $client; do
+for clients in "${@:-python node go rust}"; do
+  for client in $clients; do
     ran=$((ran + 1))
     code=0
     # Use a subshell, so that a failed command stops only this client.

@@ -120,7 +120,7 @@ mkdir "$tmp/actual" "$tmp/expected"
 number=0 passed=0 failed=0
 set +e
 if [ -z "$record" ]; then
-  awk -v dir="$tmp/expected" '/^\$ / { number++ } { print > sprintf("%s/%03d", dir, number) }' $recorded
+  awk -v dir="$tmp/expected" '/^\$ / { number++ } { print > sprintf("%s/%03d", dir, number) }' "$recorded"
 fi
 while IFS= read -r line <&3; do
   # A line that begins with a version is for that etcdctl only.

@@ -23,6 +23,7 @@ for target in $targets; do
         package=quorate-core
         case $target in snapshot | etcd) package=quorate-node ;;
             certificate) package=quorate-tls ;; esac
+        # shellcheck disable=SC2012 # libFuzzer names its files after hashes, so they are safe to parse.
         failing=$(ls -t "artifacts/$target" | head -n 1)
         if [ -z "$failing" ]; then
             echo "FAILED: $built/$target exited with an error, but saved no failing input" >&2

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
-command -v go >/dev/null && [ "$(id -u)" = 0 ] || {
+{ command -v go >/dev/null && [ "$(id -u)" = 0 ]; } || {
   echo "skipped: this needs Go, and root for a network namespace"
   [ "${QUORATE_CI:-}" != 1 ]
   exit

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Source this file to start three members, which are killed when the script exits.
 #   three_members SERVER TOKEN PORT [FLAG...]   an empty PORT selects a random one, so that parallel runs rarely collide
 # Afterwards, $port is the first of six ports, which alternate between client and peer ports. $endpoints lists the client
@@ -16,6 +17,7 @@ three_members() {
   port=${3:-$((20000 + RANDOM % 1000 * 10))}
   shift 3
   initial=m1=http://127.0.0.1:$((port + 1)),m2=http://127.0.0.1:$((port + 3)),m3=http://127.0.0.1:$((port + 5))
+  # shellcheck disable=SC2034 # The calling script uses this variable.
   endpoints=127.0.0.1:$port,127.0.0.1:$((port + 2)),127.0.0.1:$((port + 4))
   for i in 1 2 3; do
     client=http://127.0.0.1:$((port + 2 * i - 2)) peer=http://127.0.0.1:$((port + 2 * i - 1))

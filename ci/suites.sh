@@ -16,7 +16,7 @@ case $target in /*) ;; *) target=$PWD/$target ;; esac
 lists=$PWD/ci/suites.txt
 build=$target/etcd-3.7 out=${SUITES_OUT:-$target/suites}
 export GOFLAGS=-mod=readonly CGO_ENABLED=0
-[ "$(id -u)" = 0 ] && command -v go >/dev/null || {
+{ [ "$(id -u)" = 0 ] && command -v go >/dev/null; } || {
   echo "skipped: this needs Go, and root for namespaces"
   [ "${QUORATE_CI:-}" != 1 ]
   exit
