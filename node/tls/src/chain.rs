@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rustls::pki_types::CertificateDer;
 
 use crate::certificate::{Certificate, Purposes};
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, Timestamp};
 use crate::{constraints, policy};
 
 #[cfg(test)]
@@ -91,10 +91,10 @@ fn check_certificate(certificate: &Certificate<'_>, now: i64) -> Result<(), Refu
     }
     let (first, last) = certificate.validity();
     if now < first {
-        return Err(Refusal::NotValidNow { order: "from", limit: first });
+        return Err(Refusal::NotYetValid(Timestamp(first)));
     }
     if now > last {
-        return Err(Refusal::NotValidNow { order: "until", limit: last });
+        return Err(Refusal::Expired(Timestamp(last)));
     }
     Ok(())
 }

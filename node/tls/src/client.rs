@@ -13,7 +13,7 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
@@ -22,7 +22,7 @@ use crate::certificate::Certificate;
 use crate::files::{Contents, revoked};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, Options, Stream, TlsError, TlsVersion, refusal};
+use crate::{Files, Options, Stream, TlsError, TlsVersion, UnresolvedHost, handshake};
 
 /// Which servers are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +120,9 @@ impl Connector {
         let stream: Stream = match &self.socket {
             Some(path) => Box::new(UnixStream::connect(path).await?),
             None => {
-                let tcp = TcpStream::connect((host.as_str(), port)).await?;
+                let addresses: Vec<_> =
+                    lookup_host((host.as_str(), port)).await.map_err(UnresolvedHost::wrap)?.collect();
+                let tcp = TcpStream::connect(addresses.as_slice()).await?;
                 tcp.set_nodelay(true)?;
                 Box::new(tcp)
             }
@@ -128,14 +130,14 @@ impl Connector {
         if !secure {
             return Ok(Opened::Plain(stream));
         }
-        let tls = self.tls.ok_or_else(|| refuse("no TLS is configured to reach"))?;
+        let tls = self.tls.ok_or_else(|| refuse("TLS is not configured, but the URL requires it"))?;
         let name = ServerName::try_from(self.name.unwrap_or(host))
-            .map_err(|_| refuse("no name that a certificate could have"))?;
+            .map_err(|_| refuse("the host is not a valid TLS server name"))?;
         let connector = TlsConnector::from(tls.current().await);
         let (connected, _) = observe(connector.connect(name, stream)).await;
         match connected {
             Ok(stream) => Ok(Opened::Tls(Box::new(stream))),
-            Err(error) => Err(io::Error::new(error.kind(), refusal::explain(&error))),
+            Err(error) => Err(handshake::translate(&error)),
         }
     }
 }

@@ -48,7 +48,7 @@ impl<'a> Constraints<'a> {
         self.permitted.count + self.excluded.count
     }
 
-    fn check(&self, names: &Names<'_>) -> Result<(), String> {
+    fn check(&self, names: &Names<'_>) -> Result<(), Refusal> {
         let Self { permitted, excluded } = self;
         for ip in &names.ips {
             // An IPv6 range permits an IPv4-mapped address only if the range is IPv4-mapped too.
@@ -59,16 +59,18 @@ impl<'a> Constraints<'a> {
         }
         for name in &names.dns {
             if !is_domain(name, false) {
-                return Err(format!("cannot parse dnsName {name:?}"));
+                return Err(Refusal::Constraint(format!("cannot parse dnsName {name:?}")));
             }
             check_name("DNS name", name, &permitted.dns, &excluded.dns, |it, excludes| covers(it, name, excludes))?;
         }
         for uri in &names.uris {
-            let host = uri_host(uri).ok_or_else(|| format!("URI {uri:?} has no host name, and cannot be matched"))?;
+            let host = uri_host(uri)
+                .ok_or_else(|| Refusal::Constraint(format!("URI {uri:?} has no host name, and cannot be matched")))?;
             check_name("URI", uri, &permitted.uris, &excluded.uris, |it, excludes| covers(it, &host, excludes))?;
         }
         for email in &names.emails {
-            let (local, host) = mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
+            let (local, host) =
+                mailbox(email).ok_or_else(|| Refusal::Constraint(format!("cannot parse rfc822Name {email:?}")))?;
             let matches = |constraint: &&str, excludes| match mailbox(constraint) {
                 Some((only, at)) => only == local && at.eq_ignore_ascii_case(host),
                 None => covers(constraint, host, excludes),
@@ -109,7 +111,7 @@ pub(crate) fn check(chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
             budget = budget
                 .checked_sub(constraints.count().saturating_mul(names.count()))
                 .ok_or_else(|| Refusal::Constraint("too many constraints".to_owned()))?;
-            constraints.check(names).map_err(Refusal::Constraint)?;
+            constraints.check(names)?;
         }
     }
     Ok(())
@@ -122,12 +124,12 @@ fn check_name<T>(
     permitted: &[T],
     excluded: &[T],
     matches: impl Fn(&T, bool) -> bool,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     if !permitted.is_empty() && !permitted.iter().any(|constraint| matches(constraint, false)) {
-        return Err(format!("{kind} {name:?} is not permitted by any constraint"));
+        return Err(Refusal::Constraint(format!("{kind} {name:?} is not permitted by any constraint")));
     }
     if excluded.iter().any(|constraint| matches(constraint, true)) {
-        return Err(format!("{kind} {name:?} is excluded by a constraint"));
+        return Err(Refusal::Constraint(format!("{kind} {name:?} is excluded by a constraint")));
     }
     Ok(())
 }

@@ -12,7 +12,8 @@ use rustls_native_certs::{CertificateResult, load_certs_from_paths, load_native_
 use crate::certificate::Certificate;
 use crate::chain::Authorities;
 use crate::pem::{self, Block};
-use crate::{provider, refusal, revocation};
+use crate::refusal::{Refusal, Timestamp};
+use crate::{provider, revocation};
 
 /// The size limit of a file with certificates, a key or revocation lists. It holds about 30,000 certificates, or a million
 /// revoked serial numbers.
@@ -65,7 +66,7 @@ pub enum TlsError {
         error: String,
     },
     /// The system's certificate authorities, used where no file names any, cannot be read.
-    #[error("the system's certificate authorities cannot be used: {0}")]
+    #[error("cannot load the system's CA certificates: {0}")]
     System(String),
     /// The range of versions is empty.
     #[error("min version is {0} and greater than the max version {1}")]
@@ -168,15 +169,13 @@ impl Files {
     /// Refuses a certificate that no client would accept any more.
     pub(crate) fn check_expiry(&self, identity: &CertifiedKey) -> Result<(), TlsError> {
         let path = self.cert.clone().unwrap_or_default();
-        let leaf = identity
-            .cert
-            .first()
-            .map_or(Err(refusal::Refusal::Malformed("no certificate")), |der| Certificate::parse(der));
+        let leaf =
+            identity.cert.first().map_or(Err(Refusal::Malformed("no certificate")), |der| Certificate::parse(der));
         let (_, last) = leaf.map_err(|why| unusable(&path, &why))?.validity();
         if UnixTime::now().as_secs() <= u64::try_from(last).unwrap_or(0) {
             return Ok(());
         }
-        Err(TlsError::Unusable { path, error: format!("the certificate has expired at {}", refusal::time(&last)) })
+        Err(TlsError::Unusable { path, error: format!("the certificate expired at {}", Timestamp(last)) })
     }
 
     /// The authorities of the file, or the system's if there is none.
@@ -186,7 +185,7 @@ impl Files {
             let found = system_certificates()?;
             // Some of a system's many may be of kinds that nobody uses any more.
             found.certs.into_iter().for_each(|der| drop(authorities.add(der)));
-            let reason = || found.errors.first().map_or("there are none".to_owned(), ToString::to_string);
+            let reason = || found.errors.first().map_or("none were found".to_owned(), ToString::to_string);
             return if authorities.is_empty() { Err(TlsError::System(reason())) } else { Ok(authorities) };
         };
         for certificate in certificates(path, pem)? {

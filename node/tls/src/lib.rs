@@ -12,6 +12,7 @@ mod der;
 #[cfg(test)]
 mod differential;
 mod files;
+mod handshake;
 mod name;
 pub mod pem;
 mod policy;
@@ -26,7 +27,9 @@ mod verifier;
 pub use cipher::CipherSuites;
 pub use client::{Connector, Trust};
 pub use files::{Files, TlsError, TlsVersion};
+pub use handshake::{Alert, HandshakeError, UnresolvedHost};
 pub use name::{AllowedNames, common_name};
+pub use refusal::{Refusal, Timestamp};
 pub use self_signed::self_signed;
 pub use server::{Accepted, Acceptor, Rejected};
 pub use verifier::verify_client;

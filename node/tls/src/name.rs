@@ -44,7 +44,7 @@ impl AllowedNames {
                 if allowed.iter().any(|host| names.are_for(host)) {
                     return Ok(());
                 }
-                refuse(format!("it is valid for {}, not for one of {allowed:?}", names.list()))
+                refuse(format!("the certificate is valid for {}, not for any of {allowed:?}", names.list()))
             }
         }
     }
@@ -65,7 +65,7 @@ impl Names<'_> {
         if self.are_for(host) {
             return Ok(());
         }
-        Err(Refusal::OtherName(format!("valid for {}, not {host}", self.list())))
+        Err(Refusal::OtherName { names: self.list(), host: host.to_owned() })
     }
 
     /// For people.
@@ -74,7 +74,7 @@ impl Names<'_> {
         let all = self.ips.iter().map(IpAddr::to_string).chain(self.dns.iter().map(|name| (*name).to_owned()));
         let mut list = all.take(SHOWN).collect::<Vec<_>>().join(", ");
         match self.ips.len() + self.dns.len() {
-            0 => list.push_str("no names (common names do not count)"),
+            0 => list.push_str("no names (the common name is ignored)"),
             count if count > SHOWN => drop(write!(list, " and {} more", count - SHOWN)),
             _ => {}
         }
@@ -105,13 +105,13 @@ fn is_match(pattern: &str, host: &str) -> bool {
 
 /// Whether a peer with a certificate for `names` and `ips` may connect from `address`: if one of them is that address, or
 /// leads to it by DNS, forward or backward. A certificate without any says nothing about that. (etcd: checkCertSAN)
-pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpAddr) -> Result<(), String> {
+pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpAddr) -> Result<(), Refusal> {
     let address = address.to_canonical();
     if (ips.is_empty() && names.is_empty()) || ips.iter().any(|ip| ip.to_canonical() == address) {
         return Ok(());
     }
     if names.is_empty() {
-        return Err(format!("x509: certificate is valid for {ips:?}, not {address}"));
+        return Err(Refusal::OtherName { names: format!("{ips:?}"), host: address.to_string() });
     }
     // The system's resolver waits for its servers, so it does that on a thread for such work.
     let found = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
@@ -126,7 +126,7 @@ pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpA
             return Ok(());
         }
     }
-    Err(format!("tls: {:?} does not match any of DNSNames {names:?}", address.to_string()))
+    Err(Refusal::OtherAddress { address, names: names.to_vec() })
 }
 
 /// Whether `host`, which an address has in DNS, is one of `names`. A wildcard stands for any number of labels here.
@@ -185,7 +185,7 @@ mod tests {
         check_address(&[there, here], &[], ip("::ffff:127.0.0.1")).await.unwrap();
         check_address(&[there], &localhost, here).await.unwrap();
         let error = check_address(&[there], &[], here).await.unwrap_err();
-        assert_eq!(error, "x509: certificate is valid for [192.0.2.1], not 127.0.0.1");
+        assert_eq!(error.to_string(), "x509: certificate is valid for [192.0.2.1], not 127.0.0.1");
         check_address(&[there], &["no such name.invalid".to_owned()], here).await.unwrap_err();
     }
 

@@ -11,6 +11,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 use crate::certificate::Certificate;
 use crate::der::Der;
+use crate::refusal::Refusal;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
@@ -24,6 +25,32 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true)
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
+
+/// The deepest nesting of DER elements that is accepted in a key.
+const DEPTH_MAX: u32 = 32;
+
+/// Why PEM data cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PemError {
+    /// The text starts with a UTF-16 byte order mark.
+    #[error("the file is encoded as UTF-16: save it as ASCII or UTF-8")]
+    Utf16,
+    /// A block is incomplete or damaged.
+    #[error("malformed PEM data in line {line}: {reason}")]
+    Malformed {
+        /// The line number, counted from 1.
+        line: usize,
+        /// The defect.
+        reason: &'static str,
+    },
+    /// A certificate cannot be parsed.
+    #[error(transparent)]
+    Certificate(#[from] Refusal),
+    /// A key is not valid DER, or is nested too deeply.
+    #[error("the key is malformed, or nested more than {DEPTH_MAX} levels deep")]
+    Key,
+}
 
 /// One block of a PEM file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,18 +72,17 @@ impl Block {
     ///
     /// # Errors
     /// The content is malformed, or nested more than 32 levels deep.
-    pub fn into_key(self) -> Result<Self, String> {
-        const DEPTH_MAX: u32 = 32;
+    pub fn into_key(self) -> Result<Self, PemError> {
         let key = match self.label.as_str() {
             "CERTIFICATE" => {
-                let certificate = Certificate::parse(&self.der).map_err(|why| why.to_string())?;
+                let certificate = Certificate::parse(&self.der)?;
                 Self { label: "PUBLIC KEY".to_owned(), der: certificate.public_key_info().to_vec() }
             }
             _ => self,
         };
         match Der(&key.der).nests_within(DEPTH_MAX) {
             true => Ok(key),
-            false => Err(format!("the key is malformed, or nested more than {DEPTH_MAX} levels deep")),
+            false => Err(PemError::Key),
         }
     }
 }
@@ -79,9 +105,9 @@ pub fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// A block is incomplete or damaged. The message names the line.
-pub fn blocks(text: &[u8]) -> Result<Vec<Block>, String> {
+pub fn blocks(text: &[u8]) -> Result<Vec<Block>, PemError> {
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Err("the file is encoded as UTF-16: save it as ASCII or UTF-8".to_owned());
+        return Err(PemError::Utf16);
     }
     if find(text, BEGIN).is_none() {
         return Ok(Vec::new());
@@ -89,9 +115,9 @@ pub fn blocks(text: &[u8]) -> Result<Vec<Block>, String> {
     let (mut blocks, mut rest) = (Vec::new(), text);
     let mut is_commented_out = false;
     while let Some(start) = skip_padding(rest) {
-        let refuse = |why: &str| {
+        let refuse = |reason| {
             let newlines = text[..text.len() - start.len()].iter().filter(|byte| **byte == b'\n').count();
-            format!("malformed PEM data in line {}: {why}", newlines + 1)
+            PemError::Malformed { line: newlines + 1, reason }
         };
         if let Some(after_begin) = start.strip_prefix(BEGIN) {
             let (block, after_end) = read_block(after_begin).map_err(refuse)?;
@@ -166,7 +192,7 @@ mod tests {
     const A: &str = "-----BEGIN CERTIFICATE-----\nYWFh\n-----END CERTIFICATE-----\n";
     const B: &str = "-----BEGIN CERTIFICATE-----\nYmJi\n-----END CERTIFICATE-----\n";
 
-    fn contents(text: &str) -> Result<String, String> {
+    fn contents(text: &str) -> Result<String, PemError> {
         Ok(blocks(text.as_bytes())?.iter().map(|block| block.der.escape_ascii().to_string()).collect())
     }
 
@@ -206,7 +232,7 @@ mod tests {
             (format!("# no newline{B}"), 6),
             (B.chars().flat_map(|letter| [letter, '\0']).collect(), 4),
         ] {
-            let error = contents(&format!("{A}{second}")).unwrap_err();
+            let error = contents(&format!("{A}{second}")).unwrap_err().to_string();
             assert!(error.contains(&format!("in line {line}:")), "{second:?}: {error}");
         }
     }

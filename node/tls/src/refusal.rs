@@ -1,105 +1,104 @@
-//! Why a certificate is refused, in the words of Go's `crypto/x509`: etcd's operators search for them.
+//! Why a certificate is rejected. The messages follow Go's `crypto/x509`, because etcd's operators search for them.
 
-use std::io;
+use std::fmt;
 
-use rustls::{AlertDescription, CertificateError, Error};
+use rustls::CertificateError;
 use x509_parser::time::ASN1Time;
 
-/// Why a certificate is refused.
+/// Why a certificate is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+#[non_exhaustive]
+pub enum Refusal {
+    /// The certificate cannot be parsed.
     #[error("x509: {0}")]
     Malformed(&'static str),
+    /// The certificate has a critical extension that is not supported.
     #[error("x509: unhandled critical extension")]
     UnknownCriticalExtension,
-    #[error("x509: certificate has expired or is not yet valid: valid {order} {}", time(.limit))]
-    NotValidNow { order: &'static str, limit: i64 },
+    /// The validity period starts at this time, which is in the future.
+    #[error("x509: certificate has expired or is not yet valid: valid from {0}")]
+    NotYetValid(Timestamp),
+    /// The validity period ended at this time.
+    #[error("x509: certificate has expired or is not yet valid: valid until {0}")]
+    Expired(Timestamp),
+    /// No chain leads to a trusted certificate authority (CA).
     #[error("x509: certificate signed by unknown authority (issuer {issuer:?}){}", hint(.because))]
-    UnknownAuthority { issuer: String, because: Option<(Box<Refusal>, String)> },
+    UnknownAuthority {
+        /// The issuer's name.
+        issuer: String,
+        /// Why the first CA with a matching name was not accepted as the issuer, and the name of that CA.
+        because: Option<(Box<Refusal>, String)>,
+    },
+    /// The issuer is not a CA.
     #[error("x509: certificate is not authorized to sign other certificates")]
     NoAuthority,
-    #[error("x509: certificate signature is wrong, or of an algorithm that is not supported")]
+    /// The issuer's key does not verify the signature.
+    #[error("x509: certificate signature is invalid or uses an unsupported algorithm")]
     WrongSignature,
+    /// The chain is longer than one of its CAs allows.
     #[error("x509: too many intermediates for path length constraint")]
     TooLong,
+    /// The extended key usage does not allow this use.
     #[error("x509: certificate specifies an incompatible key usage")]
     OtherPurpose,
+    /// The chain requires a certificate policy and has no valid one.
     #[error("x509: no valid chains built: the chain has invalid policies")]
     Policy,
+    /// A name violates the name constraints of a CA.
     #[error("x509: a root or intermediate certificate is not authorized to sign for this name: {0}")]
     Constraint(String),
-    #[error("x509: certificate is {0}")]
-    OtherName(String),
+    /// The certificate does not cover the host.
+    #[error("x509: certificate is valid for {names}, not {host}")]
+    OtherName {
+        /// The names and addresses in the certificate, formatted as a list.
+        names: String,
+        /// The name or address that the certificate was expected to cover.
+        host: String,
+    },
+    /// None of the DNS names in a peer's certificate corresponds to the address that the peer connects from.
+    #[error("tls: \"{address}\" does not match any of DNSNames {names:?}")]
+    OtherAddress {
+        /// The peer's address.
+        address: std::net::IpAddr,
+        /// The DNS names in the certificate.
+        names: Vec<String>,
+    },
+    /// A revocation list contains this serial number, which is in hexadecimal.
     #[error("transport: certificate serial {0} revoked")]
     Revoked(String),
+    /// The certificate does not match [`AllowedNames`](crate::AllowedNames).
     #[error("client certificate authentication failed: {0}")]
     NotAllowed(String),
 }
 
-/// As Go tells it: of several authorities with the issuer's name, why the first was not the one.
+/// Go's suffix for [`Refusal::UnknownAuthority`].
 fn hint(because: &Option<(Box<Refusal>, String)>) -> String {
     because.as_ref().map_or(String::new(), |(why, name)| {
         format!(" (possibly because of \"{why}\" while trying to verify candidate authority certificate {name:?})")
     })
 }
 
-/// RFC 3339.
-pub(crate) fn time(seconds: &i64) -> String {
-    let Ok(time) = ASN1Time::from_timestamp(*seconds) else { return format!("{seconds} s after 1970") };
-    let time = time.to_datetime();
-    let (date, month) = (time.date(), u8::from(time.month()));
-    format!(
-        "{:04}-{month:02}-{:02}T{:02}:{:02}:{:02}Z",
-        date.year(),
-        date.day(),
-        time.hour(),
-        time.minute(),
-        time.second()
-    )
+/// A Unix time in seconds, displayed in RFC 3339 format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timestamp(pub i64);
+
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Ok(time) = ASN1Time::from_timestamp(self.0) else { return write!(f, "{} s after 1970", self.0) };
+        let time = time.to_datetime();
+        let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+        write!(f, "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", time.hour(), time.minute(), time.second())
+    }
 }
 
-/// Chosen for the alerts that rustls makes of them. They are Go's, with a revoked certificate told as such.
+/// Chooses the error for which rustls sends the same alert as Go. Unlike Go, it reports a revoked certificate as revoked.
 impl From<&Refusal> for CertificateError {
     fn from(refusal: &Refusal) -> Self {
         match refusal {
-            Refusal::NotValidNow { .. } => Self::Expired,
+            Refusal::NotYetValid(_) | Refusal::Expired(_) => Self::Expired,
             Refusal::UnknownAuthority { .. } => Self::UnknownIssuer,
             Refusal::Revoked(_) => Self::Revoked,
             _ => Self::BadEncoding, // "bad certificate"
         }
     }
-}
-
-/// Why a handshake failed, in Go's words where it has any.
-pub(crate) fn explain(error: &io::Error) -> String {
-    let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else {
-        return match error.kind() {
-            io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
-            _ => error.to_string(),
-        };
-    };
-    match cause {
-        Error::NoCertificatesPresented => "tls: client didn't provide a certificate".to_owned(),
-        Error::InvalidMessage(_) => format!("tls: first record does not look like a TLS handshake: {cause}"),
-        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
-        cause => format!("tls: {cause}"),
-    }
-}
-
-/// What the other side complains about.
-fn alert_text(alert: AlertDescription) -> String {
-    let text = match alert {
-        AlertDescription::BadCertificate => "bad certificate",
-        AlertDescription::UnsupportedCertificate => "unsupported certificate",
-        AlertDescription::CertificateRevoked => "revoked certificate",
-        AlertDescription::CertificateExpired => "expired certificate",
-        AlertDescription::CertificateUnknown => "unknown certificate",
-        AlertDescription::UnknownCA => "unknown certificate authority",
-        AlertDescription::CertificateRequired => "certificate required",
-        AlertDescription::HandshakeFailure => "handshake failure",
-        AlertDescription::ProtocolVersion => "protocol version not supported",
-        AlertDescription::NoApplicationProtocol => "no application protocol",
-        other => return format!("{other:?}"),
-    };
-    text.to_owned()
 }

@@ -95,7 +95,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
                 let problem = Some(error.to_string());
                 if state.problem != problem {
                     let error = problem.clone();
-                    warn!(error, "cannot reload certificates: the ones that were read before stay in use");
+                    warn!(error, "cannot reload certificates: the previous certificates remain in use");
                     state.problem = problem;
                 }
             }

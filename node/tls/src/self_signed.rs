@@ -29,38 +29,49 @@ pub fn self_signed(folder: &Path, hosts: &[String], years: u64) -> Result<Files,
     }
     let failed = |path: &Path| {
         let path = path.to_owned();
-        move |error: String| TlsError::Unusable { path, error: format!("cannot generate a certificate: {error}") }
+        move |error: GenerateError| TlsError::Unusable {
+            path,
+            error: format!("cannot generate a certificate: {error}"),
+        }
     };
     let (cert_pem, key_pem) = generate(hosts, years).map_err(failed(&cert))?;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder)
-        .map_err(|error| failed(folder)(error.to_string()))?;
-    write(&key, &key_pem).map_err(|error| failed(&key)(error.to_string()))?;
-    write(&cert, &cert_pem).map_err(|error| failed(&cert)(error.to_string()))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder)(error.into()))?;
+    write(&key, &key_pem).map_err(|error| failed(&key)(error.into()))?;
+    write(&cert, &cert_pem).map_err(|error| failed(&cert)(error.into()))?;
     tracing::warn!(path = cert.display().to_string(), "automatically generate certificates");
     Ok(files)
 }
 
-fn generate(hosts: &[String], years: u64) -> Result<(String, String), String> {
+/// Why a certificate cannot be generated.
+#[derive(Debug, thiserror::Error)]
+enum GenerateError {
+    #[error("a validity of {0} years is too long")]
+    Validity(u64),
+    #[error(transparent)]
+    Certificate(#[from] rcgen::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Returns a new certificate and its private key, both as PEM.
+fn generate(hosts: &[String], years: u64) -> Result<(String, String), GenerateError> {
     let mut hosts: Vec<String> = hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
     hosts.sort_by_key(|host| (host.parse::<IpAddr>().is_err(), host.clone()));
     hosts.dedup();
-    let mut params = CertificateParams::new(hosts).map_err(|error| error.to_string())?;
+    let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "quorate");
     params.not_before = OffsetDateTime::now_utc();
     let days = i64::try_from(years).ok().and_then(|years| years.checked_mul(365));
     let end = days.and_then(|days| Duration::DAY.checked_mul(i32::try_from(days).ok()?));
     let end = end.and_then(|span| params.not_before.checked_add(span));
-    params.not_after = end.ok_or_else(|| format!("{years} years are too many"))?;
+    params.not_after = end.ok_or(GenerateError::Validity(years))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::CrlSign];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let key = KeyPair::generate().map_err(|error| error.to_string())?;
-    let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
+    let key = KeyPair::generate()?;
+    let certificate = params.self_signed(&key)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
@@ -87,6 +98,6 @@ mod tests {
         self_signed(&folder, &hosts, 1).unwrap();
         assert_ne!(read(), first, "a pair that cannot be used is made again");
         let error = self_signed(&folder.join("far"), &hosts, 1_000_000).unwrap_err().to_string();
-        assert!(error.ends_with("1000000 years are too many"), "{error}");
+        assert!(error.ends_with("a validity of 1000000 years is too long"), "{error}");
     }
 }

@@ -16,7 +16,7 @@ use tokio_rustls::server::TlsStream;
 use crate::files::{Contents, revoked};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, Options, Stream, TlsError, TlsVersion, name, refusal};
+use crate::{Files, Options, Stream, TlsError, TlsVersion, handshake, name};
 
 /// Longer than the handshake of any working client takes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ impl Rejected {
     #[must_use]
     pub fn new(error: &io::Error) -> Box<Self> {
         let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
-        Box::new(Self { reason: refusal::explain(error), is_closed, ..Self::default() })
+        Box::new(Self { reason: handshake::explain(error), is_closed, ..Self::default() })
     }
 }
 
@@ -99,7 +99,7 @@ impl Acceptor {
         let error = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(accepted)) => return Ok(accepted),
             Ok(Err(error)) => error,
-            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"),
+            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"),
         };
         let Rejected { reason, is_closed, .. } = *Rejected::new(&error);
         Err(Box::new(Rejected { reason, is_closed, ..*client }))

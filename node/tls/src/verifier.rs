@@ -18,6 +18,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, Si
 use crate::certificate::Certificate;
 use crate::chain::{self, Authorities, Purpose};
 use crate::der::{Der, SEQUENCE};
+use crate::handshake::HandshakeError;
 use crate::name::AllowedNames;
 use crate::provider_algorithms;
 use crate::refusal::Refusal;
@@ -42,7 +43,7 @@ pub(crate) struct Verifier {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shown {
     /// Why it was refused.
-    pub(crate) refusal: Option<String>,
+    pub(crate) refusal: Option<Refusal>,
     pub(crate) ips: Vec<IpAddr>,
     pub(crate) dns_names: Vec<String>,
     pub(crate) common_name: Option<String>,
@@ -61,9 +62,7 @@ pub(crate) async fn observe<T>(handshake: impl Future<Output = io::Result<T>>) -
     };
     let (ended, shown) = SHOWN.scope(RefCell::default(), observed).await;
     let ended = match &shown.refusal {
-        Some(refusal) => {
-            ended.map_err(|error| io::Error::new(error.kind(), format!("tls: failed to verify certificate: {refusal}")))
-        }
+        Some(refusal) => ended.map_err(|error| io::Error::new(error.kind(), HandshakeError::Refused(refusal.clone()))),
         None => ended,
     };
     (ended, shown)
@@ -102,7 +101,7 @@ impl Verifier {
             shown.common_name = certificate.common_name().filter(|name| !name.is_empty()).map(str::to_owned);
             self.check(authorities, leaf, &certificate, others, host, now)
         });
-        shown.refusal = checked.as_ref().err().map(ToString::to_string);
+        shown.refusal = checked.as_ref().err().cloned();
         let _ = SHOWN.try_with(|it| it.replace(shown)); // Unless nobody observes.
         checked.map_err(|refusal| Error::InvalidCertificate((&refusal).into()))
     }
@@ -243,7 +242,7 @@ pub fn verify_client(chain: &[&[u8]], authorities: &[&[u8]], now: i64) -> Result
     for der in authorities {
         trusted.add(CertificateDer::from(der.to_vec())).map_err(|why| why.to_string())?;
     }
-    let (leaf, others) = chain.split_first().ok_or("tls: client didn't provide a certificate")?;
+    let (leaf, others) = chain.split_first().ok_or_else(|| HandshakeError::NoCertificate.to_string())?;
     let others: Vec<_> = others.iter().map(|der| CertificateDer::from(*der)).collect();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now).unwrap_or(0)));
     let verifier = Verifier::new(Some(trusted), BTreeSet::new(), AllowedNames::Any);
