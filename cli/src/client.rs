@@ -5,7 +5,7 @@ mod calls;
 use std::fmt;
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::AuthenticateRequest;
@@ -17,7 +17,7 @@ use tonic::codegen::http::Uri;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use crate::connection::{Channel, NOT_SENT, Pings};
+use crate::connection::{AddressError, Channel, ConnectError, NOT_SENT, Pings};
 use crate::failure::{NOT_AUTHENTICATED, rpc_error};
 use crate::json::Object;
 
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// How long a call waits for its answer before it is checked whether its endpoint still takes connections.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a call is sent again because the server did not know the caller any more.
 pub(crate) const REFUSALS_MAX: u32 = 10;
@@ -68,7 +68,7 @@ impl Config {
     ///
     /// # Errors
     /// It cannot be used.
-    pub(crate) fn target(&self, endpoint: &str) -> Result<(Uri, Connector), String> {
+    pub(crate) fn target(&self, endpoint: &str) -> Result<(Uri, Connector), AddressError> {
         let (url, socket) = address(endpoint, self.is_secure)?;
         let connector = self.connector.clone();
         Ok((url, if let Some(path) = socket { connector.to_socket(path) } else { connector }))
@@ -92,6 +92,26 @@ struct Connection {
     token: Option<String>,
     /// Tells it from later ones.
     number: u64,
+}
+
+/// Why the latest attempt at a call failed. It is reported if the call times out.
+#[derive(Default)]
+struct LastError {
+    /// grpc-go's message, or empty if no attempt has failed.
+    text: String,
+    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+}
+
+impl LastError {
+    fn of_call(status: &Status) -> Self {
+        Self { text: rpc_error(status), source: Some(Arc::new(status.clone())) }
+    }
+}
+
+impl From<ConnectError> for LastError {
+    fn from(error: ConnectError) -> Self {
+        Self { text: error.to_string(), source: Some(Arc::new(error)) }
+    }
 }
 
 #[derive(Default)]
@@ -155,7 +175,7 @@ impl Client {
     }
 
     /// The connection in use, or a new one to an endpoint that answers. Waits until there is one.
-    async fn connection(&self, last_error: &mut String) -> Result<Connection, Status> {
+    async fn connection(&self, last_error: &mut LastError) -> Result<Connection, Status> {
         let _connecting = self.connecting.lock().await;
         if let Some(connection) = &self.state().connection {
             return Ok(connection.clone());
@@ -173,14 +193,14 @@ impl Client {
                         return Ok(connection);
                     }
                     Err(status) if may_retry(&status, Retry::Always) => {
-                        *last_error = rpc_error(&status);
+                        *last_error = LastError::of_call(&status);
                         self.state().first = endpoint + 1;
                     }
                     Err(status) => return Err(not_authenticated(status)),
                 }
             }
             if is_first_round {
-                self.debug(last_error);
+                self.debug(&last_error.text);
                 is_first_round = false;
             }
             sleep(PAUSE).await;
@@ -189,7 +209,7 @@ impl Client {
 
     /// Dials all endpoints, `first` first, each as soon as the one before has failed or had its head start. Returns the
     /// one that answers first; none if all have failed.
-    async fn dial_any(&self, first: usize, last_error: &mut String) -> Option<(usize, Channel)> {
+    async fn dial_any(&self, first: usize, last_error: &mut LastError) -> Option<(usize, Channel)> {
         let count = self.config.endpoints.len();
         let mut waiting = (0..count).map(|n| (first + n) % count);
         let mut dials = JoinSet::new();
@@ -202,8 +222,8 @@ impl Client {
             let limit = if next.is_some() { HEAD_START } else { Duration::MAX };
             match timeout(limit, dials.join_next()).await {
                 Ok(Some(Ok(Ok(found)))) => return Some(found),
-                Ok(Some(Ok(Err(error)))) => *last_error = error,
-                Ok(Some(Err(panic))) => *last_error = panic.to_string(),
+                Ok(Some(Ok(Err(error)))) => *last_error = error.into(),
+                Ok(Some(Err(panic))) => *last_error = LastError { text: panic.to_string(), source: None },
                 Ok(None) => return None,
                 Err(_) => {}
             }
@@ -211,15 +231,14 @@ impl Client {
     }
 
     /// Opens a connection to the endpoint with this number.
-    fn dial(&self, endpoint: usize) -> impl Future<Output = Result<Channel, String>> + Send + use<> {
+    fn dial(&self, endpoint: usize) -> impl Future<Output = Result<Channel, ConnectError>> + Send + use<> {
         let limit = self.config.dial_timeout;
         let pings =
             Pings { interval: self.config.keepalive_time.max(MIN_KEEPALIVE), timeout: self.config.keepalive_timeout };
         let target = self.config.target(&self.config.endpoints[endpoint]);
         async move {
-            let failed = |why: &str| format!("connection error: desc = \"transport: Error while dialing: {why}\"");
-            let (url, connector) = target.map_err(|error| failed(&error))?;
-            timeout(limit, Channel::open(connector, url, pings)).await.map_err(|_| failed("i/o timeout"))?
+            let (url, connector) = target?;
+            timeout(limit, Channel::connect(connector, url, pings)).await.map_err(|_| ConnectError::TimedOut)?
         }
     }
 
@@ -227,18 +246,22 @@ impl Client {
     /// stopped or cut off, and there is no use in waiting. Only asked where there are others.
     async fn answer<T>(&self, endpoint: usize, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let silence = async {
-            let mut patience = PATIENCE;
+            let mut interval = LIVENESS_CHECK_AFTER;
             loop {
-                sleep(patience).await;
+                sleep(interval).await;
                 if let Err(error) = self.dial(endpoint).await {
                     return error;
                 }
-                patience *= 2;
+                interval *= 2;
             }
         };
         tokio::select! {
             answer = call => answer,
-            error = silence, if self.config.endpoints.len() > 1 => Err(Status::unavailable(error)),
+            error = silence, if self.config.endpoints.len() > 1 => {
+                let mut status = Status::unavailable(error.to_string());
+                status.set_source(Arc::new(error));
+                Err(status)
+            }
         }
     }
 
@@ -320,7 +343,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let (mut attempt, mut last_error, mut current) = (0u32, String::new(), None);
+        let (mut attempt, mut last_error, mut current) = (0u32, LastError::default(), None);
         let attempts = async {
             let mut refusals = 0;
             loop {
@@ -341,7 +364,7 @@ impl Client {
                         self.drop_connection(connection);
                     }
                     Err(status) if may_retry(&status, retry) => {
-                        last_error = rpc_error(&status);
+                        last_error = LastError::of_call(&status);
                         attempt += 1;
                         self.drop_connection(connection);
                         sleep(PAUSE).await;
@@ -379,11 +402,14 @@ impl Client {
     }
 
     /// The error of a call whose time is over; `unanswered` is the connection on which it waits.
-    fn timed_out(&self, unanswered: Option<&Connection>, last_error: &str) -> Status {
-        let status = Status::deadline_exceeded(match last_error {
+    fn timed_out(&self, unanswered: Option<&Connection>, last_error: &LastError) -> Status {
+        let mut status = Status::deadline_exceeded(match last_error.text.as_str() {
             "" => "context deadline exceeded".to_owned(),
             error => format!("latest balancer error: {error}"),
         });
+        if let Some(source) = &last_error.source {
+            status.set_source(source.clone());
+        }
         match unanswered {
             Some(connection) => {
                 self.drop_connection(connection);
@@ -429,7 +455,7 @@ fn may_retry(status: &Status, retry: Retry) -> bool {
 }
 
 /// The URL of `endpoint`, and the path of the unix socket that it names, if it does.
-fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), String> {
+fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), AddressError> {
     let endpoint = endpoint.trim();
     // Schemes have no case.
     let lower = endpoint.split_once(':').map(|(scheme, rest)| format!("{}:{rest}", scheme.to_lowercase()));
@@ -443,18 +469,18 @@ fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), St
         None if is_secure => ("https", endpoint),
         None => ("http", endpoint),
         Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
-        Some(_) => return Err(format!("dial tcp: address {endpoint}: its scheme is not supported")),
+        Some(_) => return Err(AddressError::Scheme(endpoint.to_owned())),
     };
     let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
     let Some((host, port)) = authority.rsplit_once(':') else {
-        return Err(format!("dial tcp: address {authority}: missing port in address"));
+        return Err(AddressError::MissingPort(authority.to_owned()));
     };
     if port.parse::<u16>().is_err() {
-        return Err(format!("dial tcp: address {authority}: invalid port"));
+        return Err(AddressError::InvalidPort(authority.to_owned()));
     }
     let host = if host.is_empty() { "localhost" } else { host };
     let url = format!("{scheme}://{host}:{port}").parse();
-    url.map(|url| (url, None)).map_err(|error| format!("dial tcp: address {authority}: {error}"))
+    url.map(|url| (url, None)).map_err(|error| AddressError::InvalidUrl(authority.to_owned(), error))
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! One HTTP/2 connection to an endpoint. It is opened once and never again by itself, and a server that only accepts
 //! connections does not count as one that answers.
 
+mod error;
+
 use std::io;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,7 +14,7 @@ use http_body_util::combinators::MapErr;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quorate_tls::{Connector, Stream};
+use quorate_tls::{Connector, HandshakeError, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -19,6 +22,8 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 use crate::go;
+
+pub(crate) use self::error::{AddressError, ConnectError};
 
 /// In the metadata of a status if no server has taken the request, so that it may be sent again.
 pub(crate) const NOT_SENT: &str = "not-sent";
@@ -40,25 +45,28 @@ pub struct Pings {
 }
 
 impl Channel {
-    /// Connects, and waits until the server has sent the first frame that HTTP/2 demands of it.
+    /// Connects, and waits for the SETTINGS frame that an HTTP/2 server must send first.
     ///
     /// # Errors
-    /// Why there is no connection, in grpc-go's words.
-    pub async fn open(mut connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, String> {
-        let failed = |what: &str, why: &(dyn std::error::Error + 'static)| {
-            format!("connection error: desc = \"{what}: {}\"", root_cause(why))
-        };
+    /// grpc-go's message for the failure.
+    pub async fn open(connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, String> {
+        Self::connect(connector, url, pings).await.map_err(|error| error.to_string())
+    }
+
+    /// Implements [`open`](Self::open) with a typed error.
+    pub(crate) async fn connect(mut connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, ConnectError> {
         let socket = connector.call(url.clone()).await.map_err(|error| {
-            let address = url.authority().map_or("", http::uri::Authority::as_str);
-            let what = match is_of_system(&error) {
-                true => format!("transport: Error while dialing: dial tcp {address}: connect"),
-                false => "transport: Error while dialing".to_owned(),
-            };
-            failed(&what, &error)
+            let address = url.authority().map_or("", http::uri::Authority::as_str).to_owned();
+            ConnectError::Dial { address, error }
         })?;
         let (sender, greeting) = oneshot::channel();
-        let socket = Greeted { socket: socket.into_inner(), received: 0, greeting: Some(sender) };
-        let preface = "error reading server preface";
+        let tls_error = Arc::new(OnceLock::new());
+        let socket =
+            Greeted { socket: socket.into_inner(), received: 0, greeting: Some(sender), tls_error: tls_error.clone() };
+        let failed = |error: &(dyn std::error::Error + 'static)| ConnectError::Preface {
+            reason: root_cause(error),
+            tls_error: tls_error.get().cloned(),
+        };
         let (requests, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             // h2 derives its limit on unread small frames from this window. With the default, it closes the connection when
@@ -68,13 +76,13 @@ impl Channel {
             .keep_alive_timeout(pings.timeout)
             .handshake(TokioIo::new(socket))
             .await
-            .map_err(|error| failed(preface, &error))?;
+            .map_err(|error| failed(&error))?;
         let mut connection = Box::pin(connection);
         tokio::select! {
             biased;
             ended = &mut connection => return Err(match ended {
-                Ok(()) => failed(preface, &io::Error::from(io::ErrorKind::UnexpectedEof)),
-                Err(error) => failed(preface, &error),
+                Ok(()) => failed(&io::Error::from(io::ErrorKind::UnexpectedEof)),
+                Err(error) => failed(&error),
             }),
             _ = greeting => {}
         }
@@ -125,11 +133,6 @@ fn is_refused_by_goaway(error: &hyper::Error) -> bool {
     error.is_some_and(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
-/// Whether the system refused something, rather than the other side.
-fn is_of_system(error: &(dyn std::error::Error + 'static)) -> bool {
-    root(error).downcast_ref::<io::Error>().is_some_and(|error| error.raw_os_error().is_some())
-}
-
 fn root<'a>(mut error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
     while let Some(deeper) = error.source() {
         error = deeper;
@@ -157,12 +160,18 @@ struct Greeted {
     /// Counted up to the frame's type.
     received: usize,
     greeting: Option<oneshot::Sender<()>>,
+    /// The TLS error of a failed read. It is recorded here because h2 keeps only the text of an I/O error.
+    tls_error: Arc<OnceLock<HandshakeError>>,
 }
 
 impl AsyncRead for Greeted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut self.socket).poll_read(cx, buffer)).inspect_err(|error| {
+            if let Some(error) = HandshakeError::of(error) {
+                self.tls_error.get_or_init(|| error);
+            }
+        })?;
         if self.greeting.is_some() {
             let bytes = &buffer.filled()[before..];
             match bytes.get(TYPE - self.received) {

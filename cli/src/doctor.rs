@@ -111,10 +111,10 @@ impl Member {
 /// deleted takes space until that one is compacted.
 pub fn free_space(revision: Option<i64>) -> String {
     let (revision, rest) = match revision {
-        Some(revision) => (revision.to_string(), " (one more for each del)"),
-        None => ("REVISION".to_owned(), " (the latest)"),
+        Some(revision) => (revision.to_string(), " (add 1 for each del)"),
+        None => ("REVISION".to_owned(), " (the latest revision)"),
     };
-    format!("del keys that nobody needs, compaction {revision}{rest}, defrag, alarm disarm")
+    format!("del unneeded keys, compaction {revision}{rest}, defrag, alarm disarm")
 }
 
 /// All that is wrong, the worst first.
@@ -127,7 +127,7 @@ pub fn diagnose(examined: &Examined) -> Vec<Finding> {
     if clusters.len() > 1 {
         let list = clusters.iter().map(|cluster| format!("{:x} ({})", cluster.id, cluster.endpoints.join(", ")));
         let problem = format!("belong to {} clusters: {}", clusters.len(), list.collect::<Vec<_>>().join(", "));
-        found.push(Finding::new("endpoints", "clusters", &problem, "name the endpoints of one cluster"));
+        found.push(Finding::new("endpoints", "clusters", &problem, "pass only the endpoints of one cluster"));
     }
     for cluster in clusters {
         let mut of_cluster = diagnose_cluster(cluster);
@@ -152,18 +152,28 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         match &member.answer {
             Ok(answer) => answers.push((member.label(), answer)),
             Err(_) if member.name.is_empty() => {
-                add(&member.label(), "unstarted", "was added and has never started".into(), "start it, or remove it");
+                add(
+                    &member.label(),
+                    "unstarted",
+                    "was added but has never started".into(),
+                    "start the member, or remove it",
+                );
             }
             Err(Cause { kind: "unreachable", problem, .. }) => {
-                add(&member.label(), "silent", problem.clone(), "start it; its log says why it ended");
+                add(
+                    &member.label(),
+                    "silent",
+                    problem.clone(),
+                    "check the member's log to see why it exited, then start it",
+                );
             }
             Err(Cause { kind, problem, advice }) => add(&member.label(), kind, problem.clone(), advice),
         }
     }
     for (member, answer) in &answers {
         if answer.status.leader == 0 {
-            let advice = "bring a majority of the members back, and check the network between them";
-            add(member, "no-leader", "knows no leader: it can write nothing".into(), advice);
+            let advice = "start a majority of the members, and check the network between them";
+            add(member, "no-leader", "has no leader, so it cannot accept writes".into(), advice);
         }
     }
     let revisions = answers.iter().filter_map(|(_, answer)| Some(answer.status.header.as_ref()?.revision));
@@ -173,61 +183,66 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
             "NOSPACE" => free_space(revision),
-            _ => "do not write; compare endpoint hashkv --cluster, and replace the member that differs".to_owned(),
+            _ => "stop writing, run endpoint hashkv --cluster, and replace the member whose hash differs".to_owned(),
         };
-        add(&subject, "alarm", format!("the alarm {alarm} is raised"), &advice);
+        add(&subject, "alarm", format!("the {alarm} alarm is active"), &advice);
     }
     let fastest = answers.iter().map(|(_, answer)| answer.took).min().unwrap_or_default();
     for (member, answer) in &answers {
         if !answer.has_caught_up {
             let index = answer.status.raft_applied_index;
-            let problem = format!("lags behind the others: it has applied entry {index}");
-            add(member, "lagging", problem, "look at its disk, its CPU and its network");
+            let problem = format!("lags behind the other members: its applied index is {index}");
+            add(member, "lagging", problem, "check the member's disk, CPU and network");
         }
         if answer.took > fastest + SLOW_ANSWER {
             let (took, fastest) = (answer.took.as_millis(), fastest.as_millis());
-            let problem = format!("answers in {took} ms, another member in {fastest}");
-            add(member, "slow-member", problem, "look at its CPU, and the network to it");
+            let problem = format!("responds in {took} ms, while the fastest member responds in {fastest} ms");
+            add(member, "slow-member", problem, "check the member's CPU and network");
         }
         if let Some(seconds) = answer.sync_seconds.filter(|seconds| *seconds > SLOW_SYNC_SECONDS) {
-            let problem = format!("has a slow disk: one sync of the log in 100 takes more than {seconds} s");
-            add(member, "slow-disk", problem, "give the data directory a disk of its own, a faster one");
+            let problem = format!("has a slow disk: the p99 latency of WAL fsyncs is about {seconds} s");
+            add(member, "slow-disk", problem, "move the data directory to a faster, dedicated disk");
         }
         if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= 80) {
-            let problem = format!("has used {percent} % of its quota");
+            let problem = format!("has used {percent}% of its storage quota");
             let advice = format!("raise --quota-backend-bytes, or free space: {}", free_space(revision));
             add(member, "quota", problem, advice.trim_end_matches(", alarm disarm"));
         }
         match answer.certificate_days {
             Some(days) if days < 0 => {
-                add(member, "certificate", "has a certificate that has expired".into(), "renew it");
+                add(member, "certificate", "has an expired certificate".into(), "renew the certificate");
             }
             Some(days) if days < CERTIFICATE_DAYS => {
-                add(member, "certificate", format!("has a certificate that expires in {days} days"), "renew it");
+                add(
+                    member,
+                    "certificate",
+                    format!("has a certificate that expires in {days} days"),
+                    "renew the certificate",
+                );
             }
             _ => {}
         }
     }
     if let Some((ahead, behind, seconds)) = clock_difference(&answers) {
-        let problem = format!("has a clock that is {seconds:.0} s or more ahead of that of {behind}");
-        add(ahead, "clock", problem, "let both follow a time server (NTP)");
+        let problem = format!("has a clock that is at least {seconds:.0} s ahead of {behind}'s");
+        add(ahead, "clock", problem, "synchronize both clocks with NTP");
     }
     let mut versions: Vec<String> = answers.iter().map(|(_, answer)| version(answer)).collect();
     versions.sort();
     versions.dedup();
     if versions.len() > 1 {
-        let problem = format!("its members have different versions: {}", versions.join(", "));
+        let problem = format!("has members with different versions: {}", versions.join(", "));
         add("cluster", "versions", problem, "finish the upgrade");
     }
     let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
     if voters > 0 && voters.is_multiple_of(2) {
         let failures = match (voters - 1) / 2 {
-            0 => "no failure".to_owned(),
+            0 => "no failures".to_owned(),
             1 => "one failure".to_owned(),
             more => format!("{more} failures"),
         };
-        let problem = format!("has {voters} voters and survives {failures}, as it would with {}", voters - 1);
-        add("cluster", "even-voters", problem, "add a member, or remove one");
+        let problem = format!("has {voters} voters and tolerates {failures}, the same as with {}", voters - 1);
+        add("cluster", "even-voters", problem, "add or remove a member to get an odd number of voters");
     }
     found
 }
@@ -336,7 +351,7 @@ mod tests {
         };
         assert_eq!(set([(-0.5, 0.5), (0.4, 1.4)]), None);
         assert_eq!(set([(-0.5, 0.5), (1.4, 2.4)]), None);
-        let problem = "has a clock that is 3 s or more ahead of that of m1".to_owned();
+        let problem = "has a clock that is at least 3 s ahead of m1's".to_owned();
         assert_eq!(set([(-0.5, 0.5), (3.5, 4.5)]), Some(("m2".to_owned(), problem)));
     }
 
@@ -357,7 +372,10 @@ mod tests {
         cluster.members[1].answer =
             Err(Cause::of("x509: certificate has expired or is not yet valid: valid until then"));
         let found = &diagnose(&cluster)[0];
-        assert_eq!((found.subject.as_str(), found.kind, found.advice.as_str()), ("m2", "certificate", "renew it"));
+        assert_eq!(
+            (found.subject.as_str(), found.kind, found.advice.as_str()),
+            ("m2", "certificate", "renew the certificate")
+        );
     }
 
     #[test]
@@ -371,7 +389,7 @@ mod tests {
 
     #[test]
     fn space_is_freed_by_deleting_first() {
-        assert!(free_space(Some(7)).starts_with("del keys that nobody needs, compaction 7 "));
+        assert!(free_space(Some(7)).starts_with("del unneeded keys, compaction 7 "));
         assert!(free_space(None).contains("compaction REVISION"));
     }
 

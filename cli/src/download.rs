@@ -1,5 +1,7 @@
 //! Saves a member's snapshot in a file, which takes its name only once it is complete and durable.
 
+mod error;
+
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -11,12 +13,11 @@ use quorate_etcd::snapshot::{has_checksum, status as read};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
 use tokio::time::timeout;
-use tonic::Status;
 
+pub(crate) use self::error::DownloadError;
+use self::error::VerifyError;
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
-use crate::failure::{rpc_error, status_text};
-use crate::go;
 use crate::progress::Progress;
 
 /// A file under construction, which goes when this is dropped.
@@ -28,20 +29,20 @@ struct Part {
 
 impl Part {
     /// An empty file. One that an earlier process left is used again, but not one that another process writes.
-    fn create(path: PathBuf) -> Result<Part, String> {
-        let refuse = |why: &str| format!("could not open {0} (open {0}: {why})", path.display());
+    fn create(path: PathBuf) -> Result<Part, DownloadError> {
+        let refuse = |error| DownloadError::Open(path.clone(), error);
         let open = || OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let file = open().map_err(|error| refuse(&go::system_error(&error)))?;
+        let file = open().map_err(refuse)?;
         file.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => refuse("another process is saving a snapshot there"),
-            TryLockError::Error(error) => refuse(&go::system_error(&error)),
+            TryLockError::WouldBlock => DownloadError::Locked(path.clone()),
+            TryLockError::Error(error) => refuse(error),
         })?;
         // Whoever held the lock may just have finished and renamed it.
         let is_same = std::fs::metadata(&path).and_then(|named| Ok(named.ino() == file.metadata()?.ino()));
         if !is_same.unwrap_or(false) {
-            return Err(refuse("another process has just saved a snapshot there"));
+            return Err(DownloadError::JustSaved(path));
         }
-        file.set_len(0).map_err(|error| refuse(&go::system_error(&error)))?;
+        file.set_len(0).map_err(refuse)?;
         Ok(Part { path, file })
     }
 }
@@ -78,72 +79,88 @@ pub fn is_stream(path: &Path) -> bool {
         || path.parent().is_some_and(|folder| folder.canonicalize().is_ok_and(|folder| is_open_here(&folder)))
 }
 
-/// Writes a snapshot to `path`, which [`is_stream`]. Returns the version of the server's storage, if it names one.
+/// Writes a snapshot to `path`, for which [`is_stream`] is true. Returns the server's storage version, which may be empty.
 ///
 /// # Errors
-/// Why it is not whole, for the user.
+/// A message for the user if the snapshot is incomplete or cannot be written.
 pub async fn stream(client: &Client, path: &Path) -> Result<String, String> {
-    let file = OpenOptions::new().write(true).open(path);
-    let refuse = |error| format!("could not open {0} (open {0}: {1})", path.display(), go::system_error(&error));
-    receive(client, &mut file.map_err(refuse)?, Care::Attended).await
+    let written = match OpenOptions::new().write(true).open(path) {
+        Ok(mut file) => receive(client, &mut file, Care::Attended).await,
+        Err(error) => Err(DownloadError::Open(path.to_owned(), error)),
+    };
+    written.map_err(|error| error.to_string())
 }
 
-/// Writes a snapshot to `part` and then moves it to `path`, where it replaces what is there. Returns the version of the server's storage, if it names one.
+/// Writes a snapshot to the temporary file `part` and renames it to `path`, replacing any existing file. Returns the
+/// server's storage version, which may be empty.
 ///
 /// # Errors
-/// Why there is none, for the user. Then nothing has changed.
+/// A message for the user. A failure before the rename leaves `path` unchanged.
 pub async fn download(client: &Client, part: PathBuf, path: &Path, care: Care) -> Result<String, String> {
+    save_to_file(client, part, path, care).await.map_err(|error| error.to_string())
+}
+
+/// Implements [`download`] with a typed error.
+pub(crate) async fn save_to_file(
+    client: &Client,
+    part: PathBuf,
+    path: &Path,
+    care: Care,
+) -> Result<String, DownloadError> {
     if path.is_dir() {
-        return Err(format!("{} is a directory", path.display()));
+        return Err(DownloadError::IsDirectory(path.to_owned()));
     }
     let mut part = Part::create(part)?;
     let version = receive(client, &mut part.file, care).await?;
-    part.file.sync_all().map_err(|error| format!("could not fsync snapshot: {}", go::system_error(&error)))?;
+    part.file.sync_all().map_err(DownloadError::Sync)?;
     if care == Care::Unattended {
-        // Readers want a lock, too.
-        part.file.try_lock_shared().map_err(|error| go::system_error(&error.into()))?;
+        // Downgrade the lock, because the verification takes a shared lock of its own.
+        part.file.try_lock_shared().map_err(|error| DownloadError::Relock(error.into()))?;
         let path = part.path.clone();
-        let verified = tokio::task::spawn_blocking(move || verify(&path)).await;
-        let verified = verified.map_err(|error| error.to_string())?;
-        verified.map_err(|why| format!("what arrived is no good: {why}"))?;
+        tokio::task::spawn_blocking(move || check_file(&path)).await??;
     }
-    std::fs::rename(&part.path, path).map_err(|error| {
-        format!("could not rename {} to {} ({})", part.path.display(), path.display(), go::system_error(&error))
+    std::fs::rename(&part.path, path).map_err(|error| DownloadError::Rename {
+        from: part.path.clone(),
+        to: path.to_owned(),
+        error,
     })?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_dir(folder).map_err(|error| format!("could not fsync {}: {}", folder.display(), go::system_error(&error)))?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    sync_dir(directory).map_err(|error| DownloadError::SyncDirectory(directory.to_owned(), error))?;
     Ok(version)
 }
 
-/// Reads the whole file: its checksum, and every key and value in it.
+/// Verifies the checksum of a snapshot file, and reads every key and value in it.
 ///
 /// # Errors
-/// What is wrong with it, for the user.
+/// A message for the user that describes the damage.
 pub fn verify(path: &Path) -> Result<(), String> {
+    check_file(path).map_err(|error| error.to_string())
+}
+
+fn check_file(path: &Path) -> Result<(), VerifyError> {
     let file = DiskFile::open_checked(path).map_err(|error| match error {
-        // The sums themselves are no use to anybody.
-        FileError::Checksum { .. } => "its checksum is wrong".to_owned(),
-        FileError::Unchecked => "it has no checksum".to_owned(),
-        error => error.to_string(),
+        // The expected and actual checksums would not help the user.
+        FileError::Checksum { .. } => VerifyError::WrongChecksum,
+        FileError::Unchecked => VerifyError::NoChecksum,
+        error => VerifyError::Open(error.into()),
     })?;
-    read(file).map(drop).map_err(|error| format!("it is damaged: {error}"))
+    read(file).map(drop).map_err(|error| VerifyError::Corrupt(error.into()))
 }
 
 /// Writes the stream to `file`. Returns the version of the server's storage, if it names one.
-async fn receive(client: &Client, file: &mut File, care: Care) -> Result<String, String> {
+async fn receive(client: &Client, file: &mut File, care: Care) -> Result<String, DownloadError> {
     let waiting = Progress::endless("waiting for the first bytes");
-    let patience = if care == Care::Unattended { Duration::from_secs(60) } else { Duration::MAX };
-    let late = |_| format!("nothing arrived for {} s", patience.as_secs());
+    let idle_limit = if care == Care::Unattended { Duration::from_secs(60) } else { Duration::MAX };
+    let late = |_| DownloadError::Stalled(idle_limit);
     let opened = tokio::select! {
-        opened = timeout(patience, client.snapshot_stream()) => opened.map_err(late)?,
+        opened = timeout(idle_limit, client.snapshot_stream()) => opened.map_err(late)?,
         never = tell_why_waiting(client.config(), |why| waiting.note(why)) => match never {},
     };
-    let mut stream = opened.map_err(|s| refusal(&s))?;
+    let mut stream = opened?;
     let (mut version, mut received) = (String::new(), Received::default());
     let (mut waiting, mut progress) = (Some(waiting), None);
-    while let Some(chunk) = timeout(patience, stream.message()).await.map_err(late)?.map_err(|s| refusal(&s))? {
-        file.write_all(&chunk.blob)
-            .map_err(|error| format!("could not write snapshot: {}", go::system_error(&error)))?;
+    while let Some(chunk) = timeout(idle_limit, stream.message()).await.map_err(late)?? {
+        file.write_all(&chunk.blob).map_err(DownloadError::Write)?;
         received.add(&chunk);
         drop(waiting.take());
         let progress = progress.get_or_insert_with(Progress::bytes);
@@ -154,14 +171,6 @@ async fn receive(client: &Client, file: &mut File, care: Care) -> Result<String,
         }
     }
     received.check().map(|()| version)
-}
-
-/// What etcdctl says of a call for a snapshot that has failed: more than of others.
-fn refusal(status: &Status) -> String {
-    match status.message().starts_with("etcdserver: ") {
-        true => rpc_error(status),
-        false => status_text(status),
-    }
 }
 
 /// How much of a snapshot has arrived.
@@ -179,14 +188,14 @@ impl Received {
     }
 
     /// Refuses a stream that ended too early: a server that stops, or a proxy, may end it without an error.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), DownloadError> {
         let Self { bytes, remaining } = self;
         if *remaining > 0 {
-            return Err(format!("the snapshot ended {remaining} bytes too early"));
+            return Err(DownloadError::Truncated(*remaining));
         }
         // A snapshot can only be restored with its checksum.
         if !has_checksum(*bytes) {
-            return Err(format!("sha256 checksum not found [bytes: {bytes}]"));
+            return Err(DownloadError::NoChecksum(*bytes));
         }
         Ok(())
     }
@@ -201,7 +210,7 @@ mod tests {
         for &(remaining_bytes, bytes) in chunks {
             received.add(&SnapshotResponse { remaining_bytes, blob: vec![0; bytes].into(), ..Default::default() });
         }
-        received.check()
+        received.check().map_err(|error| error.to_string())
     }
 
     #[test]
@@ -220,7 +229,7 @@ mod tests {
         std::fs::write(&path, "of a process that was killed").unwrap();
         let part = Part::create(path.clone()).unwrap();
         assert_eq!(part.file.metadata().unwrap().len(), 0);
-        assert!(Part::create(path).unwrap_err().contains("another process is saving"));
+        assert!(Part::create(path).unwrap_err().to_string().contains("another process is saving"));
         drop(part);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }

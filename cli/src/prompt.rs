@@ -43,7 +43,7 @@ pub fn new_password(name: &str) -> Result<String> {
 pub fn word() -> Result<String> {
     match line(b"\n")?.trim() {
         words if words.contains(char::is_whitespace) => {
-            Err(failed("with --interactive=false it cannot contain white space: leave that flag out and give it twice"))
+            Err(failed("it cannot contain white space with --interactive=false: omit that flag and enter it twice"))
         }
         word => Ok(word.to_owned()),
     }

@@ -13,6 +13,7 @@ use time::macros::format_description;
 use tower_service::Service as _;
 
 use crate::client::Config;
+use crate::connection::AddressError;
 use crate::go;
 
 /// The size limit of a page. A page of metrics has less than 1 MB.
@@ -41,24 +42,40 @@ impl Page {
 pub async fn fetch(config: &Config, endpoint: &str, path: &str) -> Result<Page, String> {
     let limit = config.command_timeout.unwrap_or(Duration::MAX);
     let page = tokio::time::timeout(limit, fetch_now(config, endpoint, path));
-    page.await.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+    page.await.unwrap_or(Err(FetchError::TimedOut)).map_err(|error| error.to_string())
 }
 
-async fn fetch_now(config: &Config, endpoint: &str, path: &str) -> Result<Page, String> {
+/// Why a page cannot be fetched. The strings are the page's path.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("context deadline exceeded")]
+    TimedOut,
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error("{}", go::system_error(.0))]
+    Connect(std::io::Error),
+    #[error(transparent)]
+    Http(Box<dyn std::error::Error + Send + Sync>),
+    #[error("{0}: {1}")]
+    Status(String, StatusCode),
+    #[error("{0}: the reply is longer than the limit of {PAGE_MAX} bytes")]
+    TooLong(String),
+    #[error("{0}: the reply is not UTF-8")]
+    NotUtf8(String),
+}
+
+async fn fetch_now(config: &Config, endpoint: &str, path: &str) -> Result<Page, FetchError> {
     let (uri, mut connector) = config.target(endpoint)?;
-    let connection = connector.call(uri.clone()).await.map_err(|error| go::system_error(&error))?;
-    let response = ask(connection, &uri, path).await.map_err(|error| error.to_string())?;
+    let connection = connector.call(uri.clone()).await.map_err(FetchError::Connect)?;
+    let response = ask(connection, &uri, path).await.map_err(|error| FetchError::Http(error.into()))?;
     if response.status() != StatusCode::OK {
-        return Err(format!("{path}: {}", response.status()));
+        return Err(FetchError::Status(path.to_owned(), response.status()));
     }
     let date = response.headers().get(header::DATE).and_then(|date| parse_date(date.to_str().ok()?));
-    let body = Limited::new(response.into_body(), PAGE_MAX).collect().await.map_err(|error| match error
-        .is::<LengthLimitError>()
-    {
-        true => format!("{path}: the reply is longer than the limit of {PAGE_MAX} bytes"),
-        false => error.to_string(),
+    let body = Limited::new(response.into_body(), PAGE_MAX).collect().await.map_err(|error| {
+        if error.is::<LengthLimitError>() { FetchError::TooLong(path.to_owned()) } else { FetchError::Http(error) }
     })?;
-    let text = String::from_utf8(body.to_bytes().into()).map_err(|_| format!("{path}: the reply is not UTF-8"))?;
+    let text = String::from_utf8(body.to_bytes().into()).map_err(|_| FetchError::NotUtf8(path.to_owned()))?;
     Ok(Page { text, date })
 }
 

@@ -6,19 +6,35 @@ use crate::{go, script};
 /// The largest number of words in a line.
 const WORDS_MAX: usize = 4096;
 
+/// Why a line cannot be split into words. The line is shortened if it is very long.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SplitError {
+    /// The line has more than 4096 words.
+    #[error("a line has more than the limit of {WORDS_MAX} words: {0}")]
+    TooManyWords(String),
+    /// A quoted word is malformed.
+    #[error("invalid syntax: {line} ({reason})")]
+    Syntax {
+        /// The line.
+        line: String,
+        /// The mistake, and how to correct it.
+        reason: &'static str,
+    },
+}
+
 /// The words of `line`: unquoted, in single quotes as they are, or in double quotes with Go's escapes.
 ///
 /// # Errors
 /// A quote is not closed, double quotes contain an invalid escape or bytes that are not UTF-8, or the line has more than
 /// 4096 words.
-pub fn try_split(line: &[u8]) -> Result<Vec<Word>, String> {
+pub fn try_split(line: &[u8]) -> Result<Vec<Word>, SplitError> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {
         if words.len() == WORDS_MAX {
-            return Err(format!("a line has more than the limit of {WORDS_MAX} words: {}", script::shown(line)));
+            return Err(SplitError::TooManyWords(script::shown(line)));
         }
         let (word, tail) =
-            first_word(rest).map_err(|why| format!("invalid syntax: {} ({why})", script::shown(line)))?;
+            first_word(rest).map_err(|reason| SplitError::Syntax { line: script::shown(line), reason })?;
         words.push(word);
         rest = tail.trim_ascii_start();
     }
@@ -111,7 +127,7 @@ mod tests {
             (b"put a \"caf\xe9\"", "must be UTF-8"),
             (&b"a ".repeat(4097), "limit of 4096 words"),
         ] {
-            let error = super::try_split(line).unwrap_err();
+            let error = super::try_split(line).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -10,7 +10,7 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Client, Retry};
+use super::{Client, LastError, Retry};
 
 /// `status`, in grpc-go's words if the answer was longer than accepted.
 fn too_long(status: Status) -> Status {
@@ -137,7 +137,7 @@ impl Client {
             let request = Request::from_parts(metadata, extensions, message);
             let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
             let response = responses.message().await?;
-            response.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended without an answer"))
+            response.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended without a response"))
         })
         .await
     }
@@ -188,7 +188,7 @@ impl Client {
         &self,
         requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
     ) -> Result<tonic::Streaming<WatchResponse>, Status> {
-        let connection = self.connection(&mut String::new()).await?;
+        let connection = self.connection(&mut LastError::default()).await?;
         let mut request = self.request(&connection, requests);
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
         let client = WatchClient::new(connection.channel.clone());

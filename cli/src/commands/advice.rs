@@ -14,7 +14,7 @@ use crate::flags::{Flag, Word};
 use crate::terminal::is_read_on;
 
 /// How long it may take to find out more than the error says.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What people type who know other tools.
 const OTHER_NAMES: &[(&str, &str)] = &[
@@ -43,7 +43,7 @@ fn meant(program: &Program, typed: &str) -> Option<String> {
     let second = program.commands().map(|command| command.name);
     let second = second.filter(|name| name.split_once(' ').is_some_and(|(_, second)| second == typed));
     let found: Vec<&str> = others.chain(second).collect();
-    (!found.is_empty()).then(|| format!("There is: {}.", found.join("; ")))
+    (!found.is_empty()).then(|| format!("Did you mean: {}", found.join("; ")))
 }
 
 /// What may be meant by a flag that was refused with `error`; `flags` are those that are understood there.
@@ -60,9 +60,9 @@ fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<
     }
     let value = error.strip_prefix("invalid argument \"")?.split('"').next()?;
     if error.contains("missing unit in duration") {
-        return Some(format!("Say the unit, too: {value}s."));
+        return Some(format!("Add a unit, for example {value}s."));
     }
-    error.contains("\"--ttl\"").then(|| format!("It is a number of seconds{}.", in_seconds(value)))
+    error.contains("\"--ttl\"").then(|| format!("The TTL must be a number of seconds{}.", in_seconds(value)))
 }
 
 /// `: 60` for `60s` or `1m`; nothing for what is no time.
@@ -76,8 +76,11 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         return None;
     }
     if error.contains("database space exceeded") {
-        let revision = timeout(PATIENCE, latest_revision(context)).await.ok().flatten();
-        return Some(format!("The quota is used up. To free space, in this order: {}.", free_space(revision)));
+        let revision = timeout(DIAGNOSIS_TIMEOUT, latest_revision(context)).await.ok().flatten();
+        return Some(format!(
+            "The storage quota is exhausted. To free space, run these commands in order: {}.",
+            free_space(revision)
+        ));
     }
     if let Some(advice) = known(context, error) {
         return Some(advice);
@@ -87,16 +90,18 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         return None;
     }
     let config = config(context, false)?;
-    let mut causes = timeout(PATIENCE, probe_all(&config)).await.unwrap_or_default();
+    let mut causes = timeout(DIAGNOSIS_TIMEOUT, probe_all(&config)).await.unwrap_or_default();
     // It takes connections, but not those of clients.
-    if let ([endpoint], true, Some(cause)) = (&config.endpoints[..], causes.is_empty() && !is_late, Cause::known(error))
+    if let ([endpoint], true, Some(cause)) =
+        (&config.endpoints[..], causes.is_empty() && !is_late, Cause::of_reply(error))
     {
         causes.push((endpoint.clone(), cause));
     }
     let lines: Vec<String> = causes.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}.")).collect();
     match lines.is_empty() {
         true if is_late => {
-            Some(format!("Connections are accepted, but no answer came in time: {} doctor.", context.program.name))
+            let name = &context.program.name;
+            Some(format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."))
         }
         true => None,
         false => Some(lines.join("\n      ")),
@@ -112,35 +117,35 @@ fn known(context: &Context, error: &str) -> Option<String> {
             let id = args.is_given("lease").then(|| args.string("lease"))?;
             let ttl = Some(id).filter(|id| id.len() < 8 && id.bytes().all(|byte| byte.is_ascii_digit()))?;
             format!(
-                "--lease takes the ID of a lease. For a key that lasts {ttl} seconds: lease grant {ttl}, and then put \
-                 with --lease and the ID that it prints."
+                "--lease takes a lease ID, not a TTL. To make a key expire after {ttl} seconds, run \
+                 \"lease grant {ttl}\" and pass the ID that it prints to --lease."
             )
         }
         _ if has("request is too large") || has("message length too large") || has("message larger than max") => {
-            "A request may have 1.5 MiB, unless the servers' --max-request-bytes says otherwise, and 2 MiB here, unless \
-             --max-request-bytes says otherwise. Store large values elsewhere and their address here."
+            "By default, requests are limited to 1.5 MiB by the server and to 2 MiB by this client. Both have a \
+             --max-request-bytes flag. Consider storing large values elsewhere and keeping only a reference in the cluster."
                 .to_owned()
         }
         _ if has("required revision has been compacted") => match context.command.name {
-            "get" => "Its history is gone. Without --rev you get what is there today.",
-            "compaction" => "There is nothing left to do: what is older than this revision is gone.",
-            "watch" => "Its history is gone. Without --rev you see what happens from now on.",
-            "make-mirror" => "Its history is gone. Without --rev all keys are copied, and then every change.",
+            "get" => "That revision has been compacted. Omit --rev to read the current data.",
+            "compaction" => "No action is needed, because the history before this revision is already compacted.",
+            "watch" => "That revision has been compacted. Omit --rev to watch for new changes.",
+            "make-mirror" => "That revision has been compacted. Omit --rev to copy all keys and then follow changes.",
             _ => return None,
         }
         .to_owned(),
         _ if has("etcdserver: user name is empty") => {
-            "Authentication is enabled: say who you are with --user NAME.".to_owned()
+            "Authentication is enabled. Log in with --user NAME.".to_owned()
         }
         _ if has("etcdserver: authentication failed") => "Check --user and --password.".to_owned(),
         _ if has("etcdserver: permission denied") => {
-            "user get NAME --detail, as root, shows what a user may do.".to_owned()
+            "To see a user's permissions, run \"user get NAME --detail\" as root.".to_owned()
         }
         _ if context.command.name == "snapshot save" && has("is a directory") => {
-            "With --every 1h one backup after the other is saved there.".to_owned()
+            "Pass a file name, or add --every 1h to save hourly backups into this directory.".to_owned()
         }
         _ if has("bad TTL (") => {
-            format!("The time to live is a number of seconds{}.", in_seconds(args.positional().first()?))
+            format!("The TTL must be a number of seconds{}.", in_seconds(args.positional().first()?))
         }
         _ => return None,
     })
@@ -174,8 +179,8 @@ mod tests {
     #[test]
     fn other_names_of_commands_are_understood() {
         let meant = |typed| meant(&Program::named("quoratectl"), typed).unwrap_or_default();
-        assert_eq!(meant("delete"), "There is: del; role delete; user delete.");
-        assert_eq!(meant("health"), "There is: endpoint health.");
+        assert_eq!(meant("delete"), "Did you mean: del; role delete; user delete");
+        assert_eq!(meant("health"), "Did you mean: endpoint health");
         assert!(meant("status").contains("endpoint status") && meant("ls").contains("get --prefix"));
         assert!(meant("list").contains("member list"));
         assert_eq!(meant("nonsense"), "");
@@ -188,8 +193,8 @@ mod tests {
         assert_eq!(meant("unknown flag: --prefx").unwrap(), "Did you mean --prefix?");
         assert_eq!(meant("unknown flag: --nonsense"), None);
         let ttl = "invalid argument \"1m\" for \"--ttl\" flag: strconv.ParseInt: parsing \"1m\": invalid syntax";
-        assert_eq!(meant(ttl).unwrap(), "It is a number of seconds: 60.");
+        assert_eq!(meant(ttl).unwrap(), "The TTL must be a number of seconds: 60.");
         let unit = "invalid argument \"5\" for \"--every\" flag: time: missing unit in duration \"5\"";
-        assert_eq!(meant(unit).unwrap(), "Say the unit, too: 5s.");
+        assert_eq!(meant(unit).unwrap(), "Add a unit, for example 5s.");
     }
 }

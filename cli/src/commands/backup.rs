@@ -12,7 +12,7 @@ use time::{OffsetDateTime, PrimitiveDateTime};
 use crate::cause::why_none;
 use crate::client::{Client, Config};
 use crate::commands::Context;
-use crate::download::{Care, download, is_stream, part_of, stream, verify};
+use crate::download::{Care, DownloadError, download, is_stream, part_of, save_to_file, stream, verify};
 use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
@@ -21,8 +21,8 @@ use crate::print::write_stdout;
 use crate::signals::{end_by, interrupted};
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::duration("every", "0s", "save one backup after the other into a folder, at this interval"),
-    Flag::uint("keep", "0", "with --every, how many backups to keep (0: all)"),
+    Flag::duration("every", "0s", "save backups into a directory at this interval, until interrupted"),
+    Flag::uint("keep", "0", "number of backups to keep with --every (0 keeps all)"),
 ];
 
 /// How soon a backup that failed is tried again, unless the next one is due earlier.
@@ -31,12 +31,12 @@ const RETRY: Duration = Duration::from_secs(60);
 /// `snapshot save`.
 pub(super) async fn save(context: &Context) -> Result<()> {
     if context.args.is_given("every") {
-        let folder = context.only_argument("snapshot save --every expects one argument, a folder")?;
+        let folder = context.only_argument("snapshot save --every expects one argument <directory>")?;
         return Schedule::new(context, folder)?.run().await;
     }
     let path = context.only_argument("snapshot save expects one argument <filename>")?;
     if context.args.is_given("keep") {
-        return Err(Failure::bad_args("--keep goes with --every: how often a backup is saved into a folder"));
+        return Err(Failure::bad_args("--keep requires --every, which sets the interval between backups"));
     }
     let client = context.client_without_timeout()?;
     if client.config().endpoints.len() != 1 {
@@ -70,11 +70,29 @@ pub(super) async fn save(context: &Context) -> Result<()> {
     write_stdout(text.as_bytes())
 }
 
+/// Why a scheduled backup failed.
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    /// The diagnosis of the endpoints.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0} already exists")]
+    Exists(PathBuf),
+    #[error(transparent)]
+    Download(#[from] DownloadError),
+    #[error("{}", .0.message.as_deref().unwrap_or_default())]
+    Stdout(Failure),
+    #[error("could not read {} ({})", .0.display(), go::system_error(.1))]
+    List(PathBuf, std::io::Error),
+    #[error("could not remove {} ({})", .0.display(), go::system_error(.1))]
+    Remove(PathBuf, std::io::Error),
+}
+
 /// Backups of one cluster into one folder.
 struct Schedule {
     client: Client,
     /// For the backups themselves, which take as long as they take unless `--command-timeout` is given.
-    patient: Client,
+    downloader: Client,
     folder: PathBuf,
     every: Duration,
     /// How many good ones stay; `None`: all.
@@ -98,14 +116,14 @@ impl Schedule {
         }
         let folder = PathBuf::from(folder);
         std::fs::create_dir_all(&folder).map_err(|error| {
-            Failure::error(format!("could not make {} ({})", folder.display(), go::system_error(&error)))
+            Failure::error(format!("could not create {} ({})", folder.display(), go::system_error(&error)))
         })?;
         let keep = Some(usize::try_from(keep).unwrap_or(usize::MAX)).filter(|keep| *keep > 0);
         let client = context.client()?;
         let limit = client.config().command_timeout.filter(|_| context.args.is_given("command-timeout"));
-        let patient = Client::new(Config { command_timeout: limit, ..client.config().clone() });
-        let patient = patient.map_err(Failure::bad_connection)?;
-        Ok(Schedule { client, patient, folder, every, keep, read: BTreeMap::new() })
+        let downloader = Client::new(Config { command_timeout: limit, ..client.config().clone() });
+        let downloader = downloader.map_err(Failure::bad_connection)?;
+        Ok(Schedule { client, downloader, folder, every, keep, read: BTreeMap::new() })
     }
 
     /// Goes on until SIGINT or SIGTERM, which is no failure.
@@ -132,16 +150,19 @@ impl Schedule {
                 let wait = self.every.min(RETRY);
                 let at = crate::log::timestamp();
                 let wait_text = go::format_duration(Duration::from_secs(wait.as_secs()));
-                report!("{at} The backup failed: {why}. Older backups stay. The next attempt is in {wait_text}.");
+                report!("{at} The backup failed: {why}. Older backups are kept. The next attempt is in {wait_text}.");
                 Ok(wait)
             }
         }
     }
 
-    async fn save_if_due(&mut self) -> std::result::Result<Duration, String> {
+    async fn save_if_due(&mut self) -> std::result::Result<Duration, BackupError> {
         let status = match self.client.status(StatusRequest {}).await {
             Ok(status) => status,
-            Err(status) => return Err(why_none(self.client.config()).await.unwrap_or_else(|| status_text(&status))),
+            Err(status) => {
+                let why = why_none(self.client.config()).await.unwrap_or_else(|| status_text(&status));
+                return Err(BackupError::Unreachable(why));
+            }
         };
         let cluster = status.header.map_or(0, |header| header.cluster_id);
         let now = SystemTime::now();
@@ -155,19 +176,19 @@ impl Schedule {
         }
         let path = self.folder.join(name(now, cluster));
         if path.exists() {
-            return Err(format!("{} exists already", path.display()));
+            return Err(BackupError::Exists(path));
         }
         // One name for all: what a killed process left is used again.
         let part = self.folder.join(format!("backup-{cluster:016x}.part"));
-        download(&self.patient, part, &path, Care::Unattended).await?;
+        save_to_file(&self.downloader, part, &path, Care::Unattended).await?;
         self.read.insert(path.clone(), (stamp(&path), true));
         write_stdout(format!("{} Snapshot saved at {}\n", crate::log::timestamp(), path.display()).as_bytes())
-            .map_err(|failure| failure.message.unwrap_or_default())?;
+            .map_err(BackupError::Stdout)?;
         self.remove_old(cluster, &path).await?;
         Ok(self.every.saturating_sub(now.elapsed().unwrap_or_default()))
     }
 
-    async fn latest_good(&mut self, cluster: u64) -> std::result::Result<Option<Backup>, String> {
+    async fn latest_good(&mut self, cluster: u64) -> std::result::Result<Option<Backup>, BackupError> {
         for backup in backups(&self.folder, cluster)?.into_iter().rev() {
             if self.is_good(&backup.path).await {
                 return Ok(Some(backup));
@@ -189,14 +210,14 @@ impl Schedule {
         let verified = verified.unwrap_or_else(|error| Err(error.to_string()));
         if let Err(why) = &verified {
             let at = crate::log::timestamp();
-            report!("{at} {} does not count as a backup and is left alone: {why}.", path.display());
+            report!("{at} {} is not a valid backup and is ignored: {why}.", path.display());
         }
         self.read.insert(path.to_owned(), (now, verified.is_ok()));
         verified.is_ok()
     }
 
     /// Removes the oldest good backups beyond `keep`, but never the `newest`, whatever the clock said when it was taken.
-    async fn remove_old(&mut self, cluster: u64, newest: &Path) -> std::result::Result<(), String> {
+    async fn remove_old(&mut self, cluster: u64, newest: &Path) -> std::result::Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
         let mut good = Vec::new();
         for backup in backups(&self.folder, cluster)? {
@@ -206,8 +227,7 @@ impl Schedule {
         }
         let surplus = good.len().saturating_sub(keep);
         for path in good.iter().filter(|path| *path != newest).take(surplus) {
-            std::fs::remove_file(path)
-                .map_err(|error| format!("could not remove {} ({})", path.display(), go::system_error(&error)))?;
+            std::fs::remove_file(path).map_err(|error| BackupError::Remove(path.clone(), error))?;
             self.read.remove(path);
         }
         Ok(())
@@ -236,8 +256,8 @@ fn taken(name: &str, cluster: u64) -> Option<SystemTime> {
 }
 
 /// The backups of `cluster` in `folder`, the oldest first. Other files are not among them.
-pub(super) fn backups(folder: &Path, cluster: u64) -> std::result::Result<Vec<Backup>, String> {
-    let failed = |error: std::io::Error| format!("could not read {} ({})", folder.display(), go::system_error(&error));
+fn backups(folder: &Path, cluster: u64) -> std::result::Result<Vec<Backup>, BackupError> {
+    let failed = |error| BackupError::List(folder.to_owned(), error);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
         let entry = entry.map_err(failed)?;

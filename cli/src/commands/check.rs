@@ -22,14 +22,14 @@ use crate::signals::{end_by, interrupted};
 use crate::terminal::Colour;
 use crate::web;
 
-const LOAD: Flag = Flag::string("load", "s", "s(mall), m(edium), l(arge) or xl(arge)");
-const COMPACT: Flag = Flag::bool("auto-compact", "compact the history that the test wrote");
-const DEFRAG: Flag = Flag::bool("auto-defrag", "defragment afterwards");
+const LOAD: Flag = Flag::string("load", "s", "workload size: s (small), m (medium), l (large) or xl (extra large)");
+const COMPACT: Flag = Flag::bool("auto-compact", "compact the history after the test");
+const DEFRAG: Flag = Flag::bool("auto-defrag", "defragment the endpoints after the test");
 
 pub(super) const PERF_FLAGS: &[Flag] =
-    &[COMPACT, DEFRAG, LOAD, Flag::string("prefix", "/etcdctl-check-perf/", "where the test's keys are written")];
+    &[COMPACT, DEFRAG, LOAD, Flag::string("prefix", "/etcdctl-check-perf/", "prefix for the test's keys")];
 pub(super) const DATASCALE_FLAGS: &[Flag] =
-    &[COMPACT, DEFRAG, LOAD, Flag::string("prefix", "/etcdctl-check-datascale/", "where the test's keys are written")];
+    &[COMPACT, DEFRAG, LOAD, Flag::string("prefix", "/etcdctl-check-datascale/", "prefix for the test's keys")];
 
 /// How long deleting the test's keys may take, and tidying up behind them.
 const CLEANUP: Duration = Duration::from_secs(30);
@@ -170,7 +170,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()
     let deleted = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
     let deleted = deleted.map_err(|status| {
         let why = status_text(&status);
-        Failure::error(format!("the keys behind {prefix:?} could not be deleted, and stay: {why}"))
+        Failure::error(format!("could not delete the test's keys under {prefix:?}: {why}"))
     })?;
     if context.args.bool("auto-compact") {
         let revision = deleted.header.map_or(0, |h| h.revision);

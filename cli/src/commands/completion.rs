@@ -32,7 +32,10 @@ pub(super) fn installation(program: &Program) -> String {
         let line = script.lines().find_map(|line| line.split_once("Load it with: ")).expect("each script says so").1;
         format!("  {}\n      in {file}\n", line.replace("PROGRAM", &program.name))
     });
-    format!("\nTo have it in every new shell, add the line for yours:\n{}", lines.collect::<String>())
+    format!(
+        "\nTo enable completion in every new shell, add the matching line to your shell's startup file:\n{}",
+        lines.collect::<String>()
+    )
 }
 
 /// `completion <shell>`.
@@ -233,7 +236,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
     vars: &BTreeMap<String, String>,
     question: impl FnOnce(Client) -> F,
 ) -> Vec<(String, String)> {
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
     let answer = async {
         environment(&mut args, &[], vars).ok()?;
         let user = args.string("user");
@@ -242,7 +245,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
         }
         question(Client::new(global::config(tool, &args).ok()?).ok()?).await
     };
-    tokio::time::timeout(PATIENCE, answer).await.ok().flatten().unwrap_or_default()
+    tokio::time::timeout(TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
 }
 
 async fn keys(client: Client, prefix: &str) -> Option<Vec<(String, String)>> {

@@ -26,8 +26,12 @@ use crate::table::Table;
 use crate::web;
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::string("backups", "", "a folder that must have a good backup, as snapshot save --every makes them"),
-    Flag::string("max-backup-age", "24h", "with --backups, how old the latest one may be: 36h, 7d"),
+    Flag::string(
+        "backups",
+        "",
+        "directory that must contain a recent, valid backup, such as one from snapshot save --every",
+    ),
+    Flag::string("max-backup-age", "24h", "maximum age of the latest backup in --backups, such as 36h or 7d"),
 ];
 
 /// How often a member is asked, to find out how quickly it can answer.
@@ -37,20 +41,20 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// `doctor`.
 pub(super) async fn doctor(context: &Context) -> Result<()> {
-    context.no_arguments("doctor needs no arguments")?;
+    context.no_arguments("doctor does not accept arguments")?;
     let max_age = age(context.args.string("max-backup-age")).map_err(|error| {
         let value = context.args.string("max-backup-age");
         context.misuse(&format!("invalid argument {value:?} for \"--max-backup-age\" flag: {error}"))
     })?;
     let client = Arc::new(client_of(context.config()?)?.silent());
-    let progress = Progress::endless("asking the members");
+    let progress = Progress::endless("checking the members");
     let mut examined = examine_all(&client).await?;
     for cluster in &mut examined.clusters {
         catch_up(&client, cluster).await;
     }
     let folder = context.args.string("backups");
     if !folder.is_empty() {
-        progress.say("reading the latest backup");
+        progress.say("verifying the latest backup");
         examined.backups = backup_trouble(folder.as_ref(), max_age);
     }
     drop(progress);
@@ -60,14 +64,24 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
+/// Why the value of `--max-backup-age` is invalid.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum AgeError {
+    /// Go's message for a value without days.
+    #[error("{0}")]
+    Duration(String),
+    #[error("expected a duration such as 1d, 36h or 90m")]
+    Days,
+}
+
 /// A span of time that may begin with days: `7d`, `1d12h`, `36h`.
-fn age(text: &str) -> std::result::Result<Duration, String> {
+fn age(text: &str) -> std::result::Result<Duration, AgeError> {
     const DAY: Duration = Duration::from_secs(86_400);
-    let Some((days, rest)) = text.split_once('d') else { return go::parse_duration(text) };
+    let Some((days, rest)) = text.split_once('d') else { return go::parse_duration(text).map_err(AgeError::Duration) };
     let days = days.parse().ok().and_then(|days| DAY.checked_mul(days));
     let rest = if rest.is_empty() { Ok(Duration::ZERO) } else { go::parse_duration(rest) };
     let age = days.zip(rest.ok()).and_then(|(days, rest)| days.checked_add(rest));
-    age.ok_or_else(|| "it is a time such as 1d, 36h or 90m".to_owned())
+    age.ok_or(AgeError::Days)
 }
 
 /// Asks every endpoint that was given, and then every member that none of them belongs to.
@@ -114,7 +128,7 @@ async fn examine_cluster(
                 let alarms = response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned()));
                 cluster.alarms.extend(alarms);
             }
-            Err(status) => report!("The alarms are not known: {}", status_text(&status)),
+            Err(status) => report!("Could not list the alarms: {}", status_text(&status)),
         }
     }
     let mut others = JoinSet::new();
@@ -147,13 +161,13 @@ async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Resul
     let wrong = |problem: String| Cause {
         kind: "unreachable",
         problem,
-        advice: "correct its --advertise-client-urls".to_owned(),
+        advice: "correct the member's --advertise-client-urls".to_owned(),
     };
-    let mut last = wrong("has not told where it serves clients".to_owned());
+    let mut last = wrong("has not published any client URLs".to_owned());
     for url in &member.client_ur_ls {
         match examine(client, url).await {
             Ok((id, answer)) if id == member.id => return Ok(answer),
-            Ok((id, _)) => last = wrong(format!("is not at {url}: member {id:x} answers there")),
+            Ok((id, _)) => last = wrong(format!("advertises {url}, but member {id:x} responds at that URL")),
             Err(why) => last = why,
         }
     }
@@ -164,8 +178,8 @@ async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Resul
 async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
     // A call would try again until its time is over.
     probe(client.config(), endpoint).await?;
-    let refused = |status: Status| Cause::of(status.message());
-    let one = client.only(endpoint).map_err(|error| Cause::of(&error))?.silent();
+    let refused = |status: Status| Cause::of_status(&status);
+    let one = client.only(endpoint).map_err(|error| Cause::unknown(&error))?.silent();
     let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
     // The first one connects.
     answer.status = one.status(StatusRequest {}).await.map_err(refused)?;
@@ -237,18 +251,18 @@ async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
 /// What is wrong with the latest backup in `folder`: there is none, it is old, or damaged.
 fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
     let trouble = |problem: String, advice: &str| Some(Trouble { problem, advice: advice.to_owned() });
-    let see_to_it = "see to it that snapshot save --every runs";
+    let check_schedule = "make sure that snapshot save --every is running";
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) => {
-            let problem = format!("cannot be read in {}: {}", folder.display(), go::system_error(&error));
-            return trouble(problem, "correct --backups");
+            let problem = format!("cannot read {}: {}", folder.display(), go::system_error(&error));
+            return trouble(problem, "check the path in --backups");
         }
     };
     let snapshots = entries.flatten().filter(|entry| entry.path().extension().is_some_and(|it| it == "db"));
     let latest = snapshots.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).max();
     let Some((taken, path)) = latest else {
-        return trouble(format!("there is none in {}", folder.display()), see_to_it);
+        return trouble(format!("no backup found in {}", folder.display()), check_schedule);
     };
     let name = path.file_name().unwrap_or_default().display();
     let age = taken.elapsed().unwrap_or_default();
@@ -257,10 +271,10 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
             0 | 1 => go::format_duration(Duration::from_secs(age.as_secs())),
             days => format!("{days} days"),
         };
-        return trouble(format!("the latest one, {name}, is {age} old"), see_to_it);
+        return trouble(format!("the latest backup, {name}, is {age} old"), check_schedule);
     }
     let why = verify(&path).err()?;
-    trouble(format!("the latest one, {name}, is no good: {why}"), "save another one at once: snapshot save")
+    trouble(format!("the latest backup, {name}, is invalid: {why}"), "run snapshot save now to take a new backup")
 }
 
 /// What was found, as it is shown.

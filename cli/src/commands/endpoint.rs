@@ -17,9 +17,10 @@ use crate::print::{Hashes, Health, HealthList, Statuses, alarm_name, write_stdou
 use crate::terminal::is_read_on;
 use crate::web;
 
-pub(super) const CLUSTER: Flag = Flag::bool("cluster", "ask every member that the cluster's list names");
+pub(super) const CLUSTER: Flag = Flag::bool("cluster", "use the endpoints of all members in the cluster");
 pub(super) const CLUSTER_FLAGS: &[Flag] = &[CLUSTER];
-pub(super) const HASH_FLAGS: &[Flag] = &[CLUSTER, Flag::int("rev", "0", "highest revision to hash (0: all)")];
+pub(super) const HASH_FLAGS: &[Flag] =
+    &[CLUSTER, Flag::int("rev", "0", "highest revision to hash (0 means the latest)")];
 
 /// `endpoint health`: all endpoints at once, in the order in which they answer.
 pub(super) async fn health(context: &Context) -> Result<()> {

@@ -23,8 +23,8 @@ pub(super) fn text(program: &Program, found: &Found) -> String {
 pub(super) fn all(program: &Program) -> String {
     let name = &program.name;
     let mut text = match program.tool {
-        Tool::Etcdutl => "Works on the files of a member that does not run.\n\n".to_owned(),
-        _ => "Drives a Quorate or etcd cluster.\n\n".to_owned(),
+        Tool::Etcdutl => "Operates on snapshot files and on the data directory of a stopped member.\n\n".to_owned(),
+        _ => "A command-line client for Quorate and etcd clusters.\n\n".to_owned(),
     };
     text += &format!("Usage:\n  {name} [command]\n");
     let sections: Vec<(&str, Option<Section>)> = match program.tool {
@@ -65,9 +65,9 @@ fn more(program: &Program, command: &str) -> String {
     let name = &program.name;
     let options = match program.tool {
         Tool::Etcdutl => String::new(),
-        _ => format!("Use \"{name} options\" for the flags that every command understands.\n"),
+        _ => format!("Use \"{name} options\" for the global flags, which apply to all commands.\n"),
     };
-    format!("\nUse \"{name} {command} --help\" for more about a command.\n{options}")
+    format!("\nUse \"{name} {command} --help\" for more information about a command.\n{options}")
 }
 
 /// The help of a first word with several commands behind it.
@@ -106,7 +106,7 @@ pub(super) fn command(program: &Program, command: &Command) -> String {
         if *name == "completion" { super::completion::installation(program) } else { String::new() },
         match program.tool {
             Tool::Etcdutl => String::new(),
-            _ => format!("\nUse \"{} options\" for the flags that every command understands.\n", program.name),
+            _ => format!("\nUse \"{} options\" for the global flags, which apply to all commands.\n", program.name),
         }
     )
 }

@@ -16,35 +16,35 @@ use crate::script::INPUT_MAX;
 use crate::terminal::is_read_on;
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
-    Flag::bool("ignore-lease", "keep the key's lease"),
-    Flag::bool("ignore-value", "keep the key's value"),
-    Flag::string("lease", "0", "lease to attach the key to, in hexadecimal"),
-    Flag::bool("prev-kv", "show what the key held before"),
+    Flag::bool("ignore-lease", "keep the key's current lease"),
+    Flag::bool("ignore-value", "keep the key's current value"),
+    Flag::string("lease", "0", "ID of the lease to attach to the key, in hexadecimal"),
+    Flag::bool("prev-kv", "show the previous key-value pair"),
 ];
 
 pub(super) const GET_FLAGS: &[Flag] = &[
-    Flag::string("consistency", "l", "linearizable (l) or serializable (s)"),
-    Flag::bool("count-only", "count the keys without reading them"),
-    Flag::bool("from-key", "read all keys from the given one on"),
-    Flag::bool("keys-only", "leave the values out"),
-    Flag::int("limit", "0", "read at most so many keys (0: all)"),
-    Flag::int("max-create-rev", "0", "only keys created at or below this revision"),
-    Flag::int("max-mod-rev", "0", "only keys last written at or below this revision"),
-    Flag::int("min-create-rev", "0", "only keys created at or above this revision"),
-    Flag::int("min-mod-rev", "0", "only keys last written at or above this revision"),
-    Flag::string("order", "", "ASCEND or DESCEND"),
-    Flag::bool("prefix", "read all keys that begin with the given one"),
-    Flag::bool("print-value-only", "in format simple, write values without their keys"),
-    Flag::int("rev", "0", "read as of this revision (0: the newest)"),
-    Flag::string("sort-by", "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-    Flag::bool("stream", "let the server send the keys in pieces, which spares its memory"),
+    Flag::string("consistency", "l", "read consistency: linearizable (l) or serializable (s)"),
+    Flag::bool("count-only", "return only the number of keys (requires --write-out=fields)"),
+    Flag::bool("from-key", "read all keys greater than or equal to the given key"),
+    Flag::bool("keys-only", "return only the keys, without values"),
+    Flag::int("limit", "0", "maximum number of keys to return (0 means no limit)"),
+    Flag::int("max-create-rev", "0", "return only keys created at or before this revision"),
+    Flag::int("max-mod-rev", "0", "return only keys last modified at or before this revision"),
+    Flag::int("min-create-rev", "0", "return only keys created at or after this revision"),
+    Flag::int("min-mod-rev", "0", "return only keys last modified at or after this revision"),
+    Flag::string("order", "", "sort order: ASCEND or DESCEND"),
+    Flag::bool("prefix", "read all keys with the given prefix"),
+    Flag::bool("print-value-only", "print only the values (requires --write-out=simple)"),
+    Flag::int("rev", "0", "revision to read at (0 means the latest)"),
+    Flag::string("sort-by", "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION"),
+    Flag::bool("stream", "stream the result in chunks, which uses less memory on the server"),
 ];
 
 pub(super) const DEL_FLAGS: &[Flag] = &[
-    Flag::bool("from-key", "delete all keys from the given one on"),
-    Flag::bool("prefix", "delete all keys that begin with the given one"),
-    Flag::bool("prev-kv", "show what was deleted"),
-    Flag::bool("range", "two keys are meant as a range"),
+    Flag::bool("from-key", "delete all keys greater than or equal to the given key"),
+    Flag::bool("prefix", "delete all keys with the given prefix"),
+    Flag::bool("prev-kv", "show the deleted key-value pairs"),
+    Flag::bool("range", "delete a range of keys without the warning and the 2-second delay"),
 ];
 
 /// `put`.
@@ -58,7 +58,7 @@ pub(super) async fn put(context: &Context) -> Result<()> {
 /// Reads a value from stdin.
 fn read_value(args: &Args) -> Result<Vec<u8>> {
     if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
-        eprintln!("Type the value, and Ctrl-D on a line of its own to end it.");
+        eprintln!("Type the value, then press Ctrl-D on an empty line to finish.");
     }
     let limit = args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
     let mut value = Vec::new();
@@ -73,7 +73,10 @@ fn read_value(args: &Args) -> Result<Vec<u8>> {
 /// Tells a person that `put` and `get` use two arguments at most. Like etcdctl, they accept more.
 fn warn_of_extra_arguments(args: &Args) {
     if let (Some(extra), true) = (args.words().get(2), is_read_on(&std::io::stderr())) {
-        eprintln!("Warning: arguments from {} on are ignored. Put quotes around text with spaces.", go::quote(extra));
+        eprintln!(
+            "Warning: {} and any later arguments are ignored. Put quotes around text with spaces.",
+            go::quote(extra)
+        );
     }
 }
 

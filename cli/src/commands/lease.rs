@@ -11,7 +11,7 @@ use crate::go;
 use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
 
 pub(super) const TIME_TO_LIVE_FLAGS: &[Flag] = &[Flag::bool("keys", "show the keys attached to the lease")];
-pub(super) const KEEP_ALIVE_FLAGS: &[Flag] = &[Flag::bool("once", "renew the lease once and return")];
+pub(super) const KEEP_ALIVE_FLAGS: &[Flag] = &[Flag::bool("once", "renew the lease once and exit")];
 
 /// `lease grant`.
 pub(super) async fn grant(context: &Context) -> Result<()> {

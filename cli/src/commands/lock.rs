@@ -21,8 +21,8 @@ use crate::signals::interrupted;
 use crate::terminal::{self, Colour};
 use crate::watcher::Watcher;
 
-pub(super) const LOCK_FLAGS: &[Flag] = &[Flag::int("ttl", "10", "the session's time to live, in seconds")];
-pub(super) const ELECT_FLAGS: &[Flag] = &[Flag::bool("listen", "observe the election").or('l')];
+pub(super) const LOCK_FLAGS: &[Flag] = &[Flag::int("ttl", "10", "TTL of the lock's lease, in seconds")];
+pub(super) const ELECT_FLAGS: &[Flag] = &[Flag::bool("listen", "observe the election instead of campaigning").or('l')];
 
 /// The session's TTL in an election, in seconds.
 const ELECTION_TTL: i64 = 60;
@@ -73,7 +73,9 @@ async fn warn_if_lost<T>(session: &Session, name: &[u8], program: &[u8], running
     }
     let (name, program) = (escape::name(name), escape::name(program));
     let warning = Colour::Red.on_stderr("Warning:");
-    eprintln!("{warning} the lease of lock {name} has expired: others can take the lock while {program} still runs");
+    eprintln!(
+        "{warning} the lease of lock {name} has expired: another client can acquire the lock while {program} is still running"
+    );
     running.await
 }
 

@@ -13,7 +13,7 @@ use crate::go;
 use crate::print::{Downgraded, LeaderMoved, write_stdout};
 
 pub(super) const COMPACTION_FLAGS: &[Flag] =
-    &[Flag::bool("physical", "return only when the history is gone from the disk, too")];
+    &[Flag::bool("physical", "wait until the compacted revisions are removed from storage")];
 
 /// `compaction`.
 pub(super) async fn compaction(context: &Context) -> Result<()> {

@@ -16,12 +16,13 @@ const PEER_URLS: Flag = Flag {
     short: None,
     kind: crate::flags::Kind::String,
     default: "",
-    about: "the member's peer URLs, separated by commas",
+    about: "comma-separated peer URLs of the member",
 };
 
-pub(super) const ADD_FLAGS: &[Flag] = &[Flag::bool("learner", "add it as a learner, without a vote"), PEER_URLS];
+pub(super) const ADD_FLAGS: &[Flag] = &[Flag::bool("learner", "add the member as a non-voting learner"), PEER_URLS];
 pub(super) const UPDATE_FLAGS: &[Flag] = &[PEER_URLS];
-pub(super) const LIST_FLAGS: &[Flag] = &[Flag::string("consistency", "l", "linearizable (l) or serializable (s)")];
+pub(super) const LIST_FLAGS: &[Flag] =
+    &[Flag::string("consistency", "l", "read consistency: linearizable (l) or serializable (s)")];
 
 /// `member list`.
 pub(super) async fn list(context: &Context) -> Result<()> {

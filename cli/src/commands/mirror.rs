@@ -26,17 +26,17 @@ use crate::terminal;
 use crate::watcher::Watcher;
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::string("dest-cacert", "", "file with the certificate authorities that the destination is checked against"),
-    Flag::string("dest-cert", "", "file with this client's TLS certificate for the destination"),
+    Flag::string("dest-cacert", "", "CA bundle file for verifying the destination's certificates"),
+    Flag::string("dest-cert", "", "TLS client certificate file for the destination"),
     Flag::on("dest-insecure-transport", "connect to the destination without TLS"),
-    Flag::string("dest-key", "", "file with this client's TLS key for the destination"),
-    Flag::string("dest-password", "", "the user's password at the destination"),
-    Flag::string("dest-prefix", "", "what stands in the place of the prefix at the destination"),
-    Flag::string("dest-user", "", "name[:password] of the user at the destination"),
-    Flag::uint("max-txn-ops", "128", "how many changes a transaction may have"),
-    Flag::bool("no-dest-prefix", "leave the prefix out at the destination"),
-    Flag::string("prefix", "", "copy the keys that begin with this"),
-    Flag::int("rev", "0", "copy only changes from this revision on"),
+    Flag::string("dest-key", "", "TLS client private key file for the destination"),
+    Flag::string("dest-password", "", "password for authentication at the destination"),
+    Flag::string("dest-prefix", "", "prefix that replaces --prefix at the destination"),
+    Flag::string("dest-user", "", "name[:password] for authentication at the destination"),
+    Flag::uint("max-txn-ops", "128", "maximum number of operations per transaction at the destination"),
+    Flag::bool("no-dest-prefix", "remove --prefix from the keys at the destination"),
+    Flag::string("prefix", "", "mirror only keys with this prefix"),
+    Flag::int("rev", "0", "skip the initial copy and mirror changes starting at this revision"),
 ];
 
 /// How often etcdctl prints how many changes have been copied.
@@ -130,8 +130,8 @@ impl Mirror {
     /// Copies the changes behind `revision`; if that is not positive, all keys and then the changes to them.
     async fn run(&self, source: &Arc<Client>, revision: i64) -> Result<()> {
         if self.replacement.starts_with(&self.prefix) && self.is_at(source).await {
-            let text = "the destination is the source itself, and each copy would be copied again: --dest-prefix must not \
-                        begin with --prefix";
+            let text = "the source and the destination are the same cluster, so mirrored keys would be mirrored again: \
+                        use a --dest-prefix that does not begin with --prefix";
             return Err(Failure::bad_args(text));
         }
         let revision = if revision > 0 { revision } else { self.copy_keys(source).await? };
@@ -150,7 +150,7 @@ impl Mirror {
                 self.progress.say(format!("{} copied, revision {}", self.copied(), mod_revision(&change[0])));
             }
         }
-        Err(Failure::error("the watch ended"))
+        Err(Failure::error("the watch on the source cluster ended unexpectedly"))
     }
 
     /// Whether the destination is the cluster `source`, as far as both tell.
@@ -254,8 +254,8 @@ impl Mirror {
                 Err(status) if may_pass(&status) => {
                     if !is_told {
                         let why = why_none(self.destination.config()).await;
-                        let why =
-                            why.unwrap_or_else(|| format!("the destination does not answer: {}", status_text(&status)));
+                        let why = why
+                            .unwrap_or_else(|| format!("the destination does not respond: {}", status_text(&status)));
                         self.progress.note(&format!("Waiting: {why}."));
                         is_told = true;
                     }

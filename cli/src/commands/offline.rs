@@ -16,24 +16,27 @@ use crate::json::Object;
 use crate::{go, log};
 
 /// How long to wait for a lock.
-pub(super) const TIMEOUT: Flag =
-    Flag::duration("timeout", "10s", "how long to wait for another process to let go of the files (0: for ever)");
+pub(super) const TIMEOUT: Flag = Flag::duration(
+    "timeout",
+    "10s",
+    "how long to wait for another process to release the file lock (0 waits indefinitely)",
+);
 
 /// The flags of every command of etcdutl.
 pub(super) const GLOBAL_FLAGS: &[Flag] =
     &[TIMEOUT, Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w')];
 
-const DATA_DIR: Flag = Flag::string("data-dir", "", "the data directory of a member that does not run");
+const DATA_DIR: Flag = Flag::string("data-dir", "", "data directory of a stopped member");
 
 pub(super) const DEFRAG_FLAGS: &[Flag] = &[DATA_DIR, TIMEOUT];
 /// For the programs that also do it through the members' endpoints. (etcdctl 3.5)
 pub(super) const DEFRAG_ANYWHERE_FLAGS: &[Flag] = &[CLUSTER, DATA_DIR, TIMEOUT];
 pub(super) const HASH_FLAGS: &[Flag] =
-    &[Flag::int("rev", "0", "hash the changes up to this revision (0: the newest)"), TIMEOUT];
+    &[Flag::int("rev", "0", "highest revision to hash (0 means the latest)"), TIMEOUT];
 pub(super) const MIGRATE_FLAGS: &[Flag] = &[
     DATA_DIR,
-    Flag::bool("force", "set the version even if this program does not know it"),
-    Flag::string("target-version", "", "the version of etcd that is to read the directory, such as 3.6"),
+    Flag::bool("force", "set the storage version even if the migration is not supported"),
+    Flag::string("target-version", "", "etcd version to migrate to, such as 3.6"),
     TIMEOUT,
 ];
 
@@ -57,14 +60,14 @@ pub(super) fn when_free<T, E: std::fmt::Display>(
 
 /// Opens a snapshot file or a data directory.
 pub(super) fn open(context: &Context, path: &str) -> Result<DiskFile> {
-    exists(Path::new(path)).map_err(Failure::error)?;
+    exists(Path::new(path))?;
     when_free(context, OfflineError::is_locked, || offline::open(path.as_ref()))
 }
 
-fn exists(path: &Path) -> std::result::Result<(), String> {
+fn exists(path: &Path) -> Result<()> {
     match path.metadata() {
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("stat {}: {}", path.display(), go::system_error(&error))),
+        Err(error) => Err(Failure::error(format!("stat {}: {}", path.display(), go::system_error(&error)))),
     }
 }
 
@@ -73,7 +76,6 @@ pub(super) fn defrag(context: &Context) -> Result<()> {
     context.require(&["data-dir"])?;
     let data_dir = context.args.string("data-dir");
     let done = has_data(data_dir.as_ref())
-        .map_err(Failure::error)
         .and_then(|()| when_free(context, OfflineError::is_locked, || offline::defragment(data_dir.as_ref())));
     done.map_err(|failure| {
         let why = failure.message.unwrap_or_default();
@@ -86,7 +88,7 @@ pub(super) fn defrag(context: &Context) -> Result<()> {
     Ok(())
 }
 
-fn has_data(data_dir: &Path) -> std::result::Result<(), String> {
+fn has_data(data_dir: &Path) -> Result<()> {
     if offline::is_quorate(data_dir) { Ok(()) } else { exists(&offline::etcd_database(data_dir)) }
 }
 
@@ -108,14 +110,14 @@ pub(super) fn migrate(context: &Context) -> Result<()> {
     let data_dir = Path::new(args.string("data-dir"));
     if offline::is_quorate(data_dir) {
         eprintln!(
-            "{} is a data directory of Quorate, which is the same for all versions of etcd: nothing to do. \
-             For a way back to etcd save a snapshot.",
+            "{} is a Quorate data directory. Its format does not depend on the etcd version, so there is nothing to do. \
+             To move back to etcd, save a snapshot.",
             data_dir.display()
         );
         return Ok(());
     }
     let path = offline::etcd_database(data_dir);
-    exists(&path).map_err(Failure::error)?;
+    exists(&path)?;
     let file = when_free(context, OfflineError::is_locked, || offline::open(&path))?;
     let current = EtcdFile::open(file).and_then(|file| file.storage_version()).map_err(|it| error(&it))?;
     if current == Some(target) {
@@ -123,7 +125,7 @@ pub(super) fn migrate(context: &Context) -> Result<()> {
     }
     let refusal = match current {
         None => {
-            Some("the storage version cannot be told: etcd 3.4 or older wrote it. Start etcd 3.5 on it once".into())
+            Some("cannot detect the storage version of data from etcd 3.4 or older: start etcd 3.5 on it first".into())
         }
         Some(current) if current.major != target.major => {
             Some("cannot create migration plan: changing major storage version is not supported".to_owned())

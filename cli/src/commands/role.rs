@@ -14,8 +14,8 @@ use crate::flags::{Flag, Word};
 use crate::print::{Changed, Role};
 
 pub(super) const RANGE_FLAGS: &[Flag] = &[
-    Flag::bool("prefix", "all keys that begin with the given one"),
-    Flag::bool("from-key", "all keys from the given one on"),
+    Flag::bool("prefix", "apply to all keys with the given prefix"),
+    Flag::bool("from-key", "apply to all keys greater than or equal to the given key"),
 ];
 
 /// `role add`.

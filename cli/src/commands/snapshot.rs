@@ -18,24 +18,33 @@ use crate::progress::Progress;
 use crate::signals::{Noted, end_by};
 
 pub(super) const RESTORE_FLAGS: &[Flag] = &[
-    Flag::uint("bump-revision", "0", "how much to increase the latest revision after restore"),
-    Flag::string("data-dir", "", "the data directory to make; <name>.etcd if none is given"),
+    Flag::uint("bump-revision", "0", "amount to add to the latest revision (requires --mark-compacted)"),
+    Flag::string("data-dir", "", "data directory to create (<name>.etcd if omitted)"),
     Flag::string("initial-advertise-peer-urls", "http://localhost:2380", "this member's peer URLs"),
-    Flag::string("initial-cluster", "default=http://localhost:2380", "all members of the restored cluster"),
-    Flag::string("initial-cluster-token", "etcd-cluster", "tells the restored cluster from others"),
-    Flag::uint("initial-memory-map-size", "10737418240", "has no effect here"),
-    Flag::bool("mark-compacted", "nothing before the restored state can be read or watched; goes with --bump-revision"),
+    Flag::string(
+        "initial-cluster",
+        "default=http://localhost:2380",
+        "names and peer URLs of all members of the restored cluster",
+    ),
+    Flag::string(
+        "initial-cluster-token",
+        "etcd-cluster",
+        "token that distinguishes the restored cluster from other clusters",
+    ),
+    Flag::uint("initial-memory-map-size", "10737418240", "ignored; accepted for compatibility with etcdutl"),
+    Flag::bool("mark-compacted", "mark all earlier revisions as compacted (requires --bump-revision)"),
     Flag::string("name", "default", "this member's name in the cluster"),
-    Flag::bool("skip-hash-check", "take a file without a checksum, as it is in etcd's data directory"),
+    Flag::bool("skip-hash-check", "skip the checksum check (needed for a db file copied from etcd's data directory)"),
     TIMEOUT,
-    Flag::string("wal-dir", "", "a folder to make for the write-ahead log, if it is not to be in the data directory"),
+    Flag::string("wal-dir", "", "directory to create for the write-ahead log (inside the data directory if omitted)"),
 ];
 
 pub(super) const STATUS_FLAGS: &[Flag] = &[TIMEOUT];
 
 /// etcd writes its database every 100 ms; what it has acknowledged since is in its log alone, which is not read here.
-const FOLDER_WARNING: &str = "Warning: of a data directory of etcd only the database is read, not the log. If its etcd was \
-killed or crashed, the last writes it acknowledged are missing: start it once more, and stop it or take a snapshot of it.";
+const FOLDER_WARNING: &str = "Warning: only the database in this etcd data directory is read, not the write-ahead log. \
+If etcd was killed or crashed, its last acknowledged writes are missing. To include them, start etcd again, then stop it \
+cleanly or take a snapshot.";
 
 /// `snapshot restore`. Says nothing if all is well, but that a data directory may lack something.
 pub(super) fn restore(context: &Context) -> Result<()> {
@@ -98,7 +107,7 @@ pub(super) fn restore(context: &Context) -> Result<()> {
         log::info("restored snapshot", &what);
     }
     if done.detached > 0 {
-        eprintln!("{} keys named a lease that does not exist; they are kept without one", done.detached);
+        eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);
     }
     Ok(())
 }

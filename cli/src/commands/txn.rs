@@ -14,7 +14,7 @@ use crate::print::write_stdout;
 use crate::script::{self, INPUT_MAX, Script};
 use crate::{go, terminal, words};
 
-pub(super) const FLAGS: &[Flag] = &[Flag::bool("interactive", "ask for the lines").or('i')];
+pub(super) const FLAGS: &[Flag] = &[Flag::bool("interactive", "prompt for each block of the transaction").or('i')];
 
 /// The largest number of comparisons or requests in a block. A server accepts 128 by default.
 const BLOCK_LINES_MAX: usize = 100_000;
@@ -158,7 +158,7 @@ fn quoted(text: &str) -> Option<Quoted<'_>> {
 /// Reads a `get`, `put` or `del` with its flags.
 fn operation(line: &[u8]) -> Result<RequestOp> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::shown(line)));
-    let mut words = words::try_split(line).map_err(Failure::invalid_input)?;
+    let mut words = words::try_split(line).map_err(|error| Failure::invalid_input(error.to_string()))?;
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {}", script::shown(line))));
     }

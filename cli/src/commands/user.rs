@@ -13,12 +13,12 @@ use crate::flags::Flag;
 use crate::print::{Changed, Role, User, write_stdout};
 use crate::prompt;
 
-const INTERACTIVE: Flag = Flag::on("interactive", "ask for the password; else it is a word on stdin");
+const INTERACTIVE: Flag = Flag::on("interactive", "prompt for the password (if false, read it from stdin)");
 
 pub(super) const ADD_FLAGS: &[Flag] = &[
     INTERACTIVE,
     Flag::string("new-user-password", "", "the new user's password"),
-    Flag::bool("no-password", "the user has no password: only a certificate can name it"),
+    Flag::bool("no-password", "create a user without a password, for client certificate authentication"),
 ];
 pub(super) const PASSWD_FLAGS: &[Flag] = &[INTERACTIVE];
 pub(super) const GET_FLAGS: &[Flag] = &[Flag::bool("detail", "show the permissions of the user's roles")];

@@ -21,11 +21,11 @@ use crate::watcher::Watcher;
 use crate::{go, words};
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::bool("interactive", "read watches from stdin").or('i'),
-    Flag::bool("prefix", "watch all keys that begin with the given one"),
-    Flag::bool("prev-kv", "show what the key held before"),
-    Flag::bool("progress-notify", "have the server report how far the watch has come"),
-    Flag::int("rev", "0", "revision to start at (0: now)"),
+    Flag::bool("interactive", "read watch commands from stdin").or('i'),
+    Flag::bool("prefix", "watch all keys with the given prefix"),
+    Flag::bool("prev-kv", "show the previous key-value pair with each event"),
+    Flag::bool("progress-notify", "request periodic progress notifications from the server"),
+    Flag::int("rev", "0", "revision to start at (0 watches only new changes)"),
 ];
 
 const PREFIX_WITH_END: &str = "`range_end` and `--prefix` are mutually exclusive";
@@ -99,7 +99,8 @@ async fn next_line(lines: &mut Option<mpsc::Receiver<Result<Vec<u8>>>>) -> Optio
 /// Carries out a line of `watch -i`. As in etcdctl, a syntax error ends the program, and other mistakes are reported.
 async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsString>>, bytes: &[u8]) -> Result<()> {
     let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    let (words, line) = (words::try_split(bytes).map_err(Failure::invalid_input)?, script::shown(bytes));
+    let words = words::try_split(bytes).map_err(|error| Failure::invalid_input(error.to_string()))?;
+    let line = script::shown(bytes);
     let has_key_variable = context.vars.get("ETCDCTL_WATCH_KEY").is_some_and(|key| !key.is_empty());
     match words.first().map(Vec::as_slice) {
         None => report!("Invalid command: {line} (watch and progress supported)"),

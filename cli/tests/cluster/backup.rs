@@ -160,5 +160,5 @@ async fn a_backup_that_waits_says_what_for() {
 fn keeping_backups_needs_an_interval() {
     let folder = tempfile::tempdir().unwrap();
     let (code, _, error) = run("unix://nobody", &["snapshot", "save", folder.path().to_str().unwrap(), "--keep", "2"]);
-    assert_eq!((code, error.contains("--keep goes with --every")), (Some(128), true), "{error}");
+    assert_eq!((code, error.contains("--keep requires --every")), (Some(128), true), "{error}");
 }

@@ -25,7 +25,7 @@ async fn a_missing_backup_is_named_and_a_good_one_is_not() {
     let mut bytes = std::fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&file, bytes).unwrap();
-    assert!(doctor().1.contains("the latest one, x.db, is no good: its checksum is wrong"));
+    assert!(doctor().1.contains("the latest backup, x.db, is invalid: the checksum does not match"));
     let table = run(&server.endpoint, &["doctor", "--backups", path]).1;
     assert!(table.lines().all(|line| line.chars().count() < 160), "{table}");
     let (code, _, error) = run(&server.endpoint, &["doctor", "--max-backup-age", "soon"]);
@@ -78,12 +78,12 @@ async fn each_reason_why_an_endpoint_cannot_be_used_is_told_apart() {
     for (endpoint, flag, kind, text) in [
         (&servers[0].endpoint, ca.as_str(), "access", "--cert"),
         (&servers[1].endpoint, &ca, "certificate", "for elsewhere.example, not localhost"),
-        (&servers[2].endpoint, &ca, "certificate", "valid only from 2200-01-01"),
+        (&servers[2].endpoint, &ca, "certificate", "not valid before 2200-01-01"),
         (&servers[0].endpoint, "--hex", "certificate", "--cacert"),
-        (&without_tls, "--hex", "tls", "demands TLS"),
-        (&with_tls, &ca, "tls", "serves without TLS"),
+        (&without_tls, "--hex", "tls", "requires TLS"),
+        (&with_tls, &ca, "tls", "does not use TLS"),
         (&plain.endpoint, "--hex", "access", "--user NAME"),
-        (&plain.endpoint, "--user=root:wrong", "access", "refuses the user or the password"),
+        (&plain.endpoint, "--user=root:wrong", "access", "rejects the user name or password"),
         // It would take as long as it may if that were not known at once.
         (&dead, "--command-timeout=100h", "unreachable", "refuses connections"),
     ] {

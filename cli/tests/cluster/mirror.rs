@@ -57,7 +57,7 @@ async fn a_cluster_is_not_copied_onto_itself() {
     for flags in [&[][..], &["--prefix", "a/"], &["--prefix", "a/", "--dest-prefix", "a/b/"]] {
         let words = [&["make-mirror", &server.endpoint], flags].concat();
         let (code, _, error) = run(&server.endpoint, &words);
-        assert_eq!((code, error.contains("the destination is the source itself")), (Some(128), true), "{error}");
+        assert_eq!((code, error.contains("are the same cluster")), (Some(128), true), "{error}");
     }
     assert_eq!(run(&server.endpoint, &["get", "", "--prefix"]).1, "a/1\none\n");
     assert_eq!(run(&server.endpoint, &["lease", "list"]).1, "found 0 leases\n");

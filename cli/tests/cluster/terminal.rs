@@ -70,13 +70,13 @@ async fn people_are_told_how_to_get_on() {
     let put = ["put", "a", "1"];
     let cases: [(&str, &[&str], &str); 11] = [
         (&dead, &["get", "a", "--command-timeout=200ms"], "dead.sock refuses connections: start the server"),
-        (&server.endpoint, &put, "in this order: del keys that nobody needs, compaction "),
-        (&server.endpoint, &["compaction", "1"], "There is nothing left to do"),
-        (&server.endpoint, &["get", "a", "--rev=1"], "Without --rev you get"),
+        (&server.endpoint, &put, "in order: del unneeded keys, compaction "),
+        (&server.endpoint, &["compaction", "1"], "No action is needed"),
+        (&server.endpoint, &["get", "a", "--rev=1"], "Omit --rev to read"),
         (&server.endpoint, &["lease", "grant", "60s"], "a number of seconds: 60."),
         (&server.endpoint, &["get", "--prefx", "a"], "Did you mean --prefix?"),
-        (&server.endpoint, &["ls"], "There is: get --prefix"),
-        (&server.endpoint, &["delete", "a"], "There is: del"),
+        (&server.endpoint, &["ls"], "Did you mean: get --prefix"),
+        (&server.endpoint, &["delete", "a"], "Did you mean: del"),
         (&server.endpoint, &["status"], "endpoint status"),
         (&server.endpoint, &["health"], "endpoint health"),
         (&server.endpoint, &["list"], "member list"),

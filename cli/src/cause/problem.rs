@@ -1,0 +1,219 @@
+//! The known reasons why an endpoint cannot be used, how errors map to them, and the advice for each.
+
+use std::error::Error;
+use std::io;
+
+use quorate_tls::{Alert, HandshakeError, Refusal, UnresolvedHost};
+use tonic::{Code, Status};
+
+use super::Cause;
+use crate::connection::{AddressError, ConnectError};
+
+/// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Problem {
+    ConnectionRefused,
+    UnresolvedHost,
+    MissingPort,
+    NotClientPort,
+    TimedOut,
+    Starting,
+    NoTls,
+    TlsRequired,
+    UntrustedCa,
+    CertificateExpired(String),
+    CertificateNotYetValid(String),
+    CertificateForOtherHost(String),
+    CertificateInvalid(String),
+    ClientCertificateRequired,
+    ClientCertificateExpired,
+    ClientCertificateRejected,
+    DroppedAfterHandshake,
+    LoginRequired,
+    WrongPassword,
+    PermissionDenied,
+    InvalidToken,
+}
+
+/// Fragments of gRPC status messages. etcd's protocol distinguishes these errors only by their text, and tonic reports
+/// an HTTP status only as text.
+const REPLIES: &[(&[&str], Problem)] = &[
+    (&["user name is empty"], Problem::LoginRequired),
+    (&["invalid user ID or password"], Problem::WrongPassword),
+    (&["etcdserver: permission denied"], Problem::PermissionDenied),
+    (&["invalid auth token"], Problem::InvalidToken),
+    (&["404 Not Found"], Problem::NotClientPort),
+    (&["timed out", "deadline", "Timeout expired"], Problem::TimedOut),
+];
+
+impl Problem {
+    /// Classifies a failed connection.
+    pub(super) fn of_connection(error: &ConnectError) -> Option<Self> {
+        match error {
+            ConnectError::Address(AddressError::MissingPort(_)) => Some(Self::MissingPort),
+            ConnectError::Address(_) => None,
+            ConnectError::TimedOut => Some(Self::TimedOut),
+            ConnectError::Dial { error, .. } => Self::of_io(error),
+            ConnectError::Preface { .. } => Self::of_alert(error.alert()?),
+        }
+    }
+
+    /// Classifies a failed call. For a call that timed out, the error of its latest attempt takes precedence.
+    pub(super) fn of_status(status: &Status) -> Option<Self> {
+        let of_source = status.source().and_then(|source| match source.downcast_ref::<ConnectError>() {
+            Some(error) => Self::of_connection(error),
+            None => Self::of_status(source.downcast_ref()?),
+        });
+        of_source
+            .or_else(|| Self::of_reply(status.message()))
+            .or_else(|| (status.code() == Code::DeadlineExceeded).then_some(Self::TimedOut))
+    }
+
+    /// Classifies the message of a gRPC status.
+    pub(super) fn of_reply(message: &str) -> Option<Self> {
+        Self::find(REPLIES, message)
+    }
+
+    /// The first problem in `table` that has a fragment in `message`.
+    pub(super) fn find(table: &[(&[&str], Self)], message: &str) -> Option<Self> {
+        let row = table.iter().find(|(fragments, _)| fragments.iter().any(|fragment| message.contains(fragment)));
+        row.map(|(_, problem)| problem.clone())
+    }
+
+    fn of_io(error: &io::Error) -> Option<Self> {
+        match (HandshakeError::of(error), error.kind()) {
+            (Some(HandshakeError::Refused(refusal)), _) => Some(Self::of_refusal(&refusal)),
+            (Some(HandshakeError::Alert(alert)), _) => Self::of_alert(alert),
+            (Some(HandshakeError::NotTls(_)), _) => Some(Self::NoTls),
+            (_, io::ErrorKind::ConnectionRefused) => Some(Self::ConnectionRefused),
+            (_, io::ErrorKind::TimedOut) => Some(Self::TimedOut),
+            _ => error.get_ref()?.is::<UnresolvedHost>().then_some(Self::UnresolvedHost),
+        }
+    }
+
+    /// Classifies this client's rejection of the server's certificate.
+    fn of_refusal(refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::Expired(time) => Self::CertificateExpired(time.to_string()),
+            Refusal::NotYetValid(time) => Self::CertificateNotYetValid(time.to_string()),
+            Refusal::OtherName { names, host } => Self::CertificateForOtherHost(format!("{names}, not {host}")),
+            Refusal::UnknownAuthority { .. } => Self::UntrustedCa,
+            other => Self::CertificateInvalid(other.to_string()),
+        }
+    }
+
+    /// Classifies the server's rejection of this client's certificate.
+    fn of_alert(alert: Alert) -> Option<Self> {
+        match alert {
+            Alert::CertificateRequired => Some(Self::ClientCertificateRequired),
+            Alert::CertificateExpired => Some(Self::ClientCertificateExpired),
+            Alert::BadCertificate | Alert::UnknownCA => Some(Self::ClientCertificateRejected),
+            _ => None,
+        }
+    }
+}
+
+impl From<Problem> for Cause {
+    fn from(problem: Problem) -> Self {
+        let unreachable = |problem: &str, advice| Self::new("unreachable", problem, advice);
+        let tls = |problem: &str, advice| Self::new("tls", problem, advice);
+        let certificate = |problem: &str, advice| Self::new("certificate", problem, advice);
+        let access = |problem: &str, advice| Self::new("access", problem, advice);
+        match problem {
+            Problem::ConnectionRefused => {
+                unreachable("refuses connections", "start the server, or correct the address")
+            }
+            Problem::UnresolvedHost => {
+                unreachable("has a host name that does not resolve", "check the spelling and your DNS records")
+            }
+            Problem::MissingPort => unreachable("has no port number", "add the client port, which is usually 2379"),
+            Problem::NotClientPort => unreachable(
+                "is not an etcd client port",
+                "use the port from --listen-client-urls, which is usually 2379",
+            ),
+            Problem::TimedOut => unreachable("does not respond", "check the address and the network connection"),
+            Problem::Starting => unreachable(
+                "is starting and has not caught up with a leader yet",
+                "start a majority of the members; the member's log and /health show what it is waiting for",
+            ),
+            Problem::NoTls => tls("does not use TLS", "use http:// and remove the certificate flags"),
+            Problem::TlsRequired => tls("requires TLS", "use https:// and pass the CA certificate with --cacert"),
+            Problem::UntrustedCa => certificate(
+                "has a certificate from an untrusted certificate authority (CA)",
+                "pass the CA certificate with --cacert",
+            ),
+            Problem::CertificateExpired(time) => {
+                certificate(&format!("has a certificate that expired at {time}"), "renew the certificate")
+            }
+            Problem::CertificateNotYetValid(time) => certificate(
+                &format!("has a certificate that is not valid before {time}"),
+                "check the clocks on this machine and on the machine that issued the certificate",
+            ),
+            Problem::CertificateForOtherHost(names) => certificate(
+                &format!("has a certificate for {names}"),
+                "use an address that the certificate covers, or issue a certificate for this address",
+            ),
+            Problem::CertificateInvalid(why) => {
+                certificate(&format!("has an invalid certificate: {why}"), "replace the certificate")
+            }
+            Problem::ClientCertificateRequired => {
+                access("requires a client certificate", "pass one with --cert and --key")
+            }
+            Problem::ClientCertificateExpired => {
+                access("rejects the client certificate because it has expired", "renew the certificate in --cert")
+            }
+            Problem::ClientCertificateRejected => access(
+                "rejects the client certificate, or requires one",
+                "use --cert and --key to pass a certificate from a CA that the server trusts",
+            ),
+            Problem::DroppedAfterHandshake => access(
+                "closes connections immediately, possibly because it rejects the client certificate",
+                "check --cert and --key, and look for the reason in the server's log",
+            ),
+            Problem::LoginRequired => access("has authentication enabled", "log in with --user NAME"),
+            Problem::WrongPassword => access("rejects the user name or password", "check --user and --password"),
+            Problem::PermissionDenied => access("denies permission to this user", "retry with --user root"),
+            Problem::InvalidToken => access("rejects the auth token", "pass a new token with --auth-jwt-token"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_tls::Timestamp;
+
+    use super::*;
+
+    fn dial(error: impl Into<io::Error>) -> ConnectError {
+        ConnectError::Dial { address: "a:1".to_owned(), error: error.into() }
+    }
+
+    #[test]
+    fn connection_errors_are_classified_by_type() {
+        let tls = |error| dial(io::Error::other(error));
+        let tls_error = Some(HandshakeError::Alert(Alert::CertificateRequired));
+        for (error, expected) in [
+            (dial(io::ErrorKind::ConnectionRefused), Some(Problem::ConnectionRefused)),
+            (dial(io::Error::other("connection refused")), None),
+            (AddressError::MissingPort("a".to_owned()).into(), Some(Problem::MissingPort)),
+            (tls(HandshakeError::NotTls(String::new())), Some(Problem::NoTls)),
+            (
+                tls(HandshakeError::Refused(Refusal::Expired(Timestamp(0)))),
+                Some(Problem::CertificateExpired("1970-01-01T00:00:00Z".to_owned())),
+            ),
+            (ConnectError::Preface { reason: String::new(), tls_error }, Some(Problem::ClientCertificateRequired)),
+        ] {
+            assert_eq!(Problem::of_connection(&error), expected, "{error}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_is_explained_by_the_latest_attempt() {
+        let mut status = Status::deadline_exceeded("");
+        assert_eq!(Problem::of_status(&status), Some(Problem::TimedOut));
+        status.set_source(Arc::new(dial(io::ErrorKind::ConnectionRefused)));
+        assert_eq!(Problem::of_status(&status), Some(Problem::ConnectionRefused));
+    }
+}

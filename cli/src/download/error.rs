@@ -1,0 +1,63 @@
+//! Why a snapshot could not be saved or verified. The messages are etcdctl's where etcdctl has one.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tonic::Status;
+
+use crate::failure::{rpc_error, status_text};
+use crate::go::system_error;
+
+/// Why a snapshot could not be saved.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DownloadError {
+    #[error("{0} is a directory")]
+    IsDirectory(PathBuf),
+    #[error("could not open {path} (open {path}: {why})", path = .0.display(), why = system_error(.1))]
+    Open(PathBuf, io::Error),
+    #[error("could not open {0} (open {0}: another process is saving a snapshot there)")]
+    Locked(PathBuf),
+    #[error("could not open {0} (open {0}: another process has just saved a snapshot there)")]
+    JustSaved(PathBuf),
+    #[error("{}", call_text(.0))]
+    Call(#[from] Status),
+    #[error("no data received for {} s", .0.as_secs())]
+    Stalled(Duration),
+    #[error("the snapshot ended {0} bytes too early")]
+    Truncated(u64),
+    #[error("sha256 checksum not found [bytes: {0}]")]
+    NoChecksum(u64),
+    #[error("could not write snapshot: {}", system_error(.0))]
+    Write(io::Error),
+    #[error("could not fsync snapshot: {}", system_error(.0))]
+    Sync(io::Error),
+    #[error("{}", system_error(.0))]
+    Relock(io::Error),
+    #[error(transparent)]
+    VerifierPanicked(#[from] tokio::task::JoinError),
+    #[error("the downloaded snapshot is invalid: {0}")]
+    Invalid(#[from] VerifyError),
+    #[error("could not rename {from} to {to} ({})", system_error(.error))]
+    Rename { from: PathBuf, to: PathBuf, error: io::Error },
+    #[error("could not fsync {}: {}", .0.display(), system_error(.1))]
+    SyncDirectory(PathBuf, io::Error),
+}
+
+/// etcdctl's message for a failed snapshot call. Unlike other commands, it includes the gRPC code with etcd's errors.
+fn call_text(status: &Status) -> String {
+    if status.message().starts_with("etcdserver: ") { rpc_error(status) } else { status_text(status) }
+}
+
+/// Why a snapshot file cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VerifyError {
+    #[error("the checksum does not match")]
+    WrongChecksum,
+    #[error("the checksum is missing")]
+    NoChecksum,
+    #[error(transparent)]
+    Open(Box<dyn std::error::Error + Send + Sync>),
+    #[error("the file is corrupt: {0}")]
+    Corrupt(Box<dyn std::error::Error + Send + Sync>),
+}
