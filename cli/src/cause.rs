@@ -1,4 +1,4 @@
-//! Why an endpoint cannot be used, in words for people.
+//! Diagnoses why an endpoint cannot be used, and suggests a fix.
 
 mod problem;
 mod text;
@@ -17,14 +17,14 @@ use crate::client::Config;
 use crate::connection::{Channel, ConnectError, Pings};
 use crate::{terminal, web};
 
-/// Why an endpoint cannot be used.
+/// The diagnosis of an endpoint that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// In a word for programs: `unreachable`, `certificate`, `tls` or `access`.
+    /// The machine-readable category: `unreachable`, `certificate`, `tls` or `access`.
     pub kind: &'static str,
-    /// What follows the endpoint in a sentence.
+    /// The problem, phrased to follow the endpoint's name, such as "refuses connections".
     pub problem: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub advice: String,
 }
 
@@ -92,13 +92,14 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), ConnectError> {
     opened.map_err(|_| ConnectError::TimedOut)?.map(drop)
 }
 
-/// Whether the server at `endpoint` answers `/livez`. A starting member does, although it withholds the handshake of gRPC.
+/// Whether the server at `endpoint` responds to `/livez`. A member that is still starting does, although it holds back
+/// the gRPC handshake.
 async fn is_alive(config: &Config, endpoint: &str) -> bool {
     let limit = config.dial_timeout.min(Duration::from_millis(500));
     timeout(limit, web::fetch(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
 }
 
-/// Whether the server at `endpoint`, which is one without TLS, answers as one with TLS does.
+/// Whether the server at the plain-text `endpoint` responds to a TLS handshake.
 async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
     let Ok(connector) = Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13) else {
         return false;
@@ -110,12 +111,12 @@ async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
     let secure = Config { connector, is_secure: true, ..config.clone() };
     match connect(&secure, &endpoint).await {
         Ok(()) => true,
-        // It may want a certificate.
+        // The server may require a client certificate.
         Err(error) => error.alert().is_some(),
     }
 }
 
-/// The endpoints of `config` that cannot be used, and why.
+/// Probes all endpoints concurrently. Returns the unusable endpoints in sorted order, each with its diagnosis.
 pub async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
     let mut probes = JoinSet::new();
     for endpoint in config.endpoints.clone() {
@@ -127,7 +128,7 @@ pub async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
     found
 }
 
-/// Why none of the endpoints of `config` can be used; `None` if one can.
+/// Returns the diagnoses of all endpoints as one line, or `None` if at least one endpoint is usable.
 pub async fn why_none(config: &Config) -> Option<String> {
     let causes = probe_all(config).await;
     let causes = Some(causes).filter(|causes| causes.len() == config.endpoints.len())?;
@@ -135,8 +136,8 @@ pub async fn why_none(config: &Config) -> Option<String> {
     Some(texts.join("; "))
 }
 
-/// For a command that waits for its endpoints as long as it takes: tells why none can be used, if that is so after a moment.
-/// Never ends.
+/// Calls `tell` once with a diagnosis if no endpoint is usable after one second. The future never completes, so run it
+/// in a `select!` next to a call that has no timeout.
 pub async fn tell_why_waiting(config: &Config, tell: impl Fn(&str)) -> Infallible {
     const MOMENT: Duration = Duration::from_secs(1);
     if terminal::is_enabled() {

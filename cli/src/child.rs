@@ -1,4 +1,4 @@
-//! Programs that commands run, and what Go says of them.
+//! Formats the exit status and start errors of child processes as Go does.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use crate::go;
 
-/// Signals by their numbers. (Go: syscall)
+/// Go's names for signals 1 to 15. (Go: syscall)
 const SIGNALS: [&str; 15] = [
     "hangup",
     "interrupt",
@@ -25,7 +25,7 @@ const SIGNALS: [&str; 15] = [
     "terminated",
 ];
 
-/// How a program ended.
+/// Go's description of an exit status.
 pub(crate) fn exit_text(status: ExitStatus) -> String {
     let Some(number) = status.signal() else { return format!("exit status {}", status.code().unwrap_or(-1)) };
     let name = usize::try_from(number - 1).ok().and_then(|at| SIGNALS.get(at));
@@ -33,12 +33,12 @@ pub(crate) fn exit_text(status: ExitStatus) -> String {
     format!("signal: {name}{}", if status.core_dumped() { " (core dumped)" } else { "" })
 }
 
-/// The exit code that stands for it: 255 if a signal ended it.
+/// The child's exit code, or 255 if a signal killed it.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
-/// Why `program` was not started.
+/// Go's message for a failure to start `program`.
 pub(crate) fn start_text(program: &str, error: &io::Error) -> String {
     let why = go::system_error(error);
     match error.kind() {

@@ -1,4 +1,4 @@
-//! A client of several endpoints: uses one that answers, and moves on to another where that is safe.
+//! A gRPC client for several endpoints. It uses one endpoint at a time, and fails over to another when a retry is safe.
 
 mod calls;
 
@@ -24,50 +24,51 @@ use crate::json::Object;
 /// The pause between two rounds over all endpoints.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long an endpoint may take to answer before the next one is dialled as well.
+/// How long a connection attempt runs before the next endpoint is dialled in parallel.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// How long a call waits for its answer before it is checked whether its endpoint still takes connections.
+/// How long a call waits for its response before the client checks whether the endpoint still accepts connections.
 const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// How often a call is sent again because the server did not know the caller any more.
+/// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
 
-/// etcd closes a connection that pings more often than every five seconds; grpc-go never pings below ten.
+/// The shortest ping interval, as in grpc-go. etcd closes a connection that pings more often than every five seconds.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// How to reach the cluster.
+/// The connection settings of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// `host:port`, with or without `http://` or `https://`, or `unix:` or `unixs:` and a path; at least one.
+    /// At least one endpoint. Each is `host:port` with an optional `http://` or `https://`, or a socket path after
+    /// `unix:` or `unixs:`.
     pub endpoints: Vec<String>,
-    /// Bounds one attempt to connect.
+    /// The timeout for one connection attempt.
     pub dial_timeout: Duration,
-    /// Bounds one call, attempts to connect included. `None`: as long as it takes.
+    /// The timeout for one call, including connection attempts and retries. `None` means no timeout.
     pub command_timeout: Option<Duration>,
-    /// How often to ping a connection on which calls wait.
+    /// The interval between pings while calls are in flight.
     pub keepalive_time: Duration,
-    /// When to give up on a ping.
+    /// The timeout for the response to a ping.
     pub keepalive_timeout: Duration,
-    /// The largest request sent.
+    /// The maximum size of a request, in bytes.
     pub max_request_bytes: usize,
-    /// The largest response accepted.
+    /// The maximum size of a response, in bytes.
     pub max_recv_bytes: usize,
-    /// Name and password.
+    /// The user name and password to log in with.
     pub user: Option<(String, String)>,
-    /// A token to send instead of asking for one.
+    /// An auth token to use instead of logging in.
     pub token: Option<String>,
-    /// Opens connections.
+    /// Opens the TCP, Unix socket and TLS connections.
     pub connector: Connector,
     /// Whether endpoints without a scheme are reached with TLS.
     pub is_secure: bool,
 }
 
 impl Config {
-    /// The URL of `endpoint`, and what opens connections to it.
+    /// Returns the URL of `endpoint` and the connector for it.
     ///
     /// # Errors
-    /// It cannot be used.
+    /// The endpoint is not a valid address.
     pub(crate) fn target(&self, endpoint: &str) -> Result<(Uri, Connector), AddressError> {
         let (url, socket) = address(endpoint, self.is_secure)?;
         let connector = self.connector.clone();
@@ -78,9 +79,9 @@ impl Config {
 /// Whether a call may be repeated when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Retry {
-    /// Repeating changes nothing.
+    /// The call is idempotent.
     Always,
-    /// Only if the request surely never left.
+    /// The call is retried only if the server certainly did not receive it.
     Unsent,
 }
 
@@ -90,7 +91,7 @@ struct Connection {
     channel: Channel,
     endpoint: usize,
     token: Option<String>,
-    /// Tells it from later ones.
+    /// A sequence number that distinguishes this connection from later ones.
     number: u64,
 }
 
@@ -117,17 +118,17 @@ impl From<ConnectError> for LastError {
 #[derive(Default)]
 struct State {
     connection: Option<Connection>,
-    /// How many there have been.
+    /// The number of connections opened so far.
     connections: u64,
-    /// The endpoint to dial first: not the one that has just failed.
+    /// The index of the endpoint to dial first. It follows the endpoint that failed last.
     first: usize,
 }
 
-/// Calls the cluster. Every call goes to the same endpoint until that one fails.
+/// A client for etcd's API. All calls go to the same endpoint until that endpoint fails.
 pub struct Client {
     config: Config,
     state: Mutex<State>,
-    /// Held by the call that connects for all.
+    /// Held while connecting, so that concurrent calls share one new connection.
     connecting: tokio::sync::Mutex<()>,
     /// Whether failed calls are logged on stderr.
     warns: bool,
@@ -140,10 +141,10 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client that connects with its first call.
+    /// Creates a client, which connects on its first call.
     ///
     /// # Errors
-    /// There is no endpoint. One that cannot be used counts as one that does not answer.
+    /// The list of endpoints is empty. An invalid endpoint is not an error here; it is treated as unreachable.
     pub fn new(config: Config) -> Result<Client, String> {
         if config.endpoints.is_empty() {
             return Err("etcdclient: no available endpoints".to_owned());
@@ -151,21 +152,21 @@ impl Client {
         Ok(Client { config, state: Mutex::default(), connecting: tokio::sync::Mutex::default(), warns: true })
     }
 
-    /// A client of `endpoint` alone, otherwise like this one.
+    /// Creates a client with the same settings that uses only `endpoint`.
     ///
     /// # Errors
-    /// None: see [`new`](Self::new).
+    /// Never fails, because the new client has an endpoint.
     pub fn only(&self, endpoint: &str) -> Result<Client, String> {
         let client = Client::new(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() })?;
         Ok(Client { warns: self.warns, ..client })
     }
 
-    /// The same client, which does not log failed calls.
+    /// Turns off the logging of failed calls.
     pub fn silent(self) -> Client {
         Client { warns: false, ..self }
     }
 
-    /// How it was configured.
+    /// The client's settings.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -174,7 +175,7 @@ impl Client {
         self.state.lock().expect("nothing panics while it is locked")
     }
 
-    /// The connection in use, or a new one to an endpoint that answers. Waits until there is one.
+    /// Returns the current connection. If there is none, dials the endpoints until one responds.
     async fn connection(&self, last_error: &mut LastError) -> Result<Connection, Status> {
         let _connecting = self.connecting.lock().await;
         if let Some(connection) = &self.state().connection {
@@ -207,8 +208,9 @@ impl Client {
         }
     }
 
-    /// Dials all endpoints, `first` first, each as soon as the one before has failed or had its head start. Returns the
-    /// one that answers first; none if all have failed.
+    /// Dials the endpoints in order, starting at index `first`. Each attempt starts when the previous attempt has
+    /// failed or has run for [`HEAD_START`]. Returns the first connection that succeeds, or `None` if all attempts
+    /// fail.
     async fn dial_any(&self, first: usize, last_error: &mut LastError) -> Option<(usize, Channel)> {
         let count = self.config.endpoints.len();
         let mut waiting = (0..count).map(|n| (first + n) % count);
@@ -230,7 +232,7 @@ impl Client {
         }
     }
 
-    /// Opens a connection to the endpoint with this number.
+    /// Opens a connection to the endpoint with this index.
     fn dial(&self, endpoint: usize) -> impl Future<Output = Result<Channel, ConnectError>> + Send + use<> {
         let limit = self.config.dial_timeout;
         let pings =
@@ -242,8 +244,8 @@ impl Client {
         }
     }
 
-    /// The answer to `call`, unless the endpoint that it went to takes no connections any more either: then its process is
-    /// stopped or cut off, and there is no use in waiting. Only asked where there are others.
+    /// Waits for the response to `call`. If there are other endpoints, fails early when this endpoint stops accepting
+    /// connections, because its process is then stopped or partitioned.
     async fn answer<T>(&self, endpoint: usize, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let silence = async {
             let mut interval = LIVENESS_CHECK_AFTER;
@@ -276,7 +278,7 @@ impl Client {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
                 match AuthClient::new(channel).authenticate(request).await {
                     Ok(response) => Ok(Some(response.into_inner().token)),
-                    // Then no call needs a token.
+                    // Without authentication, calls need no token.
                     Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
                     Err(status) => Err(status),
                 }
@@ -285,7 +287,7 @@ impl Client {
         }
     }
 
-    /// Drops the connection that `failed`, unless another one has replaced it: the next call goes to the next endpoint.
+    /// Drops the `failed` connection unless it has already been replaced. The next call uses the next endpoint.
     fn drop_connection(&self, failed: &Connection) {
         let mut state = self.state();
         if state.connection.as_ref().is_some_and(|current| current.number == failed.number) {
@@ -294,7 +296,7 @@ impl Client {
         }
     }
 
-    /// Drops the connection, after a stream on it broke: the next one goes to the next endpoint.
+    /// Drops the current connection, so that the next call uses the next endpoint. Call this after a stream has failed.
     pub fn disconnect(&self) {
         let current = self.state().connection.clone();
         if let Some(connection) = current {
@@ -312,10 +314,10 @@ impl Client {
         request
     }
 
-    /// Connects and, if there is a user, authenticates it.
+    /// Connects, and logs in if a user is configured.
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects the login, or no endpoint responds before the timeout.
     pub async fn connect(&self) -> Result<(), Status> {
         self.call(Retry::Always, (), |_, _| async { Ok(Response::new(())) }).await
     }
@@ -333,7 +335,7 @@ impl Client {
         result.inspect_err(|status| self.warn(attempts, status))
     }
 
-    /// The same without a word on stderr. Also returns how many attempts have failed.
+    /// Makes a call with retries, without logging a failure. Also returns the number of failed attempts.
     async fn try_call<Q: Clone, R, F>(
         &self,
         retry: Retry,
@@ -401,7 +403,7 @@ impl Client {
         }
     }
 
-    /// The error of a call whose time is over; `unanswered` is the connection on which it waits.
+    /// The error for a call that timed out. `unanswered` is the connection that the call was waiting on, if any.
     fn timed_out(&self, unanswered: Option<&Connection>, last_error: &LastError) -> Status {
         let mut status = Status::deadline_exceeded(match last_error.text.as_str() {
             "" => "context deadline exceeded".to_owned(),
@@ -443,7 +445,7 @@ impl Client {
     }
 }
 
-/// Marks the `status` of a user who has got no token.
+/// Marks `status` as a failure to log in.
 fn not_authenticated(mut status: Status) -> Status {
     status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));
     status
@@ -454,10 +456,10 @@ fn may_retry(status: &Status, retry: Retry) -> bool {
     status.code() == Code::Unavailable && (retry == Retry::Always || status.metadata().contains_key(NOT_SENT))
 }
 
-/// The URL of `endpoint`, and the path of the unix socket that it names, if it does.
+/// Parses `endpoint` into a URL and, for a Unix socket, its path.
 fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), AddressError> {
     let endpoint = endpoint.trim();
-    // Schemes have no case.
+    // Schemes are case-insensitive.
     let lower = endpoint.split_once(':').map(|(scheme, rest)| format!("{}:{rest}", scheme.to_lowercase()));
     let endpoint = lower.as_deref().filter(|_| endpoint.contains("://")).unwrap_or(endpoint);
     for (scheme, url) in [("unix:", "http://localhost"), ("unixs:", "https://localhost")] {

@@ -1,4 +1,7 @@
-//! The commands: their list, how one is found and run, and how its failure becomes an exit code.
+//! The command table, and the code that parses a command line, runs its command and reports a failure.
+//!
+//! [`COMMANDS`] and the flag tables that it refers to define the parsing, `--help`, shell completion and
+//! `docs/reference/quoratectl-commands.md`.
 
 mod advice;
 mod auth;
@@ -40,20 +43,20 @@ use crate::print::{Format, Printer, Style, write_stdout};
 use crate::terminal::{self, Colour};
 use find::{Found, find};
 
-/// One command.
+/// The definition of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// One or two words.
+    /// The name, such as `get` or `lease grant`.
     pub name: &'static str,
-    /// What follows the name in the usage line.
+    /// The arguments, as the usage line shows them.
     pub usage: &'static str,
-    /// One line for the list of commands.
+    /// A one-line description.
     pub about: &'static str,
-    /// Its own flags.
+    /// The command's flags, not including the global flags.
     pub flags: &'static [Flag],
-    /// What follows the program's name in an example.
+    /// An example command line, without the program's name.
     pub example: &'static str,
-    /// Which programs have it.
+    /// The programs that offer this command.
     tools: &'static [Tool],
 }
 
@@ -76,7 +79,7 @@ impl Command {
 const ALL: &[Tool] = &[Tool::Etcdctl, Tool::Etcdutl, Tool::Quoratectl];
 const OFFLINE: &[Tool] = &[Tool::Etcdutl, Tool::Quoratectl];
 
-/// Every command.
+/// The commands of all three programs, sorted by name.
 pub const COMMANDS: &[Command] = &[
     command("alarm disarm", "", "Clears all alarms", &[], "alarm disarm"),
     command("alarm list", "", "Lists active alarms", &[], "alarm list"),
@@ -332,45 +335,45 @@ pub const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// What a command runs with.
+/// The inputs of a running command.
 #[derive(Debug)]
 pub struct Context {
-    /// What the program was started as.
+    /// The program that the binary is acting as.
     pub program: Program,
-    /// Its flags and arguments.
+    /// The command's flags and arguments.
     pub args: Args,
     /// The process's environment.
     pub vars: BTreeMap<String, String>,
-    /// `--write-out` and what goes with it.
+    /// Prints responses in the format that `--write-out` selects.
     pub printer: Printer,
     command: &'static Command,
 }
 
 impl Context {
-    /// A client of the endpoints that the flags name. A user is authenticated before anything else happens. (etcdctl)
+    /// Creates a client from the global flags. As in etcdctl, it logs in immediately if a user is given.
     ///
     /// # Errors
-    /// The flags cannot be satisfied, or the user is refused.
+    /// The flags are invalid, or the login fails.
     pub fn client(&self) -> Result<Client> {
         authenticated(self.config()?)
     }
 
-    /// How the flags say to reach the cluster.
+    /// The connection settings from the global flags.
     fn config(&self) -> Result<Config> {
         global::config(self.program.tool, &self.args)
     }
 
-    /// A client whose calls have no timeout, unless the user sets one.
+    /// Creates a client whose calls have no timeout unless `--command-timeout` is given.
     ///
     /// # Errors
-    /// The flags cannot be satisfied.
+    /// The flags are invalid, or the login fails.
     pub fn client_without_timeout(&self) -> Result<Client> {
         let mut config = self.config()?;
         config.command_timeout = config.command_timeout.filter(|_| self.args.is_given("command-timeout"));
         authenticated(config)
     }
 
-    /// Says that the command line is not accepted, and the command's usage.
+    /// Prints `error` and the command's usage, and returns the failure to exit with.
     fn misuse(&self, error: &str) -> Failure {
         self.program.misuse(error, &Found::Command(self.command))
     }
@@ -387,15 +390,15 @@ impl Context {
     /// Checks that there are no arguments.
     ///
     /// # Errors
-    /// `message`, if there are any.
+    /// A usage error with `message` if there are arguments.
     pub fn no_arguments(&self, message: &str) -> Result<()> {
         if self.args.positional().is_empty() { Ok(()) } else { Err(Failure::bad_args(message)) }
     }
 
-    /// The only argument.
+    /// Returns the command's only argument.
     ///
     /// # Errors
-    /// `message`, if there is none or more than one.
+    /// A usage error with `message` unless there is exactly one argument.
     pub fn only_argument(&self, message: &str) -> Result<&str> {
         match self.args.positional() {
             [word] => Ok(word),
@@ -404,7 +407,7 @@ impl Context {
     }
 }
 
-/// A client that has not connected yet. On a terminal, advice takes the place of log lines.
+/// Creates a client without connecting. On a terminal it does not log failed calls, because hints replace those logs.
 fn client_of(config: Config) -> Result<Client> {
     let client = Client::new(config).map_err(Failure::bad_connection)?;
     let is_logged = !terminal::is_read_on(&std::io::stderr()) || crate::log::debug_enabled();
@@ -415,13 +418,13 @@ fn authenticated(config: Config) -> Result<Client> {
     let has_user = config.user.is_some();
     let client = client_of(config)?;
     if has_user {
-        // Commands want their client at once.
+        // Block here, because commands create their client synchronously.
         tokio::task::block_in_place(|| Handle::current().block_on(client.connect()))?;
     }
     Ok(client)
 }
 
-/// The end of the range of all keys that begin with `key`; a zero byte if the range has no end.
+/// The range end that selects all keys with the prefix `key`. It is a zero byte if the range is unbounded.
 pub(crate) fn prefix_end(key: &[u8]) -> Vec<u8> {
     let mut end = key.to_vec();
     while let Some(last) = end.pop() {
@@ -433,7 +436,7 @@ pub(crate) fn prefix_end(key: &[u8]) -> Vec<u8> {
     vec![0]
 }
 
-/// A command that failed, and how a person may get on.
+/// A failure, with an optional hint for the user.
 struct Failed {
     failure: Failure,
     advice: Option<String>,
@@ -445,8 +448,8 @@ impl From<Failure> for Failed {
     }
 }
 
-/// Runs the command line `args` of the program called `name` in environment `vars`. Prints what went wrong and returns the
-/// exit code.
+/// Runs the command line `args` as the program `name`, with the environment variables `vars`. Prints any error to
+/// stderr and returns the exit code.
 pub async fn run(name: &str, args: Vec<Word>, vars: BTreeMap<String, String>) -> u8 {
     let program = Program::named(name);
     if program.tool == Tool::Quoratectl {

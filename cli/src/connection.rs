@@ -1,5 +1,5 @@
-//! One HTTP/2 connection to an endpoint. It is opened once and never again by itself, and a server that only accepts
-//! connections does not count as one that answers.
+//! One HTTP/2 connection to an endpoint. It never reconnects by itself. It counts as open only after the server has
+//! sent its first frame, because the kernel also accepts connections for a process that is stopped.
 
 mod error;
 
@@ -25,7 +25,7 @@ use crate::go;
 
 pub(crate) use self::error::{AddressError, ConnectError};
 
-/// In the metadata of a status if no server has taken the request, so that it may be sent again.
+/// The metadata key that marks a status whose request no server has accepted. Such a request is safe to retry.
 pub(crate) const NOT_SENT: &str = "not-sent";
 
 /// Sends calls over one connection. Clones share it.
@@ -35,12 +35,12 @@ pub struct Channel {
     url: http::Uri,
 }
 
-/// How a connection is kept alive while calls wait for their answers.
+/// The keepalive settings, which apply while calls are in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Pings {
-    /// How often.
+    /// The interval between pings.
     pub interval: Duration,
-    /// When to give up on an answer.
+    /// The timeout for the response to a ping.
     pub timeout: Duration,
 }
 
@@ -121,13 +121,13 @@ impl Service<http::Request<Body>> for Channel {
     }
 }
 
-/// The connection broke, or the server gave up on the request.
+/// The status for a broken connection or a reset stream.
 fn lost(error: hyper::Error) -> Status {
     Status::unavailable(format!("error reading from server: {}", root_cause(&error)))
 }
 
-/// Whether the server has said by GOAWAY that it did not take the request. h2 gives this error only to streams beyond the
-/// last one that the server accepts.
+/// Whether the server reported with GOAWAY that it did not accept the request. h2 returns this error only for streams
+/// after the last stream that the server accepts.
 fn is_refused_by_goaway(error: &hyper::Error) -> bool {
     let error = root(error).downcast_ref::<h2::Error>();
     error.is_some_and(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
@@ -140,7 +140,7 @@ fn root<'a>(mut error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::e
     error
 }
 
-/// The deepest cause, in Go's words.
+/// Go's message for the innermost error.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let cause = root(error);
     match cause.downcast_ref::<io::Error>() {
@@ -150,14 +150,14 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
-/// A frame's header: three bytes of length, its type, five bytes more.
+/// The offset of the type in an HTTP/2 frame header, after three bytes of length.
 const TYPE: usize = 3;
 const SETTINGS: u8 = 4;
 
-/// Tells when the server has sent the beginning of its first frame.
+/// A socket that signals when the start of the server's first frame has arrived.
 struct Greeted {
     socket: Stream,
-    /// Counted up to the frame's type.
+    /// The number of bytes received before the frame's type.
     received: usize,
     greeting: Option<oneshot::Sender<()>>,
     /// The TLS error of a failed read. It is recorded here because h2 keeps only the text of an I/O error.

@@ -1,4 +1,4 @@
-//! What a person should act on, concluded from what the members of a cluster answered.
+//! The checks of `quoratectl doctor`. They derive findings from the collected state of a cluster, and do no I/O.
 
 use std::time::Duration;
 
@@ -6,92 +6,92 @@ use quorate_api::etcdserverpb::StatusResponse;
 
 use crate::cause::Cause;
 
-/// Members whose clocks are further apart than this confuse whoever compares their logs. (etcd's members warn of it)
+/// The largest tolerated clock difference between members. etcd warns at the same difference.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
-/// How much later than the fastest member one may answer.
+/// How much slower than the fastest member a member may respond.
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
-/// How long 99 of 100 syncs of the log may take: a heartbeat interval, unless it is set.
+/// The largest tolerated p99 latency of WAL fsyncs. It equals the default heartbeat interval.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
-/// When a certificate is about to expire.
+/// A certificate is reported if it expires in fewer than this many days.
 const CERTIFICATE_DAYS: i64 = 30;
 
-/// What was found out about the endpoints that were given.
+/// The state collected from the given endpoints.
 #[derive(Clone, Debug, Default)]
 pub struct Examined {
-    /// Those that they belong to: one, unless somebody mixed them up.
+    /// The clusters that the endpoints belong to. More than one indicates a mistake in the list of endpoints.
     pub clusters: Vec<Cluster>,
-    /// Endpoints that cannot be used and are no known member's.
+    /// Unusable endpoints that do not belong to a known member.
     pub unreachable: Vec<(String, Cause)>,
-    /// What is wrong with the backups, if anybody asked.
+    /// The problem with the backups, if they were checked and have one.
     pub backups: Option<Trouble>,
 }
 
-/// What was found out about a cluster.
+/// The state collected from one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
-    /// Its ID.
+    /// The ID.
     pub id: u64,
     /// The endpoints through which it was found.
     pub endpoints: Vec<String>,
-    /// Those in its list.
+    /// The members in the cluster's member list.
     pub members: Vec<Member>,
-    /// The member and the name of each alarm.
+    /// The member ID and name of each active alarm.
     pub alarms: Vec<(u64, String)>,
 }
 
-/// What is wrong, and what to do about it.
+/// A problem and its suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub advice: String,
 }
 
-/// What was found out about a member.
+/// The state collected from one member.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its ID.
+    /// The ID.
     pub id: u64,
-    /// Its name; empty if it has never started.
+    /// The name, which is empty if the member has never started.
     pub name: String,
-    /// Whether it has no vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
-    /// What it says of itself, or why it cannot be asked.
+    /// The member's state, or the reason why the member could not be queried.
     pub answer: Result<Answer, Cause>,
 }
 
-/// What a member says of itself.
+/// The state that a member reported, and measurements of its responses.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
-    /// Where it was asked.
+    /// The endpoint that was queried.
     pub endpoint: String,
-    /// Its status.
+    /// The response to the Status call.
     pub status: StatusResponse,
-    /// Whether it lately applied what others had committed.
+    /// Whether the member has applied the entries that other members had committed.
     pub has_caught_up: bool,
-    /// The quickest of several answers.
+    /// The fastest of several response times.
     pub took: Duration,
-    /// How much its clock is ahead of ours, in seconds: at least and at most.
+    /// Lower and upper bounds on how far the member's clock is ahead of the local clock, in seconds.
     pub clock: Option<(f64, f64)>,
-    /// Within how many seconds 99 of 100 syncs of its log were done since it started.
+    /// The p99 latency of WAL fsyncs since the member started, in seconds.
     pub sync_seconds: Option<f64>,
-    /// Quorate's version, if it is Quorate.
+    /// The Quorate version, or `None` for etcd.
     pub quorate: Option<String>,
-    /// How many days its certificate is still valid.
+    /// The number of days until the member's certificate expires.
     pub certificate_days: Option<i64>,
 }
 
-/// Something to act on.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The member, or the whole `cluster`.
+    /// The affected member or endpoint, or `cluster`, `endpoints` or `backups`.
     pub subject: String,
-    /// What kind of problem it is, in a word for programs.
+    /// The machine-readable category, such as `no-leader`.
     pub kind: &'static str,
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub advice: String,
 }
 
@@ -107,8 +107,8 @@ impl Member {
     }
 }
 
-/// What frees space when the quota is used up, in the order in which it must be done. A deletion makes a revision, and what it
-/// deleted takes space until that one is compacted.
+/// Lists the commands that free space, in the order in which they must run. Each deletion creates a revision, and the
+/// deleted data takes up space until that revision is compacted.
 pub fn free_space(revision: Option<i64>) -> String {
     let (revision, rest) = match revision {
         Some(revision) => (revision.to_string(), " (add 1 for each del)"),
@@ -117,7 +117,7 @@ pub fn free_space(revision: Option<i64>) -> String {
     format!("del unneeded keys, compaction {revision}{rest}, defrag, alarm disarm")
 }
 
-/// All that is wrong, the worst first.
+/// Runs all checks. Within a cluster, the most serious findings come first.
 pub fn diagnose(examined: &Examined) -> Vec<Finding> {
     let mut found = Vec::new();
     for (endpoint, Cause { kind, problem, advice }) in &examined.unreachable {
@@ -247,7 +247,8 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     found
 }
 
-/// How much of its quota a member has used. The file of etcd counts, Quorate's history.
+/// The percentage of its quota that a member has used. etcd's quota limits the file size, and Quorate's limits the
+/// bytes in use.
 fn quota_percent(answer: &Answer) -> Option<i64> {
     let StatusResponse { db_size, db_size_in_use, db_size_quota, .. } = answer.status;
     let used = if answer.quorate.is_some() { db_size_in_use } else { db_size };
@@ -261,7 +262,8 @@ fn version(answer: &Answer) -> String {
     }
 }
 
-/// The two members whose clocks are furthest apart, if they surely are: who is ahead, of whom, and by how many seconds.
+/// Returns the member that is furthest ahead, the member that is furthest behind, and their minimum difference in
+/// seconds. Returns `None` unless the difference certainly exceeds [`CLOCK_DIFFERENCE`].
 fn clock_difference<'a>(answers: &'a [(String, &Answer)]) -> Option<(&'a str, &'a str, f64)> {
     let clocks = || answers.iter().filter_map(|(member, answer)| Some((member.as_str(), answer.clock?)));
     let (ahead, (at_least, _)) = clocks().max_by(|(_, a), (_, b)| a.0.total_cmp(&b.0))?;
@@ -270,7 +272,8 @@ fn clock_difference<'a>(answers: &'a [(String, &Answer)]) -> Option<(&'a str, &'
     (difference > CLOCK_DIFFERENCE.as_secs_f64()).then_some((ahead, behind, difference))
 }
 
-/// The value that `part` of a histogram's observations do not exceed, according to the limits of its buckets.
+/// Estimates the quantile `part` of a Prometheus histogram as the upper bound of the bucket that contains it. Returns
+/// `None` if the histogram is missing or empty.
 pub fn quantile(metrics: &str, histogram: &str, part: f64) -> Option<f64> {
     let prefix = format!("{histogram}_bucket{{le=\"");
     let buckets: Vec<(f64, f64)> = metrics
@@ -283,7 +286,7 @@ pub fn quantile(metrics: &str, histogram: &str, part: f64) -> Option<f64> {
         .collect();
     let total = buckets.last()?.1;
     let found = buckets.iter().position(|(_, count)| total > 0.0 && *count >= total * part)?;
-    // What lies beyond the last limit is known to exceed it.
+    // For the `+Inf` bucket, use the last finite bound.
     Some(if buckets[found].0.is_finite() { buckets[found].0 } else { buckets.get(found.checked_sub(1)?)?.0 })
 }
 

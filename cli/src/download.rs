@@ -1,4 +1,4 @@
-//! Saves a member's snapshot in a file, which takes its name only once it is complete and durable.
+//! Downloads a member's snapshot. The file gets its final name only when it is complete and durable.
 
 mod error;
 
@@ -20,7 +20,7 @@ use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::progress::Progress;
 
-/// A file under construction, which goes when this is dropped.
+/// A locked temporary file, which is deleted on drop.
 #[derive(Debug)]
 struct Part {
     path: PathBuf,
@@ -28,7 +28,8 @@ struct Part {
 }
 
 impl Part {
-    /// An empty file. One that an earlier process left is used again, but not one that another process writes.
+    /// Creates an empty file. Reuses a file that an earlier process left behind, but fails if another process is
+    /// writing it.
     fn create(path: PathBuf) -> Result<Part, DownloadError> {
         let refuse = |error| DownloadError::Open(path.clone(), error);
         let open = || OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -37,7 +38,7 @@ impl Part {
             TryLockError::WouldBlock => DownloadError::Locked(path.clone()),
             TryLockError::Error(error) => refuse(error),
         })?;
-        // Whoever held the lock may just have finished and renamed it.
+        // The previous holder of the lock may have just finished and renamed the file.
         let is_same = std::fs::metadata(&path).and_then(|named| Ok(named.ino() == file.metadata()?.ino()));
         if !is_same.unwrap_or(false) {
             return Err(DownloadError::JustSaved(path));
@@ -49,29 +50,29 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // It is gone if it has been renamed.
+        // This fails harmlessly if the file has been renamed.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// What is written until the snapshot for `path` is complete. (etcdctl)
+/// The temporary file for a snapshot at `path`. As in etcdctl, it has the suffix `.part`.
 pub fn part_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".part");
     PathBuf::from(name)
 }
 
-/// Whether somebody looks after a backup.
+/// Whether a user is watching the download.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Care {
-    /// Somebody waits for it, and sees whether it goes on.
+    /// A user is watching, and can interrupt a stalled download.
     Attended,
-    /// Nobody does: it is read once more before it counts, and given up when nothing has arrived for a minute.
+    /// The download fails after a minute without data, and the file is verified before it is renamed.
     Unattended,
 }
 
-/// Whether `path` names something that takes bytes rather than a file: a device, a pipe, or what this process has open, such as
-/// `/dev/stdout`. Renaming another file to it would take it away from everybody.
+/// Whether `path` is a device, a pipe or an open file descriptor such as `/dev/stdout`. Such a path must be written in
+/// place, because a rename would replace it for all processes.
 pub fn is_stream(path: &Path) -> bool {
     let is_open_here = |path: &Path| path.starts_with("/proc");
     path.metadata().is_ok_and(|about| !about.is_file() && !about.is_dir())
@@ -187,7 +188,7 @@ impl Received {
         self.remaining = chunk.remaining_bytes;
     }
 
-    /// Refuses a stream that ended too early: a server that stops, or a proxy, may end it without an error.
+    /// Rejects a truncated stream. A proxy, or a server that is shutting down, may end the stream without an error.
     fn check(&self) -> Result<(), DownloadError> {
         let Self { bytes, remaining } = self;
         if *remaining > 0 {

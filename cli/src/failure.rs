@@ -7,44 +7,43 @@ use tonic::{Code, Status};
 pub struct Failure {
     /// The process's exit code.
     pub code: u8,
-    /// What is printed after `Error: `; `None` if the command has already printed everything.
+    /// The text to print after `Error: `, or `None` if the command has already printed its error.
     pub message: Option<String>,
 }
 
-/// In the metadata of a status with which the server refused a name and password rather than a request. etcdctl treats
-/// that as a failed connection.
+/// The metadata key that marks a status from a failed login. etcdctl treats a failed login as a failed connection.
 pub const NOT_AUTHENTICATED: &str = "not-authenticated";
 
 /// The result of a command.
 pub type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
-    /// A refused request, a failed call (exit code 1).
+    /// A general error, such as a rejected request (exit code 1).
     pub fn error(message: impl Into<String>) -> Failure {
         Failure { code: 1, message: Some(message.into()) }
     }
 
-    /// No connection (exit code 2). For some commands etcdctl treats any failed call like that.
+    /// A failed connection (exit code 2). For some commands, etcdctl uses this code for any failed call.
     pub fn bad_connection(message: impl Into<String>) -> Failure {
         Failure { code: 2, message: Some(message.into()) }
     }
 
-    /// Unreadable lines on stdin (exit code 3).
+    /// Invalid input on stdin (exit code 3).
     pub fn invalid_input(message: impl Into<String>) -> Failure {
         Failure { code: 3, message: Some(message.into()) }
     }
 
-    /// Something that this command or output format cannot do (exit code 4).
+    /// An unsupported option or output format (exit code 4).
     pub fn bad_feature(message: impl Into<String>) -> Failure {
         Failure { code: 4, message: Some(message.into()) }
     }
 
-    /// Interrupted before it was done (exit code 5).
+    /// An interrupted operation (exit code 5).
     pub fn interrupted(message: impl Into<String>) -> Failure {
         Failure { code: 5, message: Some(message.into()) }
     }
 
-    /// Wrong arguments (exit code 128).
+    /// Invalid arguments (exit code 128).
     pub fn bad_args(message: impl Into<String>) -> Failure {
         Failure { code: 128, message: Some(message.into()) }
     }
@@ -66,7 +65,7 @@ impl From<Status> for Failure {
     }
 }
 
-/// What etcdctl prints for `status`: the server's own text where it comes from the server.
+/// etcdctl's message for `status`. etcd's own errors are printed without the gRPC code.
 pub fn status_text(status: &Status) -> String {
     let message = status.message();
     match status.code() {
@@ -77,7 +76,7 @@ pub fn status_text(status: &Status) -> String {
     }
 }
 
-/// `status` as grpc-go writes it.
+/// Formats `status` as grpc-go does.
 pub fn rpc_error(status: &Status) -> String {
     format!("rpc error: code = {} desc = {}", code_name(status.code()), status.message())
 }

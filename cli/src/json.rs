@@ -1,4 +1,4 @@
-//! JSON in the order and with the escapes of Go's `encoding/json`.
+//! Writes JSON with the same member order and escapes as Go's `encoding/json`.
 
 use std::fmt::Display;
 
@@ -24,7 +24,7 @@ impl Object {
         self
     }
 
-    /// Adds `json` if there is any.
+    /// Adds the member `name` unless `json` is `None`.
     pub fn some(self, name: &str, json: Option<impl Display>) -> Object {
         match json {
             Some(json) => self.raw(name, json),
@@ -32,28 +32,28 @@ impl Object {
         }
     }
 
-    /// Adds a number that is not zero.
+    /// Adds a number, unless it is zero.
     pub fn number(self, name: &str, number: impl Into<i128>) -> Object {
         let number = number.into();
         self.some(name, (number != 0).then_some(number))
     }
 
-    /// Adds a truth value that is true.
+    /// Adds a boolean, unless it is false.
     pub fn flag(self, name: &str, flag: bool) -> Object {
         self.some(name, flag.then_some(true))
     }
 
-    /// Adds a text that is not empty.
+    /// Adds a string, unless it is empty.
     pub fn string(self, name: &str, text: &str) -> Object {
         self.some(name, (!text.is_empty()).then(|| string(text)))
     }
 
-    /// Adds bytes that are not empty, in base64.
+    /// Adds bytes in base64, unless they are empty.
     pub fn bytes(self, name: &str, data: &[u8]) -> Object {
         self.some(name, (!data.is_empty()).then(|| bytes(data)))
     }
 
-    /// Adds a list that is not empty; every item must be JSON.
+    /// Adds an array, unless it is empty. Every item must be JSON.
     pub fn list(self, name: &str, items: impl IntoIterator<Item = impl Display>) -> Object {
         let items = list(items);
         self.some(name, (items != "[]").then_some(items))
@@ -76,7 +76,7 @@ pub fn bytes(data: &[u8]) -> String {
     format!("\"{}\"", STANDARD.encode(data))
 }
 
-/// `text` as a JSON string, safe inside HTML as Go's is.
+/// Encodes `text` as a JSON string. As in Go, HTML's special characters are escaped.
 pub fn string(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

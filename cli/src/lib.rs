@@ -1,4 +1,8 @@
-//! quoratectl: drives a Quorate or etcd cluster, with etcdctl's commands, flags, variables, outputs and exit codes.
+//! The library behind `quoratectl`, a command-line client for Quorate and etcd. It is compatible with etcdctl's
+//! commands, flags, environment variables, output and exit codes.
+//!
+//! Start with [`commands::run`], which runs a command line, and [`commands::COMMANDS`], which lists the commands.
+//! Commands call the cluster through a [`client::Client`] and format the responses with a [`print::Printer`].
 
 pub mod cause;
 mod child;
@@ -25,5 +29,5 @@ pub mod words;
 
 pub use quorate_etcd::{go, pflag as flags};
 
-/// The version of etcd whose behaviour this release claims.
+/// The etcd version that this release is compatible with.
 pub const ETCD_VERSION: &str = "3.7.5";

@@ -1,4 +1,4 @@
-//! Log lines on stderr: their timestamps, and whether debug lines are wanted.
+//! Logging to stderr: timestamps, etcdutl's line format and the `--debug` switch.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,12 +10,12 @@ use crate::json::Object;
 
 static DEBUG: AtomicBool = AtomicBool::new(false);
 
-/// Switches debug lines on. (`--debug`)
+/// Enables debug logs, for `--debug`.
 pub fn enable_debug() {
     DEBUG.store(true, Ordering::Relaxed);
 }
 
-/// Whether debug lines are wanted.
+/// Whether debug logs are enabled.
 pub fn debug_enabled() -> bool {
     DEBUG.load(Ordering::Relaxed)
 }
@@ -25,7 +25,7 @@ pub fn timestamp() -> String {
     format(OffsetDateTime::now_utc())
 }
 
-/// Writes a line as etcdutl does.
+/// Logs a line at info level, in etcdutl's format.
 pub fn info(text: &str, fields: &Object) {
     eprintln!("{}\tinfo\t{text}\t{}", timestamp(), fields.clone().build());
 }

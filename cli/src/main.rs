@@ -1,11 +1,11 @@
-//! The `quoratectl` binary. Started under the name `etcdctl` or `etcdutl`, it is that.
+//! The `quoratectl` binary. When it is started under the name `etcdctl` or `etcdutl`, it behaves as that program.
 
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use quorate_system::argv;
 
-/// etcdctl's exit code for arguments that cannot be used.
+/// etcdctl's exit code for invalid arguments.
 const BAD_ARGS: u8 = 128;
 
 fn main() -> ExitCode {
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(quorate_cli::commands::run(&name, args, vars));
-    // Reads of stdin cannot be interrupted: do not wait for their thread.
+    // Do not wait for blocking threads, because a read from stdin cannot be interrupted.
     runtime.shutdown_background();
     ExitCode::from(code)
 }

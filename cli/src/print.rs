@@ -27,18 +27,18 @@ use crate::signals::end_by;
 use crate::terminal::is_read_on;
 use crate::{escape, go};
 
-/// `--write-out`.
+/// An output format, which `--write-out` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Simple,
     /// One line, as Go's `encoding/json` writes the response.
     Json,
     /// `"Name" : value` lines.
     Fields,
-    /// A table; few commands have one.
+    /// A table. Only some commands support it.
     Table,
-    /// The response message itself.
+    /// The protobuf encoding of the response.
     Protobuf,
 }
 
@@ -46,7 +46,7 @@ impl Format {
     /// The format called `name`.
     ///
     /// # Errors
-    /// It is none of the five.
+    /// `name` is not a known format.
     pub fn parse(name: &str) -> Result<Format> {
         Ok(match name {
             "simple" => Format::Simple,
@@ -72,31 +72,31 @@ impl Format {
 /// Details of how values are shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Style {
-    /// `--hex`.
+    /// Whether keys, values and IDs are shown in hexadecimal (`--hex`).
     pub hex: bool,
-    /// `--print-value-only`.
+    /// Whether keys are omitted (`--print-value-only`).
     pub value_only: bool,
 }
 
-/// A response that can be shown. The defaults are for formats that a response does not have.
+/// A response that can be printed. The default methods report that their format is not supported.
 pub trait Show {
-    /// For people.
+    /// Human-readable text.
     fn simple(&self, style: Style, out: &mut Text);
 
-    /// As JSON, without a newline.
+    /// Returns the response as JSON without a trailing newline, or `None` if JSON is not supported.
     fn json(&self, style: Style) -> Option<String>;
 
-    /// Line by line. False, and nothing written, if there is no such format.
+    /// Writes the `fields` format. Returns false and writes nothing if that format is not supported.
     fn fields(&self, _style: Style, _out: &mut Text) -> bool {
         false
     }
 
-    /// As a table.
+    /// Returns the response as a table, or `None` if tables are not supported.
     fn table(&self, _style: Style) -> Option<String> {
         None
     }
 
-    /// As an encoded message.
+    /// Returns the protobuf encoding, or `None` if that format is not supported.
     fn protobuf(&self) -> Option<Vec<u8>> {
         None
     }
@@ -115,7 +115,7 @@ impl Printer {
     /// The bytes that `response` is shown as. If a person reads stdout, control characters in names are escaped.
     ///
     /// # Errors
-    /// The response does not exist in this format.
+    /// The response does not support this format.
     pub fn render(&self, response: &impl Show) -> Result<Vec<u8>> {
         let is_escaped = is_read_on(&std::io::stdout());
         let mut text = Text { bytes: Vec::new(), is_escaped };
@@ -138,29 +138,30 @@ impl Printer {
     /// Prints `response` on stdout.
     ///
     /// # Errors
-    /// The response does not exist in this format, or stdout is closed.
+    /// The response does not support this format, or writing to stdout fails.
     pub fn show(&self, response: &impl Show) -> Result<()> {
         write_stdout(&self.render(response)?)
     }
 }
 
-/// Writes `bytes` to stdout at once.
+/// Writes `bytes` to stdout and flushes it. If stdout is a closed pipe, the process exits with SIGPIPE.
 ///
 /// # Errors
-/// Stdout is closed.
+/// Writing fails for another reason.
 pub fn write_stdout(bytes: &[u8]) -> Result<()> {
     use std::io::Write;
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
-            // Nobody reads any more, as after `| head`: end as programs do that never ignored the signal.
+            // The reader has gone, as with `| head`. Rust ignores SIGPIPE, so emulate its default action.
             return end_by(SignalKind::pipe());
         }
         Failure::error(go::system_error(&error))
     })
 }
 
-/// Lines under construction. For a program, keys and values are written as they are, whether or not they are UTF-8.
+/// A buffer of output lines. Unless the output goes to a terminal, keys and values are written unchanged, even if they
+/// are not UTF-8.
 #[derive(Clone, Debug, Default)]
 pub struct Text {
     bytes: Vec<u8>,
@@ -203,7 +204,7 @@ impl Text {
     }
 }
 
-/// A member's or cluster's ID in format fields.
+/// Formats a member ID or cluster ID for the `fields` format.
 fn id(id: u64, style: Style) -> String {
     if style.hex { format!("{id:x}") } else { id.to_string() }
 }

@@ -1,4 +1,4 @@
-//! Progress on stderr, for people: nothing is written where nobody reads it.
+//! Progress bars on stderr. They are drawn only on a terminal.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::terminal::is_read_on;
 
-/// A line that says how far a command is. It goes when it is dropped.
+/// A progress bar or spinner, which is cleared on drop.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// Counts to `total`, in `unit`.
+    /// A bar that counts up to `total`, labelled with `unit`.
     pub fn counting(total: u64, unit: &str) -> Self {
         Self::new(ProgressBar::new(total), &format!("{{wide_bar}} {{human_pos}}/{{human_len}} {unit} {{msg}}"))
     }
 
-    /// Counts bytes to a total that may only be known later.
+    /// A bar that counts bytes. Set its total with [`set_total`](Self::set_total).
     pub fn bytes() -> Self {
         let template = "{wide_bar} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {msg}";
         Self::new(ProgressBar::new(0), template)
     }
 
-    /// Says what is done while nobody knows how long it takes.
+    /// A spinner with a message, for work of unknown length.
     pub fn endless(message: impl Into<Cow<'static, str>>) -> Self {
         let this = Self::new(ProgressBar::new_spinner(), "{spinner} {msg} {elapsed}");
         this.say(message);
@@ -50,12 +50,12 @@ impl Progress {
         self.0.set_length(total);
     }
 
-    /// Changes the words beside the figures.
+    /// Sets the message next to the bar.
     pub fn say(&self, message: impl Into<Cow<'static, str>>) {
         self.0.set_message(message);
     }
 
-    /// Writes a line that stays, also where there is no terminal.
+    /// Prints a permanent line to stderr, even if stderr is not a terminal.
     pub fn note(&self, line: &str) {
         let line = crate::escape::on_stderr(line);
         if self.0.is_hidden() {

@@ -1,4 +1,4 @@
-//! Asks for passwords: on a terminal without showing them, otherwise as a line of stdin.
+//! Password prompts. On a terminal the input is not echoed; otherwise the password is a line of stdin.
 
 use std::io::{self, IsTerminal as _, Read as _};
 
@@ -24,7 +24,7 @@ pub fn password(prompt: &str) -> Result<String> {
 /// Asks for the password of `name` twice.
 ///
 /// # Errors
-/// It is empty, or not the same both times.
+/// The password is empty, or the two entries differ.
 pub fn new_password(name: &str) -> Result<String> {
     let first = password(&format!("Password of {name}: "))?;
     if first.is_empty() {
@@ -55,9 +55,11 @@ const LINE_MAX: usize = 64 << 10;
 /// The exit code of etcdctl when a prompt is interrupted.
 const INTERRUPTED: u8 = 255;
 
-/// A line from the terminal, which does not show it. The outer error is that the user interrupted it.
+/// Reads a line from the terminal without echo. The outer error means that the user interrupted the prompt, or that the
+/// terminal could not be configured.
 ///
-/// The keys that interrupt a program end the line instead: so the terminal is visible again before the program ends.
+/// The interrupt and quit keys end the line instead of sending a signal, so that echo is restored before the process
+/// exits.
 fn hidden_line() -> Result<Result<String>> {
     let stdin = io::stdin();
     let visible = tcgetattr(&stdin).map_err(|error| failed(&error.to_string()))?;
@@ -76,7 +78,7 @@ fn hidden_line() -> Result<Result<String>> {
     }
 }
 
-/// Makes the terminal `visible` before a signal ends the program, from now on until it ends.
+/// Installs a handler that restores the terminal settings `visible` before SIGTERM or SIGHUP terminates the process.
 fn restore_when_killed(visible: Termios) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGHUP])?;
     std::thread::spawn(move || {
@@ -88,8 +90,8 @@ fn restore_when_killed(visible: Termios) -> io::Result<()> {
     Ok(())
 }
 
-/// A line of stdin up to one of the bytes `ends`, of which only a newline is left out. It is read byte by byte: what
-/// follows it stays there for the next prompt.
+/// Reads stdin up to one of the bytes in `ends`, which is included unless it is a newline. It consumes one byte at a
+/// time, so that the remaining input is available to the next prompt.
 fn line(ends: &[u8]) -> Result<String> {
     let mut line = Vec::new();
     let mut byte = [0];

@@ -1,4 +1,4 @@
-//! Sessions, and the queue of keys that locks and elections are made of. (etcd: client/v3/concurrency)
+//! Sessions, and the queue of keys that implements locks and elections. (etcd: client/v3/concurrency)
 //!
 //! The keys have the form that etcd's own clients use (`<name>/<lease in hex>`), so that all clients share the queues.
 
@@ -58,7 +58,7 @@ impl Session {
     /// Revokes the lease, which deletes every key attached to it.
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn close(self) -> Result<()> {
         self.client.release(self.lease).await.map_err(Failure::from)
     }
@@ -85,7 +85,7 @@ async fn keep_alive<E, F: Future<Output = std::result::Result<bool, E>>>(
         match tokio::time::timeout_at(renewed + ttl, renew()).await {
             Ok(Ok(true)) => renewed = sent,
             Ok(Err(_)) if Instant::now() < renewed + ttl => {}
-            // It is gone, or may be: somebody else may hold the lock.
+            // The lease has expired or may have expired, so another client may hold the lock.
             Ok(_) | Err(_) => {
                 let _ = lost.send(true);
                 return;
@@ -97,9 +97,9 @@ async fn keep_alive<E, F: Future<Output = std::result::Result<bool, E>>>(
 /// An entry in the queue for a lock or an election. The oldest entry holds the lock, or leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueEntry {
-    /// Its key.
+    /// The entry's key.
     pub key: Bytes,
-    /// The revision at which the key was created: the order of the queue.
+    /// The key's creation revision, which determines its position in the queue.
     pub revision: i64,
     prefix: Bytes,
     /// The end of the range of keys that begin with `prefix`.
@@ -111,7 +111,7 @@ impl QueueEntry {
     /// `value`.
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn join(client: &Client, session: &Session, name: &[u8], value: &[u8]) -> Result<QueueEntry> {
         let prefix = [name, b"/"].concat();
         let key = Bytes::from([&prefix, format!("{:x}", session.lease).as_bytes()].concat());
@@ -136,10 +136,10 @@ impl QueueEntry {
         Ok(QueueEntry { key, revision, prefix: Bytes::from(prefix), end })
     }
 
-    /// Waits until it is the oldest entry.
+    /// Waits until this entry is the oldest in the queue.
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn wait_until_oldest(&self, client: &Arc<Client>) -> Result<()> {
         loop {
             let before = client
@@ -167,7 +167,7 @@ async fn wait_for_delete(client: &Arc<Client>, key: Bytes, revision: i64) -> Res
         if response.canceled {
             return match response.compact_revision {
                 0 => Err(Failure::error(response.cancel_reason)),
-                // Whether it was deleted before that is unknown: the caller reads again.
+                // The history was compacted, so a deletion may have been missed. The caller reads the queue again.
                 _ => Ok(()),
             };
         }

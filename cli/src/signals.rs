@@ -1,4 +1,4 @@
-//! Signals that end a program, for commands that have something to tidy up first.
+//! Handles SIGINT and SIGTERM for commands that must clean up before they exit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,24 +11,24 @@ use tokio::signal::unix::SignalKind;
 
 use crate::failure::{Failure, Result};
 
-/// Waits for SIGINT or SIGTERM, which do not end the process any more.
+/// Installs handlers for SIGINT and SIGTERM, and returns a future that completes when either signal arrives.
 ///
 /// # Errors
-/// The system does not let us listen.
+/// The signal handlers cannot be installed.
 pub fn interrupted() -> Result<impl Future<Output = SignalKind>> {
     let mut signals = Signals::new().map_err(|error| Failure::error(error.to_string()))?;
     Ok(async move { signals.next().await })
 }
 
-/// Notes SIGINT and SIGTERM, which do not end the process any more: for work that does not wait.
+/// Records SIGINT and SIGTERM instead of exiting, for synchronous code that polls for them.
 #[derive(Debug)]
 pub struct Noted(Arc<AtomicUsize>);
 
 impl Noted {
-    /// From now on.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// The system does not let us listen.
+    /// The signal handlers cannot be installed.
     pub fn new() -> Result<Noted> {
         let number = Arc::new(AtomicUsize::new(0));
         for signal in [SIGINT, SIGTERM] {
@@ -38,14 +38,15 @@ impl Noted {
         Ok(Noted(number))
     }
 
-    /// The latest one, if there was any.
+    /// The most recent signal, if one has arrived.
     pub fn signal(&self) -> Option<SignalKind> {
         let number = i32::try_from(self.0.load(Ordering::Relaxed)).expect("it is a signal's number");
         (number > 0).then(|| SignalKind::from_raw(number))
     }
 }
 
-/// Ends the process as `signal` would have, had nobody listened for it: whoever started it sees the same.
+/// Performs the default action of `signal`, so that the parent sees the process as killed by it. Returns a silent
+/// failure if the process survives.
 pub fn end_by(signal: SignalKind) -> Failure {
     let _ = emulate_default_handler(signal.as_raw_value());
     Failure::silent(1)

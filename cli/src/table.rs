@@ -1,15 +1,15 @@
-//! Tables in box-drawing characters.
+//! Renders tables with box-drawing characters, as etcdctl does.
 //!
-//! Not by the crate comfy-table: it centres headers with the odd space on the left, etcdctl with the odd one on the
-//! right.
+//! The comfy-table crate is not used, because it puts the odd space of a centred header on the left, and etcdctl puts
+//! it on the right.
 
 use crate::escape;
 
-/// A table with one line per row, unless it holds sentences.
+/// A table. Each row takes one line, unless [`left`](Self::left) enables wrapping.
 #[derive(Clone, Debug)]
 pub struct Table {
     header: Vec<String>,
-    /// Each as long as `header`.
+    /// Each row has as many cells as `header`.
     rows: Vec<Vec<String>>,
     is_left: bool,
 }
@@ -20,7 +20,7 @@ impl Table {
         Table { header: columns.iter().map(|c| (*c).to_owned()).collect(), rows: Vec::new(), is_left: false }
     }
 
-    /// Sets cells to the left and breaks long ones into lines, for sentences.
+    /// Aligns the cells to the left and wraps long ones. Use this for cells that contain sentences.
     #[must_use]
     pub fn left(self) -> Table {
         Table { is_left: true, ..self }
@@ -42,7 +42,7 @@ impl Table {
         }
     }
 
-    /// The table's lines: centred header, cells set to the right unless it is [`left`](Self::left).
+    /// Renders the table. Headers are centred, and cells are right-aligned unless [`left`](Self::left) was called.
     pub fn render(&self) -> String {
         let widths: Vec<usize> = (0..self.header.len())
             .map(|i| std::iter::once(&self.header).chain(&self.rows).map(|row| width(&row[i])).max().unwrap_or(0))
@@ -63,7 +63,7 @@ impl Table {
     }
 }
 
-/// `text` in lines that are as long as a sentence in a table may be; longer words have lines of their own.
+/// Wraps `text` to the width of a cell. A longer word gets a line of its own.
 fn lines(text: &str) -> Vec<String> {
     const COLUMNS: usize = 50;
     let mut lines = vec![String::new()];

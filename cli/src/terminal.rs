@@ -1,5 +1,5 @@
-//! What is done for people: progress, colour and advice. Only on terminals, and only under our own name, since scripts and
-//! tests drive etcdctl on pseudo-terminals, too.
+//! Decides whether to show progress, colour and hints. They appear only on a terminal, and not under the names etcdctl
+//! and etcdutl, because scripts and tests also run those programs on pseudo-terminals.
 
 use std::fmt::Display;
 use std::io::{IsTerminal, stderr, stdout};
@@ -7,44 +7,44 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Allows it where there is a terminal.
+/// Enables progress, colour and hints on terminals.
 pub fn enable() {
     ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Whether the program goes by its own name.
+/// Whether [`enable`] was called, which means that the program is not acting as etcdctl or etcdutl.
 pub fn is_enabled() -> bool {
     ENABLED.load(Ordering::Relaxed)
 }
 
-/// Whether a person reads `stream`.
+/// Whether `stream` is a terminal and terminal features are enabled.
 pub fn is_read_on(stream: &impl IsTerminal) -> bool {
     is_enabled() && stream.is_terminal()
 }
 
-/// A colour of terminals.
+/// An ANSI colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Colour {
-    /// For what went wrong.
+    /// For errors and warnings.
     Red = 31,
-    /// For what went well.
+    /// For success.
     Green = 32,
-    /// For advice.
+    /// For hints.
     Cyan = 36,
 }
 
 impl Colour {
-    /// `text` as it is written to stderr.
+    /// Colours `text` if stderr is a terminal and colour is enabled.
     pub fn on_stderr(self, text: impl Display) -> String {
         self.paint(text, &stderr())
     }
 
-    /// `text` as it is written to stdout.
+    /// Colours `text` if stdout is a terminal and colour is enabled.
     pub fn on_stdout(self, text: impl Display) -> String {
         self.paint(text, &stdout())
     }
 
-    /// Not if `NO_COLOR` is set. (https://no-color.org)
+    /// Colours `text` for `stream`, unless `NO_COLOR` is set. See <https://no-color.org>.
     fn paint(self, text: impl Display, stream: &impl IsTerminal) -> String {
         let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         match is_read_on(stream) && !is_unwanted {

@@ -1,4 +1,4 @@
-//! Watches on one stream, which outlive the connection: a broken stream is resumed after the last event received.
+//! Watches that share one stream and survive reconnects. A broken stream resumes after the last received event.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// A stream of watches, and the receiver of its responses, each with the number of its watch.
+    /// Starts the stream. Returns the watcher and a receiver of responses, each with the number of its watch.
     ///
     /// Only responses with events, progress reports and cancellations are passed on.
     pub fn start(client: Arc<Client>) -> (Watcher, mpsc::Receiver<(usize, WatchResponse)>) {
@@ -48,9 +48,9 @@ impl Watcher {
     }
 }
 
-/// One watch, as it is created again on the next stream.
+/// The state that is needed to recreate a watch on a new stream.
 struct Watch {
-    /// Its start revision moves on with every response.
+    /// The request, whose start revision advances with every response.
     request: WatchCreateRequest,
     ended: bool,
 }
@@ -66,7 +66,7 @@ struct Stream {
     client: Arc<Client>,
     watches: Vec<Watch>,
     responses: mpsc::Sender<(usize, WatchResponse)>,
-    /// How many endpoints in turn have said that they know no leader.
+    /// The number of consecutive endpoints that reported having no leader.
     leaderless: usize,
     /// How many logins in a row were followed by a refused token.
     logins: u32,
@@ -74,7 +74,7 @@ struct Stream {
 
 impl Stream {
     async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
-        // The server answers a new stream with its first watch: there must be one.
+        // Wait for the first watch, because the server does not respond on a stream until it has one.
         while self.watches.is_empty() {
             match commands.recv().await {
                 Some(Command::Create(request)) => self.watches.push(Watch { request, ended: false }),
@@ -184,7 +184,7 @@ impl Stream {
             return End::Broken;
         }
         let lost = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled);
-        // A member that stops says so, and so do others that will be back.
+        // A member that is shutting down or is temporarily unavailable returns this code.
         let is_back_soon = status.code() == Code::Unavailable && status.message() != "etcdserver: no leader";
         if is_back_soon || lost && !status.message().starts_with("etcdserver: ") {
             return End::Broken;

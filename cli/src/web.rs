@@ -1,4 +1,4 @@
-//! Pages that endpoints serve beside the API, as `/metrics`.
+//! Fetches HTTP pages, such as `/metrics`, from a client endpoint.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,12 +19,12 @@ use crate::go;
 /// The size limit of a page. A page of metrics has less than 1 MB.
 const PAGE_MAX: usize = 32 << 20;
 
-/// A page.
+/// The response to an HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// What it says.
+    /// The body.
     pub text: String,
-    /// When it was written, by the endpoint's clock, which names whole seconds.
+    /// The `Date` header, which is the endpoint's clock in whole seconds.
     pub date: Option<SystemTime>,
 }
 
@@ -38,7 +38,7 @@ impl Page {
 /// Fetches the page at `path` from one endpoint.
 ///
 /// # Errors
-/// Why there is none, for the user.
+/// A message for the user if the request fails or the status is not 200.
 pub async fn fetch(config: &Config, endpoint: &str, path: &str) -> Result<Page, String> {
     let limit = config.command_timeout.unwrap_or(Duration::MAX);
     let page = tokio::time::timeout(limit, fetch_now(config, endpoint, path));
@@ -79,7 +79,8 @@ async fn fetch_now(config: &Config, endpoint: &str, path: &str) -> Result<Page, 
     Ok(Page { text, date })
 }
 
-/// With TLS, the client offers HTTP/2 alone. Without, servers take a connection that begins with HTTP/2 for gRPC.
+/// Sends a GET request. With TLS it uses HTTP/2, the only protocol that the connector offers. Without TLS it uses
+/// HTTP/1.1, because servers treat a plain-text HTTP/2 connection as gRPC.
 async fn ask(
     connection: TokioIo<quorate_tls::Stream>,
     uri: &hyper::Uri,
@@ -98,7 +99,7 @@ async fn ask(
     sender.send_request(request.expect("the URL has been parsed")).await
 }
 
-/// A time as HTTP writes it: `Sun, 06 Nov 1994 08:49:37 GMT`.
+/// Parses an HTTP date, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 fn parse_date(text: &str) -> Option<SystemTime> {
     const FORMAT: &[BorrowedFormatItem<'_>] =
         format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");

@@ -1,4 +1,4 @@
-//! Lines of `txn` and `watch -i` taken apart into words.
+//! Splits the lines of `txn` and `watch -i` into words.
 
 use crate::flags::Word;
 use crate::{go, script};
@@ -22,7 +22,7 @@ pub enum SplitError {
     },
 }
 
-/// The words of `line`: unquoted, in single quotes as they are, or in double quotes with Go's escapes.
+/// Splits `line` into words. Single quotes keep their content unchanged, and double quotes allow Go's escapes.
 ///
 /// # Errors
 /// A quote is not closed, double quotes contain an invalid escape or bytes that are not UTF-8, or the line has more than

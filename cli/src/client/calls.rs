@@ -1,4 +1,4 @@
-//! The calls of etcd's API.
+//! The methods of [`Client`] for etcd's RPCs, each with its retry policy.
 
 use prost::Message as _;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
@@ -12,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Client, LastError, Retry};
 
-/// `status`, in grpc-go's words if the answer was longer than accepted.
+/// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
 fn too_long(status: Status) -> Status {
     let text = "Error, decoded message length too large: found ";
     let sizes = status.message().strip_prefix(text).and_then(|rest| rest.split_once(" bytes, the limit is: "));
@@ -32,7 +32,7 @@ macro_rules! calls {
                 $(#[$about])*
                 ///
                 /// # Errors
-                /// The server's refusal, or that no endpoint answered in time.
+                /// The server rejects the request, or no endpoint responds before the timeout.
                 pub async fn $name(&self, message: $request) -> Result<$response, Status> {
                     let (limit, receive) = (self.config.max_request_bytes, self.config.max_recv_bytes);
                     self.call(Retry::$retry, message, |channel, request| async move {
@@ -57,19 +57,19 @@ calls! {
     put(PutRequest) -> PutResponse = KvClient, Unsent;
     /// Deletes keys. (etcd: DeleteRange)
     delete_range(DeleteRangeRequest) -> DeleteRangeResponse = KvClient, Unsent;
-    /// Compares, then reads and writes. (etcd: Txn)
+    /// Runs a transaction. (etcd: Txn)
     txn(TxnRequest) -> TxnResponse = KvClient, Unsent;
     /// Discards history. (etcd: Compact)
     compact(CompactionRequest) -> CompactionResponse = KvClient, Unsent;
     /// Creates a lease. (etcd: LeaseGrant)
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = LeaseClient, Unsent;
-    /// Ends a lease. (etcd: LeaseRevoke)
+    /// Revokes a lease. (etcd: LeaseRevoke)
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = LeaseClient, Unsent;
-    /// What is left of a lease. (etcd: LeaseTimeToLive)
+    /// Returns the remaining TTL of a lease. (etcd: LeaseTimeToLive)
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = LeaseClient, Always;
-    /// All leases. (etcd: LeaseLeases)
+    /// Lists all leases. (etcd: LeaseLeases)
     lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = LeaseClient, Always;
-    /// All members. (etcd: MemberList)
+    /// Lists all members. (etcd: MemberList)
     member_list(MemberListRequest) -> MemberListResponse = ClusterClient, Always;
     /// Adds a member. (etcd: MemberAdd)
     member_add(MemberAddRequest) -> MemberAddResponse = ClusterClient, Unsent;
@@ -77,59 +77,59 @@ calls! {
     member_remove(MemberRemoveRequest) -> MemberRemoveResponse = ClusterClient, Unsent;
     /// Changes a member's peer URLs. (etcd: MemberUpdate)
     member_update(MemberUpdateRequest) -> MemberUpdateResponse = ClusterClient, Unsent;
-    /// Makes a learner a voter. (etcd: MemberPromote)
+    /// Promotes a learner to a voter. (etcd: MemberPromote)
     member_promote(MemberPromoteRequest) -> MemberPromoteResponse = ClusterClient, Unsent;
     /// Turns authentication on. (etcd: AuthEnable)
     auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthClient, Unsent;
     /// Turns authentication off. (etcd: AuthDisable)
     auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthClient, Unsent;
-    /// Whether authentication is on. (etcd: AuthStatus)
+    /// Returns whether authentication is enabled. (etcd: AuthStatus)
     auth_status(AuthStatusRequest) -> AuthStatusResponse = AuthClient, Always;
     /// Adds a user. (etcd: UserAdd)
     user_add(AuthUserAddRequest) -> AuthUserAddResponse = AuthClient, Unsent;
     /// Deletes a user. (etcd: UserDelete)
     user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = AuthClient, Unsent;
-    /// A user's roles. (etcd: UserGet)
+    /// Returns a user's roles. (etcd: UserGet)
     user_get(AuthUserGetRequest) -> AuthUserGetResponse = AuthClient, Always;
-    /// All users. (etcd: UserList)
+    /// Lists all users. (etcd: UserList)
     user_list(AuthUserListRequest) -> AuthUserListResponse = AuthClient, Always;
     /// Changes a user's password. (etcd: UserChangePassword)
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = AuthClient, Unsent;
-    /// Gives a role to a user. (etcd: UserGrantRole)
+    /// Grants a role to a user. (etcd: UserGrantRole)
     user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = AuthClient, Unsent;
-    /// Takes a role from a user. (etcd: UserRevokeRole)
+    /// Revokes a role from a user. (etcd: UserRevokeRole)
     user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = AuthClient, Unsent;
     /// Adds a role. (etcd: RoleAdd)
     role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = AuthClient, Unsent;
     /// Deletes a role. (etcd: RoleDelete)
     role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = AuthClient, Unsent;
-    /// A role's permissions. (etcd: RoleGet)
+    /// Returns a role's permissions. (etcd: RoleGet)
     role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = AuthClient, Always;
-    /// All roles. (etcd: RoleList)
+    /// Lists all roles. (etcd: RoleList)
     role_list(AuthRoleListRequest) -> AuthRoleListResponse = AuthClient, Always;
     /// Adds a permission to a role. (etcd: RoleGrantPermission)
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = AuthClient, Unsent;
-    /// Takes a permission from a role. (etcd: RoleRevokePermission)
+    /// Revokes a permission from a role. (etcd: RoleRevokePermission)
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = AuthClient, Unsent;
-    /// One member's state. (etcd: Status)
+    /// Returns one member's status. (etcd: Status)
     status(StatusRequest) -> StatusResponse = MaintenanceClient, Always;
-    /// A hash over one member's keys. (etcd: HashKV)
+    /// Returns a hash of one member's key-value history. (etcd: HashKV)
     hash_kv(HashKvRequest) -> HashKvResponse = MaintenanceClient, Always;
     /// Lists, raises or clears alarms. (etcd: Alarm)
     alarm(AlarmRequest) -> AlarmResponse = MaintenanceClient, Unsent;
-    /// Gives free space in one member's files back. (etcd: Defragment)
+    /// Releases one member's unused disk space. (etcd: Defragment)
     defragment(DefragmentRequest) -> DefragmentResponse = MaintenanceClient, Unsent;
     /// Checks, begins or cancels a downgrade of the cluster. (etcd: Downgrade)
     downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient, Unsent;
-    /// Makes another member the leader. (etcd: MoveLeader)
+    /// Transfers leadership to another member. (etcd: MoveLeader)
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient, Unsent;
 }
 
 impl Client {
-    /// Renews a lease once; its TTL is 0 if there is no such lease. (etcd: LeaseKeepAlive)
+    /// Renews a lease once. The TTL in the response is 0 if the lease does not exist. (etcd: LeaseKeepAlive)
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         self.call(Retry::Always, id, |channel, request| async move {
             let (metadata, extensions, id) = request.into_parts();
@@ -142,11 +142,11 @@ impl Client {
         .await
     }
 
-    /// Revokes a lease that is used here alone: it makes no difference whether this try does it or one before. (etcd:
-    /// LeaseRevoke)
+    /// Revokes a lease that only this process uses. A missing lease counts as success, so the call is safe to retry.
+    /// (etcd: LeaseRevoke)
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn release(&self, id: i64) -> Result<(), Status> {
         let revoked = self.call(Retry::Always, LeaseRevokeRequest { id }, |channel, request| async move {
             match LeaseClient::new(channel).lease_revoke(request).await {
@@ -157,10 +157,10 @@ impl Client {
         revoked.await.map(drop)
     }
 
-    /// Reads keys in pieces, and puts them together. (etcd: RangeStream)
+    /// Reads keys as a stream of chunks, and merges the chunks into one response. (etcd: RangeStream)
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn range_in_pieces(&self, message: RangeRequest) -> Result<RangeResponse, Status> {
         let receive = self.config.max_recv_bytes;
         self.call(Retry::Always, message, |channel, request| async move {
@@ -170,7 +170,7 @@ impl Client {
             while let Some(piece) = pieces.message().await? {
                 let piece = piece.range_response.unwrap_or_default();
                 whole.kvs.extend(piece.kvs);
-                // The last piece alone has these.
+                // Only the last chunk has these fields.
                 whole.header = piece.header.or(whole.header);
                 whole.more |= piece.more;
                 whole.count = whole.count.max(piece.count);
@@ -183,7 +183,7 @@ impl Client {
     /// Opens a watch stream. (etcd: Watch)
     ///
     /// # Errors
-    /// No connection, or the server's refusal.
+    /// The connection fails, or the server rejects the stream.
     pub async fn watch_stream(
         &self,
         requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
@@ -196,15 +196,15 @@ impl Client {
         Ok(self.answer(connection.endpoint, client.watch(request)).await?.into_inner())
     }
 
-    /// Opens the stream of a backup, within the time of a call. (etcd: Snapshot)
+    /// Opens a snapshot stream. The command timeout applies to the entire stream. (etcd: Snapshot)
     ///
     /// # Errors
-    /// The server's refusal, or that no endpoint answered in time.
+    /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn snapshot_stream(&self) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
         let (limit, receive) = (self.config.command_timeout, self.config.max_recv_bytes);
         let opened = self.try_call(Retry::Always, SnapshotRequest {}, |channel, mut request| async move {
             if let Some(limit) = limit {
-                // The server ends the stream then.
+                // The server ends the stream at this deadline.
                 request.set_timeout(limit);
             }
             MaintenanceClient::new(channel).max_decoding_message_size(receive).snapshot(request).await

@@ -1,4 +1,4 @@
-//! What to do about a failure, for people: it is said only on a terminal.
+//! Hints that follow an error message. They are shown only on a terminal.
 
 use std::io::stderr;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::doctor::free_space;
 use crate::flags::{Flag, Word};
 use crate::terminal::is_read_on;
 
-/// How long it may take to find out more than the error says.
+/// The timeout for contacting the cluster to improve a hint.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What people type who know other tools.
+/// Command names from other tools, and their equivalents.
 const OTHER_NAMES: &[(&str, &str)] = &[
     ("cat", "get"),
     ("delete", "del"),
@@ -30,7 +30,7 @@ const OTHER_NAMES: &[(&str, &str)] = &[
     ("write", "put"),
 ];
 
-/// Which command may be meant by `words`, whose first names none.
+/// Suggests commands for a command line whose command is unknown.
 pub(super) fn of_unknown_command(program: &Program, words: &[Word]) -> Option<String> {
     if !is_read_on(&stderr()) {
         return None;
@@ -46,7 +46,7 @@ fn meant(program: &Program, typed: &str) -> Option<String> {
     (!found.is_empty()).then(|| format!("Did you mean: {}", found.join("; ")))
 }
 
-/// What may be meant by a flag that was refused with `error`; `flags` are those that are understood there.
+/// Suggests a correction for the flag error `error`. `flags` are the flags that the command accepts.
 pub(super) fn of_flag<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<String> {
     if is_read_on(&stderr()) { flag_meant(flags, error) } else { None }
 }
@@ -65,12 +65,12 @@ fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<
     error.contains("\"--ttl\"").then(|| format!("The TTL must be a number of seconds{}.", in_seconds(value)))
 }
 
-/// `: 60` for `60s` or `1m`; nothing for what is no time.
+/// Returns `: 60` for `60s` or `1m`, and an empty string if `text` is not a duration.
 fn in_seconds(text: &str) -> String {
     crate::go::parse_duration(text).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()))
 }
 
-/// A sentence or two on how to get on after a command has failed with `error`.
+/// Returns a hint for a command that failed with the message `error`.
 pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String> {
     if !is_read_on(&stderr()) {
         return None;
@@ -91,7 +91,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     }
     let config = config(context, false)?;
     let mut causes = timeout(DIAGNOSIS_TIMEOUT, probe_all(&config)).await.unwrap_or_default();
-    // It takes connections, but not those of clients.
+    // The endpoint accepts connections, but its reply may still show what is wrong.
     if let ([endpoint], true, Some(cause)) =
         (&config.endpoints[..], causes.is_empty() && !is_late, Cause::of_reply(error))
     {
@@ -108,7 +108,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     }
 }
 
-/// What needs no more than the error and the command line.
+/// Returns a hint that can be derived without contacting the cluster.
 fn known(context: &Context, error: &str) -> Option<String> {
     let has = |text: &str| error.contains(text);
     let args = &context.args;
@@ -151,7 +151,7 @@ fn known(context: &Context, error: &str) -> Option<String> {
     })
 }
 
-/// How to reach the cluster; `None` if that cannot be told without asking for a password.
+/// The connection settings, or `None` if they are invalid or would require a password prompt.
 fn config(context: &Context, as_user: bool) -> Option<Config> {
     let mut args = context.args.clone();
     if !as_user {
@@ -166,7 +166,7 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
     global::config(context.program.tool, &args).ok()
 }
 
-/// The cluster's latest revision, if it answers.
+/// The cluster's latest revision, or `None` if the cluster does not respond.
 async fn latest_revision(context: &Context) -> Option<i64> {
     let client = Client::new(config(context, true)?).ok()?.silent();
     Some(client.status(StatusRequest {}).await.ok()?.header?.revision)

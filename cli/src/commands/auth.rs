@@ -10,7 +10,7 @@ use crate::print::write_stdout;
 
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
-/// `auth enable`: gives user root the role root first, if it has not got it.
+/// `auth enable`. If the user root lacks the role root, creates and grants that role first.
 pub(super) async fn enable(context: &Context) -> Result<()> {
     context.no_arguments("auth enable command does not accept any arguments")?;
     let client = context.client()?;

@@ -1,4 +1,4 @@
-//! `snapshot save`: one backup, or one after the other.
+//! `snapshot save`, for a single backup or for backups on a schedule.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::uint("keep", "0", "number of backups to keep with --every (0 keeps all)"),
 ];
 
-/// How soon a backup that failed is tried again, unless the next one is due earlier.
+/// The delay before a failed backup is retried, unless the next backup is due earlier.
 const RETRY: Duration = Duration::from_secs(60);
 
 /// `snapshot save`.
@@ -63,7 +63,7 @@ pub(super) async fn save(context: &Context) -> Result<()> {
         text += &format!("Server version {version}\n");
     }
     if is_stream {
-        // It may be stdout.
+        // Report on stderr, because the snapshot may have been written to stdout.
         eprint!("{text}");
         return Ok(());
     }
@@ -88,20 +88,20 @@ enum BackupError {
     Remove(PathBuf, std::io::Error),
 }
 
-/// Backups of one cluster into one folder.
+/// Saves periodic backups of one cluster into one directory.
 struct Schedule {
     client: Client,
-    /// For the backups themselves, which take as long as they take unless `--command-timeout` is given.
+    /// The client for the downloads, which have no timeout unless `--command-timeout` is given.
     downloader: Client,
     folder: PathBuf,
     every: Duration,
-    /// How many good ones stay; `None`: all.
+    /// The number of valid backups to keep. `None` keeps all.
     keep: Option<usize>,
-    /// The files that have been read, and whether they are good.
+    /// The files that have been verified, and whether each is valid.
     read: BTreeMap<PathBuf, (Stamp, bool)>,
 }
 
-/// When a file was written, and its length: while they stay the same, it is not read again.
+/// A file's modification time and length. The file is verified again only if they change.
 type Stamp = (Option<SystemTime>, u64);
 
 fn stamp(path: &Path) -> Stamp {
@@ -126,7 +126,7 @@ impl Schedule {
         Ok(Schedule { client, downloader, folder, every, keep, read: BTreeMap::new() })
     }
 
-    /// Goes on until SIGINT or SIGTERM, which is no failure.
+    /// Runs until SIGINT or SIGTERM arrives, and then returns success.
     async fn run(mut self) -> Result<()> {
         let mut end = Box::pin(interrupted()?);
         let mut wait = Duration::ZERO;
@@ -166,7 +166,7 @@ impl Schedule {
         };
         let cluster = status.header.map_or(0, |header| header.cluster_id);
         let now = SystemTime::now();
-        // After a restart, the interval goes on: restarts do not push older backups out.
+        // Continue the interval after a restart. Otherwise frequent restarts would push out the older backups.
         if let Some(last) = self.latest_good(cluster).await?
             && let Ok(age) = now.duration_since(last.taken)
             && let Some(rest) = self.every.checked_sub(age)
@@ -178,7 +178,7 @@ impl Schedule {
         if path.exists() {
             return Err(BackupError::Exists(path));
         }
-        // One name for all: what a killed process left is used again.
+        // Always use the same temporary name, so that a file left by a killed process is reused.
         let part = self.folder.join(format!("backup-{cluster:016x}.part"));
         save_to_file(&self.downloader, part, &path, Care::Unattended).await?;
         self.read.insert(path.clone(), (stamp(&path), true));
@@ -197,7 +197,7 @@ impl Schedule {
         Ok(None)
     }
 
-    /// Whether a cluster could be restored from the file at `path`. If not, that is said once.
+    /// Whether the file at `path` can be restored. An invalid file is reported once.
     async fn is_good(&mut self, path: &Path) -> bool {
         let now = stamp(path);
         if let Some((then, is_good)) = self.read.get(path)
@@ -216,7 +216,8 @@ impl Schedule {
         verified.is_ok()
     }
 
-    /// Removes the oldest good backups beyond `keep`, but never the `newest`, whatever the clock said when it was taken.
+    /// Removes the oldest valid backups until `keep` remain. It never removes `newest`, even if the clock has gone
+    /// back.
     async fn remove_old(&mut self, cluster: u64, newest: &Path) -> std::result::Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
         let mut good = Vec::new();
@@ -241,7 +242,8 @@ pub(super) struct Backup {
     pub(super) taken: SystemTime,
 }
 
-/// Begins with the time in UTC, so that names sort by time, and names the cluster: several may share a folder.
+/// The time in a backup's file name. It is in UTC and comes first, so that names sort by time. The cluster ID follows,
+/// because several clusters may share a directory.
 const TIME: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
 
 fn name(time: SystemTime, cluster: u64) -> String {
@@ -255,7 +257,7 @@ fn taken(name: &str, cluster: u64) -> Option<SystemTime> {
     PrimitiveDateTime::parse(time, TIME).ok().map(|time| time.assume_utc().into())
 }
 
-/// The backups of `cluster` in `folder`, the oldest first. Other files are not among them.
+/// Lists the backups of `cluster` in `folder`, oldest first. Other files are ignored.
 fn backups(folder: &Path, cluster: u64) -> std::result::Result<Vec<Backup>, BackupError> {
     let failed = |error| BackupError::List(folder.to_owned(), error);
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! `check`: loads the cluster with writes. `perf` says whether it kept up, `datascale` how much memory one server took.
+//! Write load tests. `check perf` checks throughput and latency, and `check datascale` measures one server's memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,10 +31,10 @@ pub(super) const PERF_FLAGS: &[Flag] =
 pub(super) const DATASCALE_FLAGS: &[Flag] =
     &[COMPACT, DEFRAG, LOAD, Flag::string("prefix", "/etcdctl-check-datascale/", "prefix for the test's keys")];
 
-/// How long deleting the test's keys may take, and tidying up behind them.
+/// The timeout for each cleanup call: deleting the test's keys, compacting and defragmenting.
 const CLEANUP: Duration = Duration::from_secs(30);
 
-/// What a test writes.
+/// The workload of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Load {
     clients: usize,
@@ -43,12 +43,12 @@ struct Load {
     limit: Limit,
 }
 
-/// When a test has written enough.
+/// When a test stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Limit {
-    /// After so many seconds with so many writes each.
+    /// After `seconds` seconds, at a rate of `writes` per second.
     Rate { writes: u64, seconds: u64 },
-    /// After so many writes, as fast as they go.
+    /// After this many writes, with no rate limit.
     Count(u64),
 }
 
@@ -72,7 +72,7 @@ const CLIENTS: [usize; 4] = [50, 200, 500, 1_000];
 /// The result of a test.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Report {
-    /// What ended it early.
+    /// The signal that interrupted the test, if any.
     interrupted: Option<SignalKind>,
     /// Seconds each successful write took.
     latencies: Vec<f64>,
@@ -82,7 +82,7 @@ struct Report {
 }
 
 impl Report {
-    /// Ends the process if a signal ended the test: then there is nothing to judge.
+    /// Exits the process if a signal interrupted the test, because the results are incomplete.
     fn whole(self) -> Result<Report> {
         match self.interrupted {
             Some(signal) => Err(end_by(signal)),
@@ -110,7 +110,7 @@ pub(super) async fn perf(context: &Context) -> Result<()> {
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
-/// `check datascale`: asks the first endpoint for its memory.
+/// `check datascale`. It measures the memory of the first endpoint.
 pub(super) async fn datascale(context: &Context) -> Result<()> {
     let size = size(context)?;
     let (count, clients) = (COUNTS[size], CLIENTS[size]);
@@ -149,7 +149,7 @@ async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
     }
 }
 
-/// Refuses a prefix with keys, since all behind it will be deleted.
+/// Fails if `prefix` already has keys, because the cleanup deletes all keys with that prefix.
 async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> String) -> Result<()> {
     let (key, range_end) = kv::prefix_range(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
@@ -188,8 +188,8 @@ async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()
     Ok(())
 }
 
-/// Writes the load, over as many connections as it has clients. Ends early if the user interrupts it; either way every
-/// write has been answered or given up.
+/// Runs the workload with one connection per client. Stops early on a signal. In both cases it returns only when every
+/// write has completed or failed.
 async fn run(client: &Client, prefix: &str, load: Load) -> Result<Report> {
     let mut interrupted = Box::pin(interrupted()?);
     let permits = Arc::new(Semaphore::new(0));
@@ -267,7 +267,7 @@ async fn run(client: &Client, prefix: &str, load: Load) -> Result<Report> {
     Ok(report)
 }
 
-/// The lines that say how it went, and whether everything passed.
+/// Returns the result lines, and whether all checks passed.
 fn verdict(report: &Report, rate: u64) -> (Vec<String>, bool) {
     let mut lines = error_lines(report);
     let mut passed = lines.is_empty();
@@ -296,7 +296,7 @@ fn verdict(report: &Report, rate: u64) -> (Vec<String>, bool) {
     (lines, passed)
 }
 
-/// The lines that name the errors, if there were any.
+/// Returns a heading and one line per distinct error, or nothing if there were no errors.
 fn error_lines(report: &Report) -> Vec<String> {
     let errors = report.errors.iter().map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}"));
     let heading = (!report.errors.is_empty()).then(|| "FAIL: too many errors".to_owned());

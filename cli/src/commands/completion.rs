@@ -1,7 +1,8 @@
-//! Completion: scripts for shells, and the hidden command `__complete` that they ask.
+//! Shell completion: the scripts, and the hidden `__complete` command that they call.
 //!
-//! It answers as that of etcdctl's library (cobra) does, so the scripts of etcd's tools work with it as well: a value a
-//! line, a tab and what it means; at last a colon and what the shell does if there is none.
+//! `__complete` uses the protocol of cobra, etcdctl's command-line library, so etcd's own completion scripts also work.
+//! It prints one candidate per line, optionally followed by a tab and a description. The last line is a colon and a
+//! directive that tells the shell what to do if there are no candidates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::print::write_stdout;
 
-/// For each shell: its name, the file that it reads when it starts, and its script. That says how it is loaded.
+/// Each shell's name, startup file and script. A comment in the script shows how to load it.
 const SCRIPTS: [(&str, &str, &str); 4] = [
     ("bash", "~/.bashrc", include_str!("completion/bash.sh")),
     ("zsh", "~/.zshrc, after compinit", include_str!("completion/zsh.zsh")),
@@ -26,7 +27,7 @@ const SCRIPTS: [(&str, &str, &str); 4] = [
     ("powershell", "$PROFILE", include_str!("completion/powershell.ps1")),
 ];
 
-/// How to have completion in every shell, for the help.
+/// The installation instructions that `completion --help` shows.
 pub(super) fn installation(program: &Program) -> String {
     let lines = SCRIPTS.iter().map(|(_, file, script)| {
         let line = script.lines().find_map(|line| line.split_once("Load it with: ")).expect("each script says so").1;
@@ -52,13 +53,13 @@ pub(super) fn completion(context: &Context) -> Result<()> {
     write_stdout(script.replace("FUNCTION", &function).replace("PROGRAM", name).as_bytes())
 }
 
-/// What may stand where the cursor is.
+/// The candidates for the word at the cursor.
 enum Values {
-    /// One of these, each with what it means or nothing.
+    /// These values, each with a description that may be empty.
     Of(Vec<(String, String)>),
     /// The name of a file.
     File,
-    /// The name of a folder.
+    /// The name of a directory.
     Folder,
 }
 
@@ -68,7 +69,7 @@ impl Values {
     }
 }
 
-/// `__complete <words>`: what the last word may become. `__completeNoDesc` does not say what that means.
+/// `__complete <words>`: prints the candidates for the last word. `__completeNoDesc` omits the descriptions.
 pub(super) async fn complete(
     program: &Program,
     words: &[Word],
@@ -214,7 +215,7 @@ fn is_named(flag: &Flag, typed: &str) -> bool {
         || flag.short.is_some_and(|short| typed.strip_prefix('-').is_some_and(|typed| typed == short.to_string()))
 }
 
-/// What a flag may be set to.
+/// The candidates for a flag's value.
 fn values_of(flag: &Flag) -> Values {
     match flag.name {
         "consistency" => Values::Of(vec![("l".into(), "linearizable".into()), ("s".into(), "serializable".into())]),
@@ -229,7 +230,7 @@ fn values_of(flag: &Flag) -> Values {
     }
 }
 
-/// What the cluster answers at once; nothing if anything is wrong.
+/// Fetches candidates from the cluster. Returns no candidates after any error or after one second.
 async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
     tool: Tool,
     mut args: Args,
@@ -241,7 +242,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
         environment(&mut args, &[], vars).ok()?;
         let user = args.string("user");
         if !user.is_empty() && !user.contains(':') && args.string("password").is_empty() {
-            return None; // It would be asked for.
+            return None; // Completion must not prompt for the password.
         }
         question(Client::new(global::config(tool, &args).ok()?).ok()?).await
     };

@@ -1,4 +1,4 @@
-//! `doctor`: asks every member, and names what somebody should act on.
+//! `doctor`: collects the state of every member and prints the findings of [`crate::doctor`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,9 +34,9 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::string("max-backup-age", "24h", "maximum age of the latest backup in --backups, such as 36h or 7d"),
 ];
 
-/// How often a member is asked, to find out how quickly it can answer.
+/// The number of status calls that measure a member's response time.
 const ASKED: usize = 3;
-/// How long a member may take to apply what others had committed before.
+/// How long a member may take to apply the entries that other members had already committed.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// `doctor`.
@@ -74,7 +74,7 @@ enum AgeError {
     Days,
 }
 
-/// A span of time that may begin with days: `7d`, `1d12h`, `36h`.
+/// Parses a duration that may start with a number of days, such as `7d`, `1d12h` or `36h`.
 fn age(text: &str) -> std::result::Result<Duration, AgeError> {
     const DAY: Duration = Duration::from_secs(86_400);
     let Some((days, rest)) = text.split_once('d') else { return go::parse_duration(text).map_err(AgeError::Duration) };
@@ -84,7 +84,7 @@ fn age(text: &str) -> std::result::Result<Duration, AgeError> {
     age.ok_or(AgeError::Days)
 }
 
-/// Asks every endpoint that was given, and then every member that none of them belongs to.
+/// Examines the given endpoints, and then the remaining members of their clusters.
 async fn examine_all(client: &Arc<Client>) -> Result<Examined> {
     let mut given = JoinSet::new();
     for endpoint in client.config().endpoints.clone() {
@@ -109,8 +109,7 @@ async fn examine_all(client: &Arc<Client>) -> Result<Examined> {
     Ok(examined)
 }
 
-/// Asks the members of cluster `id` that are not among `answers`. Those of the `unreachable` endpoints that belong to them are
-/// taken out.
+/// Examines the members of cluster `id` that are not in `answers`, and removes their endpoints from `unreachable`.
 async fn examine_cluster(
     client: &Arc<Client>,
     id: u64,
@@ -121,7 +120,7 @@ async fn examine_cluster(
     let endpoints = answers.iter().map(|(_, answer)| answer.endpoint.clone()).collect();
     let mut cluster = Cluster { id, endpoints, ..Cluster::default() };
     let one = client.only(&cluster.endpoints[0]).map_err(Failure::bad_connection)?.silent();
-    // Without a leader nobody can tell, and that is worse than any alarm.
+    // Alarms cannot be listed without a leader, and a missing leader is the more urgent finding.
     if answers.iter().any(|(_, answer)| answer.status.leader != 0) {
         match one.alarm(AlarmRequest::default()).await {
             Ok(response) => {
@@ -174,21 +173,21 @@ async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Resul
     Err(last)
 }
 
-/// All that one endpoint tells, and the ID of the member that it belongs to.
+/// Examines one endpoint. Returns its member ID and its state.
 async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
-    // A call would try again until its time is over.
+    // Probe first, because a call would retry until its timeout.
     probe(client.config(), endpoint).await?;
     let refused = |status: Status| Cause::of_status(&status);
     let one = client.only(endpoint).map_err(|error| Cause::unknown(&error))?.silent();
     let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
-    // The first one connects.
+    // The first call is not timed, because it opens the connection.
     answer.status = one.status(StatusRequest {}).await.map_err(refused)?;
     for _ in 0..ASKED {
         let asked = Instant::now();
         one.status(StatusRequest {}).await.map_err(refused)?;
         answer.took = answer.took.min(asked.elapsed());
     }
-    // Where metrics are served elsewhere, what they would tell stays unknown.
+    // If metrics are served on another port, the clock and disk checks are skipped.
     let asked = SystemTime::now();
     if let Ok(page) = web::fetch(one.config(), endpoint, "/metrics").await {
         answer.clock = page.date.map(|date| (seconds_from(SystemTime::now(), date), seconds_from(asked, date) + 1.0));
@@ -218,7 +217,8 @@ fn seconds_from(from: SystemTime, to: SystemTime) -> f64 {
     }
 }
 
-/// Asks the members that had not applied the latest entry that any of them knew, until they have.
+/// Polls lagging members for up to [`CATCH_UP`], and records whether they reached the highest index that any member
+/// reported.
 async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
     let answers = || cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
     let latest = answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
@@ -248,7 +248,7 @@ async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
     }
 }
 
-/// What is wrong with the latest backup in `folder`: there is none, it is old, or damaged.
+/// Checks whether the latest backup in `folder` is missing, too old or damaged.
 fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
     let trouble = |problem: String, advice: &str| Some(Trouble { problem, advice: advice.to_owned() });
     let check_schedule = "make sure that snapshot save --every is running";
@@ -277,7 +277,7 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
     trouble(format!("the latest backup, {name}, is invalid: {why}"), "run snapshot save now to take a new backup")
 }
 
-/// What was found, as it is shown.
+/// The output of `doctor`.
 struct Diagnosis {
     members: usize,
     findings: Vec<Finding>,

@@ -22,9 +22,9 @@ pub(super) const CLUSTER_FLAGS: &[Flag] = &[CLUSTER];
 pub(super) const HASH_FLAGS: &[Flag] =
     &[CLUSTER, Flag::int("rev", "0", "highest revision to hash (0 means the latest)")];
 
-/// `endpoint health`: all endpoints at once, in the order in which they answer.
+/// `endpoint health`. Checks all endpoints concurrently, and lists them in the order in which they respond.
 pub(super) async fn health(context: &Context) -> Result<()> {
-    // Nobody is authenticated yet: an endpoint that refuses the user is not healthy.
+    // Do not log in yet, because an endpoint that rejects the user must be reported as unhealthy.
     let client = client_of(context.config()?)?;
     let mut checks = JoinSet::new();
     for endpoint in endpoints(context, &client).await? {
@@ -49,11 +49,11 @@ pub(super) async fn health(context: &Context) -> Result<()> {
     }
 }
 
-/// Why the endpoint is not healthy: it cannot read through the leader, or has an alarm.
+/// Returns why the endpoint is unhealthy: a linearizable read fails, or an alarm is active.
 async fn unhealthy(client: &Client) -> Option<String> {
     let read = RangeRequest { key: "health".into(), ..Default::default() };
     match client.range(read).await {
-        // A refused permission, too, proves that a quorum answered.
+        // "Permission denied" also proves that a quorum responded.
         Err(status) if status.code() != Code::PermissionDenied => return Some(status_text(&status)),
         _ => {}
     }
@@ -62,7 +62,7 @@ async fn unhealthy(client: &Client) -> Option<String> {
             let names: String = response.alarms.iter().map(|a| format!("{} ", alarm_name(a.alarm()))).collect();
             (!names.is_empty()).then(|| format!("Active Alarm(s): {names}"))
         }
-        // A server without alarms has none.
+        // A server that does not implement alarms has no active alarm.
         Err(status) if status.code() == Code::Unimplemented => None,
         Err(_) => Some("Unable to fetch the alarm list".to_owned()),
     }
@@ -85,7 +85,7 @@ pub(super) async fn hash(context: &Context) -> Result<()> {
     failure.map_or(Ok(()), |text| Err(Failure::error(text)))
 }
 
-/// `endpoint metrics`: each endpoint's page, as it is.
+/// `endpoint metrics`. Prints each endpoint's `/metrics` page.
 pub(super) async fn metrics(context: &Context) -> Result<()> {
     let client = context.client()?;
     let (endpoints, mut failed) = (endpoints(context, &client).await?, false);
@@ -106,7 +106,7 @@ pub(super) async fn metrics(context: &Context) -> Result<()> {
     if failed { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
-/// Calls one endpoint after the other. Returns their answers, and why the last call failed that did.
+/// Calls each endpoint in turn. Returns the responses, and the error of the last call that failed.
 async fn each<T, F>(
     context: &Context,
     what: &str,

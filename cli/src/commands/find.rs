@@ -1,5 +1,5 @@
-//! Which command a command line names. The rules are those of etcdctl's library (cobra), since people meet them: a flag that
-//! is not known at that place takes the next word, and names may be shortened as long as they are unique.
+//! Finds the command in a command line. It follows the rules of cobra, etcdctl's command-line library: an unknown flag
+//! consumes the next word, and a command can be abbreviated to any unique prefix.
 
 use strsim::levenshtein;
 
@@ -11,16 +11,16 @@ use crate::go;
 /// The command that a command line names.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// One that can be run.
+    /// A runnable command.
     Command(&'static Command),
-    /// A first word alone, such as `lease`.
+    /// A command group without a subcommand, such as `lease`.
     Group(&'static str),
-    /// No command: flags of the program itself.
+    /// No command, only flags.
     Nothing,
 }
 
 impl Found {
-    /// The flags that are understood there, besides those of every command.
+    /// The accepted flags, not including the global flags.
     pub(super) fn flags(&self) -> &'static [Flag] {
         match self {
             Self::Command(command) => command.flags,
@@ -33,7 +33,7 @@ impl Found {
 /// Finds the command in `raw`, and returns the other words.
 pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
     let flags: Vec<&Flag> = program.global_flags().iter().collect();
-    // Only the program itself knows already that `--help` takes no word.
+    // As in cobra, `--help` is known to take no value only before the first word.
     let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
@@ -69,7 +69,7 @@ pub(super) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Res
     }
 }
 
-/// Where in `raw` the words are that are neither flags nor values of flags.
+/// The positions of the words in `raw` that are neither flags nor flag values.
 pub(super) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
     let is_switch = |is_it: &dyn Fn(&Flag) -> bool| flags.iter().any(|flag| flag.kind == Kind::Bool && is_it(flag));
     let takes_next = |word: &[u8]| match word {
@@ -89,7 +89,7 @@ pub(super) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
     found
 }
 
-/// The one of `names` that is `typed`, or the only one that begins with it.
+/// Returns the name that equals `typed`, or the only name that starts with it.
 pub(super) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let mut candidates: Vec<&str> = names.filter(|name| name.starts_with(typed)).collect();
     candidates.dedup();
@@ -99,9 +99,9 @@ pub(super) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> 
     }
 }
 
-/// What is said about a first word that names no command.
+/// The error message for an unknown command, with suggestions.
 pub(super) fn unknown(program: &Program, typed: &str) -> String {
-    /// So many letters may be wrong.
+    /// The maximum edit distance of a suggestion.
     const DISTANCE_MAX: usize = 2;
     let lower = typed.to_lowercase();
     let is_similar = |name: &&str| name.starts_with(&lower) || levenshtein(&lower, name) <= DISTANCE_MAX;

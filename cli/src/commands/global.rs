@@ -1,4 +1,4 @@
-//! Flags that every command understands, and the environment variables that stand for them.
+//! The global flags, their environment variables, and the client settings that they produce.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
 use crate::prompt;
 
-/// The flags of every command.
+/// The flags that every command accepts.
 pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("auth-jwt-token", "", "JWT to authenticate with, instead of a user name and password"),
     Flag::string("cacert", "", "CA bundle file for verifying server certificates"),
@@ -40,14 +40,14 @@ pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w'),
 ];
 
-/// Variables that stand for no flag: single commands read them.
+/// Variables that individual commands read, and that have no corresponding flag.
 const OTHER_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// Gives the global flags, and those `of_group` (such as `endpoint`), that were not given the values of their `ETCDCTL_*` variables. A malformed value counts as none,
-/// that of a switch as `false`.
+/// Sets the global flags and the flags in `of_group` from their `ETCDCTL_*` variables. A malformed value is ignored
+/// with a warning, except that it sets a boolean flag to `false`.
 ///
 /// # Errors
-/// A flag was given as well.
+/// Both a flag and its variable are set.
 pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, String>) -> Result<()> {
     for (variable, value) in vars.iter().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         let flag = GLOBAL_FLAGS.iter().chain(of_group).find(|flag| variable_of(flag) == *variable);
@@ -87,11 +87,11 @@ fn log(level: &str, text: &str, variable: &str) {
     eprintln!("{}", object.string("msg", text).string("environment-variable", variable).build());
 }
 
-/// Prints every flag of every command with its value, as its variable would be set. (`--debug`)
+/// Prints each global flag as an environment variable assignment, for `--debug`.
 fn show(args: &Args) {
     for flag in GLOBAL_FLAGS {
         let value = match (flag.name, flag.kind) {
-            // A log may be read by anyone.
+            // Keep secrets out of logs.
             ("password" | "auth-jwt-token", _) if args.is_given(flag.name) => "********".to_owned(),
             ("user", _) => args.string("user").split(':').next().unwrap_or_default().to_owned(),
             (name, Kind::Strings) => format!("[{}]", args.strings(name).join(",")),
@@ -101,10 +101,10 @@ fn show(args: &Args) {
     }
 }
 
-/// How the global flags say to reach the cluster.
+/// Builds the client settings from the global flags.
 ///
 /// # Errors
-/// They contradict each other, or cannot be satisfied.
+/// The flags are invalid, a TLS file cannot be loaded, or SRV discovery fails.
 pub(super) fn config(tool: Tool, args: &Args) -> Result<Config> {
     if args.bool("debug") {
         show(args);
@@ -120,7 +120,7 @@ pub(super) fn config(tool: Tool, args: &Args) -> Result<Config> {
     }
     let endpoints = match args.string("discovery-srv") {
         "" => args.strings("endpoints"),
-        // The lookup waits for name servers, and commands want their client at once.
+        // Block on the DNS lookup, because commands create their client synchronously.
         domain => tokio::task::block_in_place(|| Handle::current().block_on(discover(args, domain)))?,
     };
     let (mut connector, is_secure) = tls(tool, args, &endpoints)?;
@@ -147,8 +147,8 @@ pub(super) fn config(tool: Tool, args: &Args) -> Result<Config> {
     })
 }
 
-/// The endpoints that SRV records of `domain` name, those without TLS only if `--insecure-discovery`, the default. If none is
-/// left, those of `--endpoints`.
+/// Looks up the endpoints in the SRV records of `domain`. With `--insecure-discovery=false`, it drops the endpoints
+/// without TLS, and falls back to `--endpoints` if none remain.
 async fn discover(args: &Args, domain: &str) -> Result<Vec<String>> {
     let (mut endpoints, mut errors) = (Vec::new(), Vec::new());
     for Offer { scheme, records, .. } in offers("etcd-client", args.string("discovery-srv-name"), domain).await {
@@ -174,7 +174,7 @@ async fn discover(args: &Args, domain: &str) -> Result<Vec<String>> {
     Ok(if endpoints.is_empty() { args.strings("endpoints") } else { endpoints })
 }
 
-/// How to open connections, and whether endpoints without a scheme use TLS: if any flag speaks of it.
+/// Returns the connector, and whether endpoints without a scheme use TLS. They do if any TLS flag is set.
 fn tls(tool: Tool, args: &Args, endpoints: &[String]) -> Result<(Connector, bool)> {
     let file = |flag: &str| Some(args.string(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let files = Files { cert: file("cert"), key: file("key"), trusted_ca: file("cacert") };
@@ -188,13 +188,14 @@ fn tls(tool: Tool, args: &Args, endpoints: &[String]) -> Result<(Connector, bool
     }
     match Connector::new(&files, trust, TlsVersion::Tls12, TlsVersion::Tls13) {
         Ok(connector) => Ok((connector, is_secure)),
-        // With no authority etcdctl trusts no server, and its calls fail.
+        // With an empty CA file, etcdctl trusts no server and exits as for a failed call.
         Err(error @ TlsError::Empty { .. }) if files.cert.is_none() => Err(Failure::error(tls_text(tool, error))),
         Err(error) => Err(Failure::bad_args(tls_text(tool, error))),
     }
 }
 
-/// What is wrong with a file. Scripts know etcdctl's texts, which do not name it.
+/// The message for a TLS error. Under the name etcdctl it omits the file name, because scripts match etcdctl's
+/// messages.
 fn tls_text(tool: Tool, error: TlsError) -> String {
     match error {
         error if tool != Tool::Etcdctl => error.to_string(),
@@ -206,7 +207,7 @@ fn tls_text(tool: Tool, error: TlsError) -> String {
     }
 }
 
-/// The user and password. A missing password is asked for; without a name, or with an empty password, nobody is authenticated.
+/// Returns the user name and password, and prompts for a missing password. Returns `None` if either is empty.
 fn user(args: &Args) -> Result<Option<(String, String)>> {
     let (user, password) = (args.string("user"), args.string("password"));
     let (name, password) = match user.split_once(':') {

@@ -1,4 +1,4 @@
-//! Help texts and versions.
+//! Renders help from the command and flag tables, and implements `help`, `options` and `version`.
 
 use crate::commands::find::Found;
 use crate::commands::program::{FIRST_WORDS, Section};
@@ -7,10 +7,10 @@ use crate::failure::Result;
 use crate::flags::{Flag, help_lines};
 use crate::print::write_stdout;
 
-/// `-h`, which every command understands.
+/// `--help`, which every command accepts.
 pub(super) const FLAG: Flag = Flag::bool("help", "show this help").or('h');
 
-/// The help for what a command line names.
+/// The help for a command, a command group or the program.
 pub(super) fn text(program: &Program, found: &Found) -> String {
     match found {
         Found::Command(command) => self::command(program, command),
@@ -45,13 +45,13 @@ pub(super) fn all(program: &Program) -> String {
     text + &format!("\nFlags:\n{}{}", help_lines(own), more(program, "[command]"))
 }
 
-/// What the list of first words says of `word`, if `program` has it.
+/// The description of the top-level command or group `word`, if `program` has it.
 pub(super) fn about_first(program: &Program, word: &str) -> Option<&'static str> {
     let first = program.commands().find(|command| command.name.split(' ').next() == Some(word))?;
     Some(if first.name == word { first.about } else { about_group(word) })
 }
 
-/// What is said of a word that several commands begin with.
+/// The description of a command group.
 fn about_group(word: &str) -> &'static str {
     FIRST_WORDS.iter().find(|(first, ..)| *first == word).map_or("", |(.., about)| about)
 }
@@ -60,7 +60,7 @@ fn line(name: &str, about: &str) -> String {
     format!("  {name:11} {about}\n")
 }
 
-/// Where there is more help.
+/// The footer that points to further help.
 fn more(program: &Program, command: &str) -> String {
     let name = &program.name;
     let options = match program.tool {
@@ -70,7 +70,7 @@ fn more(program: &Program, command: &str) -> String {
     format!("\nUse \"{name} {command} --help\" for more information about a command.\n{options}")
 }
 
-/// The help of a first word with several commands behind it.
+/// The help for a command group, such as `lease`.
 pub(super) fn group(program: &Program, group: &str) -> String {
     let about = about_group(group);
     let mut text = format!("{about}\n\nUsage:\n  {} {group} [command]\n\nAvailable Commands:\n", program.name);
@@ -87,7 +87,7 @@ pub(super) fn group(program: &Program, group: &str) -> String {
     )
 }
 
-/// The flags that all commands behind `group` understand.
+/// The flags that all commands in `group` accept.
 pub(super) fn group_flags(group: &str) -> &'static [Flag] {
     match group {
         "endpoint" => super::endpoint::CLUSTER_FLAGS,
@@ -111,14 +111,14 @@ pub(super) fn command(program: &Program, command: &Command) -> String {
     )
 }
 
-/// What follows an error in the command line.
+/// The usage line and flags of a command.
 pub(super) fn usage(program: &Program, command: &str, flags: &[Flag]) -> String {
     let own = flags.iter().filter(|flag| !program.global_flags().contains(flag)).chain([&FLAG]);
     let own = help_lines(own);
     format!("Usage:\n  {} {command} [flags]\n\nFlags:\n{own}{}", program.name, global_lines(program))
 }
 
-/// etcdutl lists the flags that all commands understand with each of them.
+/// The list of global flags. Only etcdutl includes it in the help of each command.
 fn global_lines(program: &Program) -> String {
     match program.tool {
         Tool::Etcdutl => format!("\nGlobal Flags:\n{}", help_lines(program.global_flags())),
@@ -149,7 +149,7 @@ pub(super) fn options() -> Result<()> {
     )
 }
 
-/// `version`: the version of etcd that is claimed and, unless the program poses as etcd's, Quorate's own.
+/// `version`. Prints the compatible etcd version, and also Quorate's version unless running as etcdctl or etcdutl.
 pub(super) fn version(program: &Program) -> Result<()> {
     let name = match program.tool {
         Tool::Etcdutl => "etcdutl",

@@ -1,4 +1,4 @@
-//! `put`, `get` and `del`. `txn` builds its requests here, too.
+//! `put`, `get` and `del`. `txn` also uses the request builders in this module.
 
 use std::io::Read;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn read_value(args: &Args) -> Result<Vec<u8>> {
     Ok(value)
 }
 
-/// Tells a person that `put` and `get` use two arguments at most. Like etcdctl, they accept more.
+/// Warns on a terminal that `put` and `get` ignore arguments after the second, as etcdctl does.
 fn warn_of_extra_arguments(args: &Args) {
     if let (Some(extra), true) = (args.words().get(2), is_read_on(&std::io::stderr())) {
         eprintln!(
@@ -80,7 +80,7 @@ fn warn_of_extra_arguments(args: &Args) {
     }
 }
 
-/// The request of a `put`; a missing value is read by `stdin`.
+/// Builds the request for `put`. Calls `stdin` to read the value if the arguments have none.
 pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) -> Result<PutRequest> {
     let needs = || Failure::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
     let (key, value) = match args.words() {
@@ -155,7 +155,7 @@ pub(super) fn range_request(args: &Args) -> Result<RangeRequest> {
         "VERSION" => SortTarget::Version,
         _ => return Err(Failure::bad_feature(format!("bad sort target {}", args.string("sort-by")))),
     };
-    // Keys come in ascending order anyhow: asking for it would only cost the server a sort.
+    // Keys are returned in ascending order by default, so requesting that order would only make the server sort.
     let order = if (order, target) == (SortOrder::Ascend, SortTarget::Key) { SortOrder::None } else { order };
     let bounds = |what: &str, name: &str| {
         // As in etcdctl, a negative bound is no bound.
@@ -192,7 +192,7 @@ pub(super) async fn del(context: &Context) -> Result<()> {
     context.printer.show(&response)
 }
 
-/// Warns if a `del` names a range without `--range`. Returns how long to wait for somebody who did not mean it.
+/// Warns if `del` is given a range without `--range`. Returns how long to wait so that the user can cancel.
 pub(super) fn warn_of_range(args: &Args) -> Duration {
     let ([key, end], false) = (args.words(), args.bool("range")) else { return Duration::ZERO };
     eprintln!(

@@ -46,7 +46,8 @@ pub(super) async fn list(context: &Context) -> Result<()> {
     context.printer.show(&response)
 }
 
-/// `lease keep-alive`: renews at a third of the TTL until the lease is gone, or must be since no server has answered.
+/// `lease keep-alive`. Renews the lease every third of its TTL. Stops when the lease is gone, or when no renewal has
+/// succeeded for a full TTL.
 pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease keep-alive command needs lease ID as argument")?)?;
     let (client, once) = (context.client()?, context.args.bool("once"));

@@ -27,7 +27,7 @@ pub(super) const ELECT_FLAGS: &[Flag] = &[Flag::bool("listen", "observe the elec
 /// The session's TTL in an election, in seconds.
 const ELECTION_TTL: i64 = 60;
 
-/// `lock`. A program that runs under the lock gets our stdin, which nothing else reads; etcdctl's gets none.
+/// `lock`. A command that runs under the lock inherits stdin, except under the name etcdctl, which gives it no stdin.
 pub(super) async fn lock(context: &Context) -> Result<()> {
     let Some((name, exec)) = context.args.words().split_first() else {
         return Err(Failure::bad_args("lock takes a lock name argument and an optional command to execute"));
@@ -63,7 +63,7 @@ pub(super) async fn lock(context: &Context) -> Result<()> {
     held.and(closed)
 }
 
-/// Waits for the end of `program`, which is `running` under the lock. Its status tells nothing of a lock that is lost meanwhile.
+/// Waits for `program` to exit. Warns if the lock is lost in the meantime, because the exit status does not show that.
 async fn warn_if_lost<T>(session: &Session, name: &[u8], program: &[u8], running: impl Future<Output = T>) -> T {
     let mut running = std::pin::pin!(running);
     tokio::select! {
@@ -134,7 +134,7 @@ async fn campaign(context: &Context, name: &[u8], proposal: &[u8]) -> Result<()>
     led.and(closed)
 }
 
-/// Shows every leader until interrupted: the oldest key of the election, each time it appears or is written.
+/// Prints the leader, which is the election's oldest key, whenever it changes or is written. Runs until interrupted.
 async fn observe(context: &Context, name: &[u8]) -> Result<()> {
     let client = Arc::new(context.client()?);
     let (key, range_end) = (Bytes::from([name, b"/"].concat()), Bytes::from([name, b"0"].concat()));
@@ -165,7 +165,7 @@ async fn observe(context: &Context, name: &[u8]) -> Result<()> {
     }
 }
 
-/// Shows the leader unless it is still the one of revision `shown`. Returns the revision that was shown last.
+/// Prints the leader unless its revision is `shown`. Returns the revision that was printed last.
 fn show_leader(context: &Context, response: RangeResponse, shown: i64) -> Result<i64> {
     let revision = response.kvs.first().map_or(shown, |kv| kv.mod_revision);
     if revision != shown {

@@ -76,7 +76,7 @@ pub(super) async fn promote(context: &Context) -> Result<()> {
     context.printer.show(&MemberPromoted { id, response })
 }
 
-/// The URLs as they were given. What is none is refused before the cluster is asked, as by etcdctl.
+/// Returns the values of `--peer-urls`. As in etcdctl, an invalid URL is rejected before the cluster is contacted.
 fn peer_urls(context: &Context) -> Result<Vec<String>> {
     let given = context.args.string("peer-urls");
     if given.is_empty() {

@@ -43,12 +43,12 @@ pub(super) const FLAGS: &[Flag] = &[
 const REPORT: Duration = Duration::from_secs(30);
 /// The pause before a write is repeated.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Keys read at once. They and their values must fit into one response.
+/// The number of keys per read. They must fit into one response, together with their values.
 const PAGE: i64 = 1000;
-/// Keys and values in one transaction: etcd takes requests up to 1.5 MiB.
+/// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
 const TXN_BYTES: usize = 1 << 20;
 
-/// `make-mirror`: goes on until it is interrupted, or the clusters refuse.
+/// `make-mirror`. Runs until it is interrupted or a cluster returns a permanent error.
 pub(super) async fn mirror(context: &Context) -> Result<()> {
     let args = &context.args;
     let destination = context.only_argument("make-mirror takes one destination argument")?;
@@ -89,7 +89,7 @@ async fn report(copied: &AtomicU64) -> Result<()> {
     }
 }
 
-/// How to reach the destination: as the cluster itself, but for what the flags `--dest-*` say.
+/// The client settings for the destination: the source's timeouts and size limits, and the `--dest-*` flags.
 fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
     let args = &context.args;
     let mut global = Args::parse(GLOBAL_FLAGS, &[] as &[&str]).map_err(Failure::bad_args)?;
@@ -111,14 +111,14 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
         set("password", &prompt::password("Destination Password: ")?)?;
     }
     set("endpoints", endpoint)?;
-    // A write that gets no answer is repeated.
+    // A write that times out is retried.
     Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..global::config(context.program.tool, &global)? })
 }
 
 struct Mirror {
     destination: Client,
     prefix: String,
-    /// What stands in the place of the prefix at the destination.
+    /// The prefix that replaces `prefix` at the destination.
     replacement: String,
     max_ops: usize,
     /// Keys and changes written so far.
@@ -127,7 +127,7 @@ struct Mirror {
 }
 
 impl Mirror {
-    /// Copies the changes behind `revision`; if that is not positive, all keys and then the changes to them.
+    /// Mirrors the changes after `revision`. If `revision` is not positive, copies all keys first.
     async fn run(&self, source: &Arc<Client>, revision: i64) -> Result<()> {
         if self.replacement.starts_with(&self.prefix) && self.is_at(source).await {
             let text = "the source and the destination are the same cluster, so mirrored keys would be mirrored again: \
@@ -153,7 +153,7 @@ impl Mirror {
         Err(Failure::error("the watch on the source cluster ended unexpectedly"))
     }
 
-    /// Whether the destination is the cluster `source`, as far as both tell.
+    /// Whether the destination is the same cluster as `source`. Returns false if a call fails.
     async fn is_at(&self, source: &Client) -> bool {
         let cluster = |status: StatusResponse| status.header.map(|header| header.cluster_id);
         let Ok(from) = source.status(StatusRequest {}).await else { return false };
@@ -161,7 +161,7 @@ impl Mirror {
         if cluster(from) != cluster(to) {
             return false;
         }
-        // Clusters that were started with the same flags have the same ID. They do not share their leases.
+        // Separate clusters that were started with the same flags have the same ID, so test whether they share a lease.
         let Ok(lease) = self.destination.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await else { return false };
         let found = source.lease_time_to_live(LeaseTimeToLiveRequest { id: lease.id, keys: false }).await;
         let _ = self.destination.release(lease.id).await; // It expires by itself.
@@ -230,7 +230,7 @@ impl Mirror {
         self.commit(txn).await
     }
 
-    /// Writes once or more often, until the destination has answered: doing it twice changes nothing.
+    /// Sends one transaction, and retries until the destination responds. Repeating it leaves the same keys and values.
     async fn commit(&self, operations: Vec<Request>) -> Result<()> {
         if operations.is_empty() {
             return Ok(());
@@ -243,7 +243,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Calls the destination until it has answered.
+    /// Retries `call` until it succeeds or fails permanently.
     async fn until_answered<T, F: Future<Output = std::result::Result<T, Status>>>(
         &self,
         call: impl Fn() -> F,

@@ -1,4 +1,4 @@
-//! What etcdutl does with a member's files while the member does not run.
+//! etcdutl's commands for the files of a stopped member: `defrag --data-dir`, `hashkv` and `migrate`.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ pub(super) const GLOBAL_FLAGS: &[Flag] =
 const DATA_DIR: Flag = Flag::string("data-dir", "", "data directory of a stopped member");
 
 pub(super) const DEFRAG_FLAGS: &[Flag] = &[DATA_DIR, TIMEOUT];
-/// For the programs that also do it through the members' endpoints. (etcdctl 3.5)
+/// The `defrag` flags of etcdctl and quoratectl, which work both online and offline, as in etcdctl 3.5.
 pub(super) const DEFRAG_ANYWHERE_FLAGS: &[Flag] = &[CLUSTER, DATA_DIR, TIMEOUT];
 pub(super) const HASH_FLAGS: &[Flag] =
     &[Flag::int("rev", "0", "highest revision to hash (0 means the latest)"), TIMEOUT];
@@ -40,7 +40,7 @@ pub(super) const MIGRATE_FLAGS: &[Flag] = &[
     TIMEOUT,
 ];
 
-/// Does `work`, and again for as long as another process has the files locked, up to `--timeout`.
+/// Runs `work`, and retries for up to `--timeout` while another process has the files locked.
 pub(super) fn when_free<T, E: std::fmt::Display>(
     context: &Context,
     is_locked: impl Fn(&E) -> bool,
@@ -139,7 +139,7 @@ pub(super) fn migrate(context: &Context) -> Result<()> {
     when_free(context, OfflineError::is_locked, || offline::set_storage_version(&path, target))
 }
 
-/// `X.Y`, not too old.
+/// Parses a version of the form `X.Y`, and rejects versions that are too old.
 fn parse_version(text: &str) -> Result<StorageVersion> {
     let Some((major, minor)) = text.split_once('.').filter(|(_, minor)| !minor.contains('.')) else {
         let text = go::quote(text.as_bytes());

@@ -1,31 +1,31 @@
-//! What the program poses as: by the name of the file or link that it was started under.
+//! Selects etcdctl, etcdutl or quoratectl behaviour from the name that the binary was started under.
 
 use crate::commands::find::Found;
 use crate::commands::{COMMANDS, Command, GLOBAL_FLAGS, help};
 use crate::failure::Failure;
 use crate::flags::Flag;
 
-/// A set of commands and flags.
+/// One of the three programs that the binary can act as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
     /// etcd's client.
     Etcdctl,
-    /// etcd's tool for files.
+    /// etcd's offline tool.
     Etcdutl,
-    /// Both in one, and more.
+    /// The commands of both etcd tools, plus Quorate's additions.
     Quoratectl,
 }
 
-/// The program as it was started.
+/// The name and behaviour of the running program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// Its name in messages.
+    /// The name that messages use.
     pub name: String,
-    /// Whose commands it has.
+    /// The tool whose commands are available.
     pub tool: Tool,
 }
 
-/// Under which heading the help lists a command.
+/// A heading in the list of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     /// Reading and writing.
@@ -41,7 +41,7 @@ pub enum Section {
 }
 
 impl Section {
-    /// In the order of the help text.
+    /// All sections, in the order of the help text.
     pub const ALL: [Section; 5] =
         [Section::Keys, Section::Cluster, Section::Concurrency, Section::Authentication, Section::Utility];
 
@@ -58,7 +58,7 @@ impl Section {
     }
 }
 
-/// The first words of all commands in etcdctl's order, with what is said of those that several commands begin with.
+/// The top-level commands and command groups in etcdctl's order, with a description for each group.
 pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
     ("get", Section::Keys, ""),
     ("put", Section::Keys, ""),
@@ -102,29 +102,29 @@ impl Program {
         Self { name: name.to_owned(), tool }
     }
 
-    /// Says that a command line is not accepted, as etcd's tools do, and what may help.
+    /// Prints a usage error and `help` as etcd's tools do, and returns the failure to exit with.
     pub(super) fn refuse(&self, error: &str, help: &str) -> Failure {
         eprintln!("Error: {error}\n{help}");
         match self.tool {
-            // It says so once more.
+            // etcdutl prints the error a second time.
             Tool::Etcdutl => Failure::error(error),
             Tool::Etcdctl | Tool::Quoratectl => Failure::silent(1),
         }
     }
 
-    /// The same, with the usage of what the command line names.
+    /// Prints a usage error, followed by the usage of `found`.
     pub(super) fn misuse(&self, error: &str, found: &Found) -> Failure {
         let help = help::text(self, found);
         self.refuse(error, help.find("Usage:").map_or("", |at| &help[at..]))
     }
 
-    /// Its commands.
+    /// The commands that this program offers.
     pub fn commands(&self) -> impl Iterator<Item = &'static Command> + use<> {
         let tool = self.tool;
         COMMANDS.iter().filter(move |command| command.tools.contains(&tool))
     }
 
-    /// The words that its commands begin with.
+    /// The names of this program's top-level commands and command groups.
     pub fn first_words(&self) -> impl Iterator<Item = &'static str> + use<> {
         let program = self.clone();
         let begins = |command: &Command, word: &str| command.name.split(' ').next() == Some(word);
@@ -132,7 +132,7 @@ impl Program {
         words.filter(move |word| program.commands().any(|command| begins(command, word)))
     }
 
-    /// The flags of all of its commands.
+    /// The flags that all commands of this program accept.
     #[must_use]
     pub fn global_flags(&self) -> &'static [Flag] {
         match self.tool {

@@ -85,7 +85,7 @@ pub(super) async fn revoke_permission(context: &Context) -> Result<()> {
     context.printer.show(&Changed::new(text, response.header, &response))
 }
 
-/// The key and the range end of a permission. An empty key stands for the first of all.
+/// Returns the key and range end of a permission. An empty key means the smallest possible key.
 fn range(context: &Context, keys: &[Word]) -> Result<(Bytes, Bytes)> {
     let (prefix, from_key) = (context.args.bool("prefix"), context.args.bool("from-key"));
     let all = Bytes::from_static(&[0]);

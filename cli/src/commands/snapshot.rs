@@ -1,4 +1,4 @@
-//! Snapshot files: `snapshot restore`, `snapshot status`. Neither asks a server. (etcdutl)
+//! `snapshot restore` and `snapshot status`. Both work on files and do not contact a server. (etcdutl)
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -41,12 +41,12 @@ pub(super) const RESTORE_FLAGS: &[Flag] = &[
 
 pub(super) const STATUS_FLAGS: &[Flag] = &[TIMEOUT];
 
-/// etcd writes its database every 100 ms; what it has acknowledged since is in its log alone, which is not read here.
+/// etcd commits its database every 100 ms. Later writes are only in its write-ahead log, which a restore does not read.
 const FOLDER_WARNING: &str = "Warning: only the database in this etcd data directory is read, not the write-ahead log. \
 If etcd was killed or crashed, its last acknowledged writes are missing. To include them, start etcd again, then stop it \
 cleanly or take a snapshot.";
 
-/// `snapshot restore`. Says nothing if all is well, but that a data directory may lack something.
+/// `snapshot restore`. Warns if the source is a data directory, because recent writes may then be missing.
 pub(super) fn restore(context: &Context) -> Result<()> {
     let file = PathBuf::from(context.only_argument("snapshot restore requires exactly one argument")?);
     let args = &context.args;

@@ -1,4 +1,4 @@
-//! `txn`: compares, requests for success and requests for failure, read from stdin line by line.
+//! `txn`: reads the comparisons, the success requests and the failure requests from stdin, one per line.
 
 use std::io::BufRead;
 
@@ -137,7 +137,7 @@ fn compare(bytes: &[u8]) -> Result<Compare> {
 /// The bytes of a quoted string, and the text that follows it.
 type Quoted<'a> = (Vec<u8>, &'a str);
 
-/// Takes `"key") op "value"` apart as far as it goes.
+/// Parses as much of `"key") op "value"` as is well-formed.
 fn parts(text: &str) -> (Vec<u8>, &str, Option<Quoted<'_>>) {
     let Some((key, rest)) = quoted(text) else { return (Vec::new(), "", None) };
     let Some(rest) = rest.strip_prefix(')') else { return (key, "", None) };

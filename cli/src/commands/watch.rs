@@ -71,7 +71,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
     }
 }
 
-/// Lines of stdin, read by a thread of their own: stdin cannot be waited for otherwise.
+/// Reads lines from stdin on a dedicated thread, because reading stdin blocks.
 fn read_stdin() -> mpsc::Receiver<Result<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -131,7 +131,7 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
     Ok(())
 }
 
-/// The watch that arguments and environment ask for.
+/// Builds the watch from the arguments and the environment.
 fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
     let var = |name: &str| vars.get(name).map_or("", String::as_str);
     let (env_key, env_end) = (var("ETCDCTL_WATCH_KEY"), var("ETCDCTL_WATCH_RANGE_END"));
@@ -195,7 +195,7 @@ async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> 
     Ok(())
 }
 
-/// Runs a command for one event, which it finds in its environment.
+/// Runs the user's command for one event, and passes the event in environment variables.
 async fn run(program: &OsStr, args: &[OsString], exec: &[OsString], revision: i64, event: &Event) -> Result<()> {
     let kv = event.kv.clone().unwrap_or_default();
     let status = tokio::process::Command::new(program)

@@ -1,4 +1,4 @@
-//! Users, roles, permissions.
+//! Output for the `auth`, `user` and `role` commands.
 
 use prost::Message;
 use quorate_api::authpb::Permission;
@@ -13,10 +13,10 @@ use crate::go;
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, encode, header_json};
 
-/// A change that is answered by a header alone.
+/// The result of a change whose response contains only a header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Changed {
-    /// What has changed, for people.
+    /// The human-readable description of the change.
     pub text: String,
     /// The header.
     pub header: Option<ResponseHeader>,
@@ -25,7 +25,7 @@ pub struct Changed {
 }
 
 impl Changed {
-    /// `text` says what `response`, which has this `header`, answers.
+    /// Wraps `response` and its `header`, with `text` as the description.
     pub fn new(text: String, header: Option<ResponseHeader>, response: &impl Message) -> Self {
         Self { text, header, message: response.encode_to_vec() }
     }
@@ -69,7 +69,7 @@ impl Show for AuthStatusResponse {
 /// A user and its roles.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The response.
     pub response: AuthUserGetResponse,
@@ -135,7 +135,7 @@ impl Show for AuthRoleListResponse {
 /// A role and its permissions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Role {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The response.
     pub response: AuthRoleGetResponse,

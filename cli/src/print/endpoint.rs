@@ -1,4 +1,4 @@
-//! Endpoints: health, status and hashes; alarms and other maintenance.
+//! Output for the `endpoint`, `alarm`, `move-leader` and `downgrade` commands.
 
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{
@@ -21,7 +21,8 @@ pub struct Health {
     pub error: Option<String>,
 }
 
-/// The health of several endpoints. In format simple only the healthy ones: the others belong on stderr.
+/// The health of several endpoints. The `simple` format shows only the healthy endpoints, because the others are
+/// reported on stderr.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthList(pub Vec<Health>);
 
@@ -193,7 +194,7 @@ fn status_fields(status: &StatusResponse, style: Style, out: &mut Text) {
     out.field("Errors", format!("[{}]", status.errors.join(" ")));
 }
 
-/// Endpoints with their hash over the keys.
+/// Endpoints with the hash of their key-value history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hashes(pub Vec<(String, HashKvResponse)>);
 
@@ -297,10 +298,10 @@ impl Show for LeaderMoved {
     }
 }
 
-/// The answer to a downgrade request.
+/// The result of a downgrade request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Downgraded {
-    /// What was asked.
+    /// The requested action.
     pub action: DowngradeAction,
     /// The response.
     pub response: DowngradeResponse,

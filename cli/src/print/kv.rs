@@ -1,4 +1,4 @@
-//! Keys and values: `put`, `get`, `del`, `txn`.
+//! Output for `put`, `get`, `del` and `txn`.
 
 use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse};
@@ -17,7 +17,7 @@ impl Text {
         self.verbatim(shown(&kv.value, style));
     }
 
-    /// All about a key; `prefix` stands before each name.
+    /// Adds all fields of a key-value pair, with `prefix` before each field name.
     pub(super) fn kv(&mut self, prefix: &str, kv: &KeyValue, style: Style) {
         self.field(&format!("{prefix}Key"), go::quote(&kv.key));
         self.field(&format!("{prefix}CreateRevision"), kv.create_revision);
@@ -31,7 +31,7 @@ impl Text {
     }
 }
 
-/// Bytes in format simple: as they are, or each as `\x66`.
+/// Formats bytes for the `simple` format: unchanged, or as escapes such as `\x66` with `--hex`.
 pub(super) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
     match style.hex {
         true => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),

@@ -1,4 +1,4 @@
-//! Leases.
+//! Output for the `lease` commands.
 
 use quorate_api::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
@@ -9,7 +9,7 @@ use crate::go;
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, encode, header_json, header_members};
 
-/// What etcdctl writes of most responses about leases in format protobuf: their header alone, not as a part of them.
+/// Encodes only the header, which is etcdctl's `protobuf` output for most lease responses.
 fn header_alone(header: Option<&ResponseHeader>) -> Option<Vec<u8>> {
     encode(&header.cloned().unwrap_or_default())
 }
@@ -45,7 +45,7 @@ impl Show for LeaseGrantResponse {
     }
 }
 
-/// A lease was revoked.
+/// The result of `lease revoke`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseRevoked {
     /// The lease.
@@ -73,7 +73,7 @@ impl Show for LeaseRevoked {
     }
 }
 
-/// One renewal.
+/// The result of one lease renewal.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeepAlive(pub LeaseKeepAliveResponse);
 
@@ -99,10 +99,10 @@ impl Show for KeepAlive {
     }
 }
 
-/// What is left of a lease.
+/// The result of `lease timetolive`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TimeToLive {
-    /// `--keys`: they are shown even if there are none.
+    /// Whether `--keys` was given. The list of keys is then shown even if it is empty.
     pub keys: bool,
     /// The response.
     pub response: LeaseTimeToLiveResponse,

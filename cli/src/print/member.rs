@@ -1,4 +1,4 @@
-//! Members.
+//! Output for the `member` commands.
 
 use quorate_api::etcdserverpb::{
     Member, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
@@ -96,10 +96,10 @@ fn member_json(member: &Member, style: Style) -> String {
         .build()
 }
 
-/// A member was added under the name the user gave.
+/// The result of `member add`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberAdded {
-    /// The name; the server learns it when the member starts.
+    /// The name that the user gave. The cluster learns the name only when the member starts.
     pub name: String,
     /// Its peer URLs, in the order in which the user gave them.
     pub peer_urls: Vec<String>,
@@ -164,19 +164,19 @@ macro_rules! show_member_change {
 }
 
 show_member_change!(
-    /// A member was removed.
+    /// The result of `member remove`.
     MemberRemoved,
     MemberRemoveResponse,
     "removed from"
 );
 show_member_change!(
-    /// A member's peer URLs were changed.
+    /// The result of `member update`.
     MemberUpdated,
     MemberUpdateResponse,
     "updated in"
 );
 show_member_change!(
-    /// A learner was made a voter.
+    /// The result of `member promote`.
     MemberPromoted,
     MemberPromoteResponse,
     "promoted in"

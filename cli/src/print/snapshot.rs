@@ -1,4 +1,4 @@
-//! What a snapshot file holds, and its hash.
+//! Output for `snapshot status` and `hashkv`.
 
 use quorate_core::store::KvHash;
 use quorate_etcd::snapshot::FileStatus;

@@ -1,4 +1,4 @@
-//! Events of `watch`.
+//! Output for `watch`.
 
 use quorate_api::etcdserverpb::WatchResponse;
 use quorate_api::mvccpb::Event;

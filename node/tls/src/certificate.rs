@@ -1,4 +1,4 @@
-//! Certificates as Go's `crypto/x509` reads them: what it refuses to parse is refused here.
+//! Parses X.509 certificates, and rejects those that Go's `crypto/x509` rejects.
 
 mod algorithm;
 mod extensions;
@@ -109,17 +109,17 @@ impl<'a> Certificate<'a> {
         trim_serial(self.serial)
     }
 
-    /// Seconds since 1970: the first and the last at which it is valid.
+    /// The first and last second of the validity period, as Unix times.
     pub(crate) fn validity(&self) -> (i64, i64) {
         self.validity
     }
 
-    /// Its key with the algorithm, encoded.
+    /// The encoded SubjectPublicKeyInfo.
     pub(crate) fn public_key_info(&self) -> &'a [u8] {
         self.key.encoded
     }
 
-    /// Whether its key is of a kind that certificates may have.
+    /// Whether the key's algorithm is supported for verifying signatures.
     pub(crate) fn has_known_key(&self) -> bool {
         self.key.algorithm.is_some()
     }
@@ -146,7 +146,7 @@ impl<'a> Certificate<'a> {
         algorithm.is_some_and(|algorithm| parent.has_signed(self.signed, signature, *algorithm))
     }
 
-    /// Whether both stand for the same authority, although they may have been signed by different ones.
+    /// Whether both certificates identify the same CA, even if they have different issuers.
     pub(crate) fn is_same_entity(&self, other: &Certificate<'_>) -> bool {
         self.subject == other.subject
             && self.key.encoded == other.key.encoded

@@ -1,4 +1,4 @@
-//! Chains from a certificate to a trusted one, by the rules of Go's `crypto/x509`.
+//! Builds and verifies certificate chains by the rules of Go's `crypto/x509`.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ mod tests;
 /// How many issuers are tried at most. (Go: maxChainSignatureChecks)
 const ISSUERS_MAX: u32 = 100;
 
-/// Certificates that are trusted: authorities, or certificates that stand for themselves alone.
+/// The trusted certificates: certificate authorities (CAs), and leaf certificates that are trusted directly.
 #[derive(Debug, Default)]
 pub(crate) struct Authorities {
     /// Each certificate with its subject's encoded name, in the order of the file.
@@ -36,13 +36,13 @@ impl Authorities {
         self.list.is_empty()
     }
 
-    /// The encoded names of all.
+    /// The encoded subject names of all trusted certificates.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.list.iter().map(|(_, subject)| subject.as_slice())
     }
 }
 
-/// What a certificate is shown for.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Server,
@@ -58,8 +58,8 @@ impl Purpose {
     }
 }
 
-/// Checks that `leaf`, the certificate with the encoding `der`, is trusted at `now`, seconds since 1970: there is a
-/// chain of `others` between it and one of `authorities`. (Go: Certificate.Verify)
+/// Checks that `leaf`, whose encoding is `der`, chains to one of `authorities` at the Unix time `now`. `others` are the
+/// available intermediates. (Go: Certificate.Verify)
 pub(crate) fn verify(
     der: &[u8],
     leaf: &Certificate<'_>,
@@ -84,7 +84,7 @@ pub(crate) fn verify(
     Err(search.refused.or(search.invalid).unwrap_or_else(unknown))
 }
 
-/// What is asked of every certificate.
+/// Checks the critical extensions and the validity period, which applies to every certificate in a chain.
 fn check_certificate(certificate: &Certificate<'_>, now: i64) -> Result<(), Refusal> {
     if certificate.extensions.has_unknown_critical {
         return Err(Refusal::UnknownCriticalExtension);
@@ -105,18 +105,18 @@ struct Search<'a> {
     others: &'a [Certificate<'a>],
     purpose: Purpose,
     now: i64,
-    /// Issuers that were tried.
+    /// The number of candidate issuers tried so far.
     tried: u32,
-    /// Why the first issuer of the right name was none, and its name.
+    /// Why the first candidate with a matching name was not the issuer, and that candidate's name.
     hint: Option<(Box<Refusal>, String)>,
     /// Why the first chain that reached a trusted certificate was refused.
     refused: Option<Refusal>,
-    /// Why an authority that has signed a certificate cannot be used, for example because it has expired.
+    /// Why a CA that signed a certificate cannot be used, for example because it has expired.
     invalid: Option<Refusal>,
 }
 
 impl<'a> Search<'a> {
-    /// Whether `chain` can be extended to a good one.
+    /// Whether `chain` can be extended to a valid chain that ends in a trusted certificate.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate<'a>>) -> bool {
         let child = *chain.last().expect("a chain begins with the leaf");
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
@@ -152,7 +152,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Checks what depends on the whole chain.
+    /// Checks the policies, key usages and name constraints of a complete chain.
     fn is_good(&mut self, chain: &[&Certificate<'_>]) -> bool {
         let found = if !policy::are_valid(chain) {
             Err(Refusal::Policy)
@@ -169,7 +169,7 @@ impl<'a> Search<'a> {
 fn check_signature(issuer: &Certificate<'_>, child: &Certificate<'_>, is_trusted: bool) -> Result<(), Refusal> {
     let is_authority = match issuer.extensions.basic_constraints {
         Some((is_authority, _)) => is_authority,
-        // A certificate of version 1 or 2 cannot say it. As an authority it must be trusted itself.
+        // Versions 1 and 2 have no basic constraints, so such a certificate is a CA only if it is trusted directly.
         None => is_trusted && !issuer.is_version_3(),
     };
     if !is_authority || issuer.extensions.forbids_signing {
@@ -178,7 +178,7 @@ fn check_signature(issuer: &Certificate<'_>, child: &Certificate<'_>, is_trusted
     if child.is_signed_by(issuer) { Ok(()) } else { Err(Refusal::WrongSignature) }
 }
 
-/// Checks whether `issuer` is valid with so many authorities between it and the leaf.
+/// Checks that `issuer` is valid with `between` intermediate CAs between it and the leaf.
 fn check_issuer(issuer: &Certificate<'_>, between: usize, now: i64) -> Result<(), Refusal> {
     check_certificate(issuer, now)?;
     match issuer.extensions.basic_constraints {

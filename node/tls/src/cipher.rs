@@ -1,4 +1,4 @@
-//! Names of cipher suites, as etcd takes them from Go.
+//! Parses Go's cipher suite names, which etcd's flags use.
 
 use rustls::CipherSuite;
 
@@ -6,7 +6,7 @@ use rustls::CipherSuite;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CipherSuites(Option<Vec<CipherSuite>>);
 
-/// The suites that Go knows and this server does not have: they lack forward secrecy or authenticated encryption.
+/// The suites that Go supports and Quorate does not, because they lack forward secrecy or authenticated encryption.
 const WEAK: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
@@ -27,10 +27,11 @@ const WEAK: [&str; 16] = [
 ];
 
 impl CipherSuites {
-    /// The suites of these names, and the names of those that this server does not have. None means all.
+    /// Parses suite names. Returns the supported suites, and the names of any weak suites that were skipped. An empty
+    /// list allows all supported suites.
     ///
     /// # Errors
-    /// etcd's text for a name that it does not know either.
+    /// etcd's message for a name that Go does not know.
     pub fn parse(names: &[String]) -> Result<(Self, Vec<String>), String> {
         if names.is_empty() {
             return Ok((Self::default(), Vec::new()));

@@ -1,4 +1,4 @@
-//! The connecting side.
+//! The client side: opens connections with or without TLS.
 
 use std::fmt;
 use std::future::Future;
@@ -27,18 +27,20 @@ use crate::{Files, Options, Stream, TlsError, TlsVersion, UnresolvedHost, handsh
 /// Which servers are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// Those with a certificate for their name from a trusted authority.
+    /// Servers whose certificate covers their name and comes from a trusted certificate authority (CA).
     Verified,
-    /// All. (etcdctl: `--insecure-skip-tls-verify`)
+    /// All servers, without verification. (etcdctl: `--insecure-skip-tls-verify`)
     Anyone,
 }
 
-/// Opens connections for tonic: TLS to `https` URLs, plain ones to others. New ones are opened with the certificate and the
-/// authorities that are in their files then.
+/// Opens connections for tonic, with TLS for `https` URLs and without it for others. New connections use the current
+/// contents of the certificate files.
+///
+/// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or an [`UnresolvedHost`].
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<Arc<Reloading<ClientConfig>>>,
-    /// The unix socket that all connections lead to, whatever host their URLs name.
+    /// The Unix socket to connect to, regardless of the host in the URL.
     socket: Option<PathBuf>,
     /// The name that certificates must have, if it is not the URL's host.
     name: Option<String>,
@@ -51,14 +53,14 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Connects to `http` URLs only.
+    /// Creates a connector without TLS. It fails for `https` URLs.
     #[must_use]
     pub fn plain() -> Self {
         Self { tls: None, socket: None, name: None }
     }
 
-    /// Presents the certificate of `files`, if there is one. Trusts servers whose certificates come from the
-    /// authorities of `files`, or from the system's if it names none. (etcd: TLSInfo.ClientConfig)
+    /// Creates a connector that presents the certificate in `files`, if there is one. It verifies servers against the
+    /// CAs in `files`, or against the system's CAs if `files` has none. (etcd: TLSInfo.ClientConfig)
     ///
     /// # Errors
     /// See [`TlsError`].
@@ -66,7 +68,7 @@ impl Connector {
         Self::with_options(files, trust, Options::versions(min, max))
     }
 
-    /// As [`new`](Self::new), and asks for more.
+    /// Creates a connector as [`new`](Self::new) does, with additional `options`.
     ///
     /// # Errors
     /// See [`TlsError`].
@@ -83,16 +85,16 @@ impl Connector {
         Self { socket: Some(path.into()), ..self }
     }
 
-    /// Demands certificates for `name`, whatever host a URL names.
+    /// Requires server certificates to cover `name` instead of the host in the URL.
     #[must_use]
     pub fn expecting(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
     }
 
-    /// When the certificate of the server at `uri` expires, in seconds since 1970; `None` without TLS.
+    /// Connects to `uri` and returns the Unix time at which the server's certificate expires, or `None` without TLS.
     ///
     /// # Errors
-    /// No connection, or the certificate is not accepted.
+    /// The connection fails, or the certificate is rejected.
     pub async fn certificate_expiry(&self, uri: Uri) -> io::Result<Option<i64>> {
         match self.clone().open(uri).await? {
             Opened::Plain(_) => Ok(None),
@@ -142,7 +144,7 @@ impl Connector {
     }
 }
 
-/// A connection whose kind is still known.
+/// An open connection, before its type is erased to [`Stream`].
 enum Opened {
     Plain(Stream),
     Tls(Box<TlsStream<Stream>>),
@@ -165,7 +167,8 @@ fn config(files: &Files, trust: Trust, options: &Options, contents: &Contents) -
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // In a resumed session the server's certificate is not verified again. Connections live long, so little is saved.
+    // Disable resumption, because it skips certificate verification. Connections are long-lived, so it would save
+    // little.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

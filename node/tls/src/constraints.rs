@@ -1,5 +1,6 @@
-//! Name constraints: for which names an authority may sign. By the rules of Go's `crypto/x509`, which follow RFC 5280 and
-//! know one thing more: a constraint `.example.com` is for names below `example.com`, not for that name itself.
+//! Name constraints, which limit the names that a certificate authority (CA) may sign. The rules are those of Go's
+//! `crypto/x509`. They follow RFC 5280, with one addition: the constraint `.example.com` matches names below
+//! `example.com`, but not that name itself.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use crate::der::{Der, SEQUENCE, constructed};
 use crate::refusal::Refusal;
 use crate::syntax::{self, DNS, EMAIL, IP, URI, is_domain, mailbox};
 
-/// How many comparisons a chain may cost. Whoever needs more wants to keep us busy.
+/// The maximum number of name comparisons per chain. It prevents denial of service with crafted certificates.
 const COMPARISONS_MAX: usize = 250_000;
 
 /// The name constraints of one certificate.
@@ -134,7 +135,7 @@ fn check_name<T>(
     Ok(())
 }
 
-/// Addresses that begin alike.
+/// An IP address range, as an address and a mask.
 struct Range {
     address: Vec<u8>,
     mask: Vec<u8>,

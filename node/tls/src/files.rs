@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Only one of two files that belong together.
+    /// The certificate or its key is missing.
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
     Pair {
         /// The key's file.
@@ -33,20 +33,20 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("open {path}: {error}")]
     Open {
-        /// Its path.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         error: String,
     },
-    /// A file holds no such thing; the text is Go's.
+    /// A file does not contain the expected PEM block. The message is Go's.
     #[error("{path}: tls: failed to find any PEM data in {what} input")]
     Empty {
         /// The file.
         path: PathBuf,
-        /// What was looked for.
+        /// The expected content: `certificate` or `key`.
         what: &'static str,
     },
-    /// The key is another certificate's.
+    /// The private key does not belong to the certificate.
     #[error("{cert}: tls: private key does not match public key (the key is {key})")]
     Mismatch {
         /// The certificate's file.
@@ -54,21 +54,21 @@ pub enum TlsError {
         /// The key's file.
         key: PathBuf,
     },
-    /// The key can only be read with a password.
+    /// The private key is encrypted, which is not supported.
     #[error("{0}: the private key is encrypted")]
     Encrypted(PathBuf),
-    /// Certificate, key or authorities that cannot be used.
+    /// A file has invalid or expired content, or cannot be generated.
     #[error("{path}: {error}")]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         error: String,
     },
-    /// The system's certificate authorities, used where no file names any, cannot be read.
+    /// No CA file is configured, and the system's certificate authorities (CAs) cannot be loaded.
     #[error("cannot load the system's CA certificates: {0}")]
     System(String),
-    /// The range of versions is empty.
+    /// The minimum TLS version is greater than the maximum.
     #[error("min version is {0} and greater than the max version {1}")]
     VersionRange(&'static str, &'static str),
     /// None of the cipher suites can be used.
@@ -110,14 +110,15 @@ impl TlsVersion {
     }
 }
 
-/// The files of a certificate, its key and the trusted authorities; each may be missing. (etcd: `TLSInfo`)
+/// The paths of a certificate, its key and the trusted certificate authorities (CAs). Each is optional. (etcd:
+/// `TLSInfo`)
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, followed by its intermediate authorities, PEM.
+    /// A PEM file with the certificate, followed by any intermediate CAs.
     pub cert: Option<PathBuf>,
-    /// Its private key, PEM.
+    /// A PEM file with the certificate's private key.
     pub key: Option<PathBuf>,
-    /// The authorities that the other side's certificate must come from, PEM.
+    /// A PEM file with the CAs that the other side's certificate is verified against.
     pub trusted_ca: Option<PathBuf>,
 }
 
@@ -128,7 +129,7 @@ impl Files {
         self.cert.is_none() && self.key.is_none()
     }
 
-    /// The common name in the certificate, if there are both.
+    /// Reads the certificate's common name. Returns `None` if there is no certificate or it has no common name.
     ///
     /// # Errors
     /// The certificate cannot be read.
@@ -137,7 +138,7 @@ impl Files {
         Ok(certificates(cert, &read(cert)?)?.first().and_then(|leaf| crate::common_name(leaf)))
     }
 
-    /// Certificate and key; `None` if there are neither.
+    /// The paths of the certificate and the key, or `None` if neither is set.
     pub(crate) fn pair(&self) -> Result<Option<(&PathBuf, &PathBuf)>, TlsError> {
         match (&self.cert, &self.key) {
             (None, None) => Ok(None),
@@ -149,7 +150,7 @@ impl Files {
         }
     }
 
-    /// The files, in the order in which the functions below look for their contents.
+    /// The paths in the order in which [`Contents`] is indexed: certificate, key, CAs, revocation list.
     pub(crate) fn paths(&self, crl: Option<&PathBuf>) -> Vec<Option<PathBuf>> {
         vec![self.cert.clone(), self.key.clone(), self.trusted_ca.clone(), crl.cloned()]
     }
@@ -166,7 +167,7 @@ impl Files {
         Ok(Some(Arc::new(CertifiedKey::new(chain, signer))))
     }
 
-    /// Refuses a certificate that no client would accept any more.
+    /// Rejects an expired certificate, because no client would accept it.
     pub(crate) fn check_expiry(&self, identity: &CertifiedKey) -> Result<(), TlsError> {
         let path = self.cert.clone().unwrap_or_default();
         let leaf =
@@ -178,12 +179,12 @@ impl Files {
         Err(TlsError::Unusable { path, error: format!("the certificate expired at {}", Timestamp(last)) })
     }
 
-    /// The authorities of the file, or the system's if there is none.
+    /// Loads the CAs from the configured file, or the system's CAs if no file is configured.
     pub(crate) fn authorities(&self, contents: &Contents) -> Result<Authorities, TlsError> {
         let mut authorities = Authorities::default();
         let (Some(path), Some(pem)) = (&self.trusted_ca, contents.get(2)) else {
             let found = system_certificates()?;
-            // Some of a system's many may be of kinds that nobody uses any more.
+            // Skip certificates that cannot be parsed, because system bundles may contain obsolete ones.
             found.certs.into_iter().for_each(|der| drop(authorities.add(der)));
             let reason = || found.errors.first().map_or("none were found".to_owned(), ToString::to_string);
             return if authorities.is_empty() { Err(TlsError::System(reason())) } else { Ok(authorities) };
@@ -210,7 +211,7 @@ fn system_certificates() -> Result<CertificateResult, TlsError> {
     Ok(found)
 }
 
-/// What files held when they were read. Equal if nothing has changed.
+/// The contents of a set of files. Comparing two values shows whether a file has changed.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Contents(Vec<Option<Vec<u8>>>);
 
@@ -250,7 +251,7 @@ fn blocks(path: &Path, text: &[u8]) -> Result<Vec<Block>, TlsError> {
     pem::blocks(text).map_err(|error| unusable(path, &error))
 }
 
-/// Go's texts for files that may have been given in place of each other.
+/// Go's messages for a certificate file and a key file that may have been swapped.
 const A_KEY: &str = "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may \
                      have been switched";
 const A_CERTIFICATE: &str = "tls: found a certificate rather than a key in the PEM for the private key";
@@ -288,7 +289,7 @@ fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningK
             false => TlsError::Empty { path: path.to_owned(), what: "key" },
         });
     };
-    // The line above a key does not always name its format.
+    // Try all formats, because the PEM label does not always match the key's format.
     let forms = [PrivateKeyDer::Pkcs8(der.clone().into()), PrivateKeyDer::Pkcs1(der.clone().into())];
     let forms = forms.into_iter().chain([PrivateKeyDer::Sec1(der.into())]);
     let loaded = forms.map(|form| provider().key_provider.load_private_key(form));

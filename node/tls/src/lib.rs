@@ -1,7 +1,9 @@
-//! TLS for the server and its tools: rustls configurations that follow their files, connections with and without TLS, and
-//! the names in certificates.
+//! etcd-compatible TLS for the Quorate server and its tools.
 //!
-//! The only place that knows rustls and its one provider of cryptography, aws-lc-rs.
+//! [`Acceptor`] is the server side and [`Connector`] is the client side. Both reload their certificates when the files
+//! change, and both verify certificates by the rules of Go's `crypto/x509`.
+//!
+//! The implementation uses rustls with the aws-lc-rs cryptography provider.
 
 mod certificate;
 mod chain;
@@ -44,37 +46,37 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// A connection of any kind: over TCP or a unix socket, with or without TLS.
 pub type Stream = Box<dyn Socket>;
 
-/// What can carry a connection.
+/// A bidirectional byte stream.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
 
-/// What is asked of connections, beside certificates from trusted authorities.
+/// Requirements for connections, in addition to a certificate from a trusted certificate authority (CA).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The oldest version of TLS.
+    /// The minimum TLS version.
     pub min: TlsVersion,
-    /// The newest version of TLS.
+    /// The maximum TLS version.
     pub max: TlsVersion,
-    /// What TLS 1.2 may be encrypted with.
+    /// The cipher suites that TLS 1.2 may use.
     pub cipher_suites: CipherSuites,
-    /// Whose certificates are accepted.
+    /// The names that the other side's certificate may have.
     pub allowed: AllowedNames,
-    /// A file with revoked certificates, PEM or DER.
+    /// A certificate revocation list (CRL) file, in PEM or DER format.
     pub crl: Option<PathBuf>,
     /// Whether a client's certificate must be for the address that it connects from. (etcd: checkCertSAN)
     pub checks_address: bool,
 }
 
 impl Options {
-    /// These versions of TLS, and nothing else.
+    /// Options that restrict only the TLS version.
     #[must_use]
     pub fn versions(min: TlsVersion, max: TlsVersion) -> Self {
         let (cipher_suites, allowed) = (CipherSuites::default(), AllowedNames::Any);
         Self { min, max, cipher_suites, allowed, crl: None, checks_address: false }
     }
 
-    /// The provider of cryptography with the cipher suites that may be used, and the versions.
+    /// Returns a cryptography provider that has only the allowed cipher suites, and the usable TLS versions.
     fn protocol(&self) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), TlsError> {
         let mut versions = TlsVersion::between(self.min, self.max)?;
         if !self.cipher_suites.allow_tls12() {
@@ -89,14 +91,14 @@ impl Options {
     }
 }
 
-/// The provider of cryptography for all configurations.
+/// The cryptography provider for all configurations.
 fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     &PROVIDER
 }
 
-/// How signatures can be verified.
+/// The supported signature algorithms.
 fn provider_algorithms() -> &'static WebPkiSupportedAlgorithms {
     &provider().signature_verification_algorithms
 }

@@ -1,4 +1,4 @@
-//! Names in certificates: whom they are for, and from where such a one may connect.
+//! Matches the names in certificates against hosts, allow lists and peer addresses.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -14,16 +14,16 @@ pub fn common_name(certificate: &[u8]) -> Option<String> {
     certificate.common_name().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-/// Which certificates are accepted, beyond those of trusted authorities: all by default. (etcd:
-/// `--peer-cert-allowed-cn`, `--peer-cert-allowed-hostname`)
+/// An allow list for certificate names, which is checked after the chain is verified. (etcd: `--peer-cert-allowed-cn`,
+/// `--peer-cert-allowed-hostname`)
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowedNames {
-    /// All.
+    /// Any name is allowed.
     #[default]
     Any,
-    /// Those with one of these common names.
+    /// The certificate must have one of these common names.
     Common(Vec<String>),
-    /// Those for one of these host names or addresses.
+    /// The certificate must cover one of these host names or addresses.
     Host(Vec<String>),
 }
 
@@ -60,7 +60,7 @@ impl Names<'_> {
         self.dns.iter().any(|pattern| is_match(pattern, host))
     }
 
-    /// Refuses a certificate with these names for another `host`.
+    /// Checks that these names cover `host`.
     pub(crate) fn check(&self, host: &str) -> Result<(), Refusal> {
         if self.are_for(host) {
             return Ok(());
@@ -68,7 +68,7 @@ impl Names<'_> {
         Err(Refusal::OtherName { names: self.list(), host: host.to_owned() })
     }
 
-    /// For people.
+    /// Formats the names for an error message.
     fn list(&self) -> String {
         const SHOWN: usize = 20;
         let all = self.ips.iter().map(IpAddr::to_string).chain(self.dns.iter().map(|name| (*name).to_owned()));
@@ -82,7 +82,7 @@ impl Names<'_> {
     }
 }
 
-/// Whether a certificate's `pattern` stands for `host`.
+/// Whether the DNS name `pattern` from a certificate matches `host`.
 fn is_match(pattern: &str, host: &str) -> bool {
     let is_host = |text: &str| {
         let is_letter =
@@ -103,8 +103,9 @@ fn is_match(pattern: &str, host: &str) -> bool {
     }
 }
 
-/// Whether a peer with a certificate for `names` and `ips` may connect from `address`: if one of them is that address, or
-/// leads to it by DNS, forward or backward. A certificate without any says nothing about that. (etcd: checkCertSAN)
+/// Checks that a peer whose certificate has `ips` and `names` may connect from `address`. The address must be one of
+/// `ips`, or match one of `names` by forward or reverse DNS. A certificate with no names and no addresses is accepted.
+/// (etcd: checkCertSAN)
 pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpAddr) -> Result<(), Refusal> {
     let address = address.to_canonical();
     if (ips.is_empty() && names.is_empty()) || ips.iter().any(|ip| ip.to_canonical() == address) {
@@ -113,7 +114,7 @@ pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpA
     if names.is_empty() {
         return Err(Refusal::OtherName { names: format!("{ips:?}"), host: address.to_string() });
     }
-    // The system's resolver waits for its servers, so it does that on a thread for such work.
+    // The system's resolver blocks, so run it on a blocking thread.
     let found = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
     let host = found.ok().and_then(Result::ok).unwrap_or_default();
     if is_named(host.strip_suffix('.').unwrap_or(&host), names) {
@@ -129,7 +130,8 @@ pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpA
     Err(Refusal::OtherAddress { address, names: names.to_vec() })
 }
 
-/// Whether `host`, which an address has in DNS, is one of `names`. A wildcard stands for any number of labels here.
+/// Whether `host`, the result of a reverse lookup, matches one of `names`. Here a wildcard matches any number of
+/// labels.
 fn is_named(host: &str, names: &[String]) -> bool {
     names.iter().any(|name| match name.strip_prefix('*') {
         Some(rest) if rest.starts_with('.') => host.ends_with(rest),

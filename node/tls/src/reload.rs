@@ -1,4 +1,4 @@
-//! Configurations that follow their files.
+//! Rebuilds a TLS configuration when its files change.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,21 +9,21 @@ use tracing::{info, warn};
 use crate::TlsError;
 use crate::files::Contents;
 
-/// How long files are taken for unchanged once they have been read. A handshake costs more than reading them again.
+/// The minimum interval between checks of the files. A check costs less than a handshake.
 const FRESH: Duration = Duration::from_millis(250);
-/// Files that have changed are read again after this time, until they are the same twice: they may be half written.
+/// A changed file may be half written, so it is read again at this interval until two reads agree.
 const SETTLE: Duration = Duration::from_millis(50);
-/// After so many times they are taken as they are.
+/// The maximum number of repeated reads. After that, the latest contents are used.
 const SETTLE_TIMES: u32 = 20;
 
-/// Reads files, and makes a configuration of what they hold.
+/// Builds a configuration from the contents of its files.
 type Make<T> = dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync;
 
-/// A configuration that is made again when its files have changed. What cannot be used is ignored until it has been
-/// mended.
+/// A configuration that is rebuilt when its files change. While the files are invalid, the previous configuration stays
+/// in use.
 ///
-/// The files are read, not watched: a content is the same however it was written, whatever links lead to it, and
-/// whatever its times say.
+/// Changes are detected by comparing contents rather than by watching the files. This works regardless of how a file
+/// was replaced, which symlinks lead to it, and what its timestamps are.
 pub(crate) struct Reloading<T> {
     paths: Vec<Option<PathBuf>>,
     make: Box<Make<T>>,
@@ -34,12 +34,12 @@ struct State<T> {
     value: Arc<T>,
     contents: Arc<Contents>,
     read_at: Instant,
-    /// Why the files cannot be used as they are now, if they cannot.
+    /// The last reload error that was logged, so that the same error is not logged again.
     problem: Option<String>,
 }
 
 impl<T: Send + Sync + 'static> Reloading<T> {
-    /// Reads the files of `paths`, for which `make` is given the contents in the same order.
+    /// Reads `paths` and builds the first configuration. `make` receives the contents in the order of `paths`.
     pub(crate) fn new(
         paths: Vec<Option<PathBuf>>,
         make: impl Fn(&Contents) -> Result<T, TlsError> + Send + Sync + 'static,
@@ -50,7 +50,8 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state) }))
     }
 
-    /// What the files say now. Only the first caller waits for them, on a thread that may wait.
+    /// Returns the current configuration. When a check is due, the first caller waits for it on a blocking thread, and
+    /// concurrent callers get the previous configuration.
     pub(crate) async fn current(self: &Arc<Self>) -> Arc<T> {
         {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Certificates that a server makes for itself. (etcd: `--auto-tls`, `--peer-auto-tls`)
+//! Generates self-signed certificates. (etcd: `--auto-tls`, `--peer-auto-tls`)
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -15,11 +15,11 @@ use time::{Duration, OffsetDateTime};
 use crate::files::Contents;
 use crate::{Files, TlsError};
 
-/// The certificate in `folder`. Unless it can be used, it is made first, for these hosts and so many years. (etcd:
-/// SelfCert)
+/// Returns the paths of the certificate and key in `folder`. If they are missing, invalid or expired, first generates a
+/// certificate for `hosts` that is valid for `years` years. (etcd: SelfCert)
 ///
 /// # Errors
-/// It cannot be written.
+/// The certificate cannot be generated or written.
 pub fn self_signed(folder: &Path, hosts: &[String], years: u64) -> Result<Files, TlsError> {
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
     let files = Files { cert: Some(cert.clone()), key: Some(key.clone()), trusted_ca: None };

@@ -1,4 +1,4 @@
-//! The accepting side.
+//! The server side: accepts TLS connections.
 
 use std::fmt;
 use std::io;
@@ -21,8 +21,8 @@ use crate::{Files, Options, Stream, TlsError, TlsVersion, handshake, name};
 /// Longer than the handshake of any working client takes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Turns connections into TLS ones. New ones are accepted with the certificate that is in its file then, and by the
-/// authorities and revoked certificates that are in theirs.
+/// Performs the server's side of TLS handshakes. New connections use the current contents of the certificate,
+/// certificate authority (CA) and revocation list files.
 #[derive(Clone)]
 pub struct Acceptor {
     config: Arc<Reloading<ServerConfig>>,
@@ -39,27 +39,27 @@ impl fmt::Debug for Acceptor {
 pub struct Accepted {
     /// The encrypted stream.
     pub stream: TlsStream<Stream>,
-    /// The name in the client's certificate, which was verified.
+    /// The common name in the client's verified certificate.
     pub common_name: Option<String>,
 }
 
 /// Why a connection was not accepted, and what is known about the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejected {
-    /// What went wrong.
+    /// The error message.
     pub reason: String,
-    /// Whether the client only closed the connection, as checks of ports do.
+    /// Whether the client just closed the connection, as TCP health checks do.
     pub is_closed: bool,
-    /// The host that the client asked for.
+    /// The server name that the client requested (SNI).
     pub server_name: String,
-    /// The addresses in the client's certificate, if it showed one.
+    /// The IP addresses in the client's certificate, if the client presented one.
     pub ip_addresses: Vec<String>,
     /// The DNS names in the client's certificate.
     pub dns_names: Vec<String>,
 }
 
 impl Rejected {
-    /// A connection that failed before the client said anything.
+    /// Describes a connection that failed before anything was known about the client.
     #[must_use]
     pub fn new(error: &io::Error) -> Box<Self> {
         let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
@@ -68,9 +68,9 @@ impl Rejected {
 }
 
 impl Acceptor {
-    /// Serves with the certificate of `files`. If `client_auth` is set or `files` names authorities, clients must
-    /// present a certificate from these authorities, or from the system's if it names none. (etcd:
-    /// TLSInfo.ServerConfig)
+    /// Creates an acceptor that presents the certificate in `files`. If `client_auth` is set or `files` has a CA file,
+    /// clients must present a certificate. It is verified against the CA file, or against the system's CAs if there is
+    /// no such file. (etcd: TLSInfo.ServerConfig)
     ///
     /// # Errors
     /// See [`TlsError`].
@@ -78,7 +78,7 @@ impl Acceptor {
         Self::with_options(files, client_auth, Options::versions(min, max))
     }
 
-    /// As [`new`](Self::new), and asks for more.
+    /// Creates an acceptor as [`new`](Self::new) does, with additional `options`.
     ///
     /// # Errors
     /// See [`TlsError`].
@@ -89,10 +89,10 @@ impl Acceptor {
         Ok(Self { config, checks_address })
     }
 
-    /// Completes the TLS handshake with a client at `address`, unless it has none.
+    /// Performs the TLS handshake with a client. `address` is the client's IP address, or `None` for a Unix socket.
     ///
     /// # Errors
-    /// The client's certificate is missing or not good, it speaks no TLS, or it takes too long.
+    /// The client's certificate is missing or invalid, the client does not use TLS, or the handshake times out.
     pub async fn accept(&self, stream: Stream, address: Option<IpAddr>) -> Result<Accepted, Box<Rejected>> {
         let mut client = Box::<Rejected>::default();
         let handshake = self.handshake(stream, address, &mut client);
@@ -133,7 +133,7 @@ fn config(files: &Files, client_auth: bool, options: &Options, contents: &Conten
     let verifies = client_auth || files.trusted_ca.is_some();
     let builder = if verifies {
         let verifier = Verifier::new(Some(files.authorities(contents)?), revoked, options.allowed.clone());
-        // The system's are too many to tell.
+        // The system's CAs are too many to list in the handshake.
         let verifier = if files.trusted_ca.is_some() { verifier.with_hints() } else { verifier };
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
@@ -142,14 +142,15 @@ fn config(files: &Files, client_auth: bool, options: &Options, contents: &Conten
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     if verifies {
-        // Who resumes a session does not show a certificate again, and it may have expired or been revoked.
+        // Disable resumption, because it would skip checking whether the client's certificate has expired or been
+        // revoked.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
     Ok(config)
 }
 
-/// Reads what the client says first. If that is HTTP, it is told so.
+/// Reads the ClientHello. A client that sends plain HTTP instead gets an HTTP error.
 async fn read_hello(io: &mut Stream) -> io::Result<Hello> {
     let mut acceptor = rustls::server::Acceptor::default();
     let mut buffer = [0; 2048];
@@ -187,7 +188,7 @@ fn speaks_http(received: &[u8]) -> bool {
     METHODS.iter().any(|method| received.starts_with(method) || method.starts_with(received))
 }
 
-/// Answers as Go's server does. A client of HTTP/2 cannot read it.
+/// Sends the same HTTP/1.0 error as Go's server. An HTTP/2 client cannot read it.
 async fn refuse_http(io: &mut Stream) {
     /// A client that is still sending when the connection is closed may lose the answer.
     const LINGER: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
-//! Which certificates of the other side are accepted. The decisions are those of Go, which etcd is written in: rustls'
-//! own verifier refuses some that etcd's users have.
+//! Verifies the other side's certificate by the rules of Go, in which etcd is written. rustls' own verifier rejects
+//! some certificates that work with etcd.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,19 +30,19 @@ const HINT_BYTES_MAX: usize = 30_000;
 /// Verifies the other side's certificate.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    /// `None` trusts everybody.
+    /// The trusted certificates. `None` disables verification.
     authorities: Option<Authorities>,
-    /// Serial numbers, whoever gave them. (etcd: checkCRL)
+    /// The revoked serial numbers. As in etcd, their issuer is ignored. (etcd: checkCRL)
     revoked: BTreeSet<Vec<u8>>,
     allowed: AllowedNames,
-    /// The authorities that clients are told, to choose a certificate.
+    /// The CA names that are sent to clients to help them choose a certificate.
     hints: Vec<DistinguishedName>,
 }
 
 /// What a handshake learned about the other side's certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shown {
-    /// Why it was refused.
+    /// Why the certificate was rejected.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) ips: Vec<IpAddr>,
     pub(crate) dns_names: Vec<String>,
@@ -50,11 +50,12 @@ pub(crate) struct Shown {
 }
 
 tokio::task_local! {
-    /// What the verifier saw. rustls' errors have no room for it, if they are to cause the right alerts.
+    /// Passes details from the verifier to [`observe`]. The rustls errors that trigger the right alerts cannot carry
+    /// them.
     static SHOWN: RefCell<Shown>;
 }
 
-/// Completes a handshake, and says which certificate the other side has shown.
+/// Runs `handshake`, and also returns details of the certificate that the other side presented.
 pub(crate) async fn observe<T>(handshake: impl Future<Output = io::Result<T>>) -> (io::Result<T>, Shown) {
     let observed = async {
         let ended = handshake.await;
@@ -73,7 +74,7 @@ impl Verifier {
         Self { authorities, revoked, allowed, hints: Vec::new() }
     }
 
-    /// Tells clients whose certificates are accepted. If the names are too long, none is sent, so that a client offers
+    /// Sends the names of the trusted CAs to clients. If the list is too long, no name is sent, so that a client offers
     /// whichever certificate it has. With a partial list it might offer none.
     pub(crate) fn with_hints(mut self) -> Self {
         let subjects: BTreeSet<_> = self.authorities.iter().flat_map(Authorities::subjects).collect();
@@ -102,7 +103,7 @@ impl Verifier {
             self.check(authorities, leaf, &certificate, others, host, now)
         });
         shown.refusal = checked.as_ref().err().cloned();
-        let _ = SHOWN.try_with(|it| it.replace(shown)); // Unless nobody observes.
+        let _ = SHOWN.try_with(|it| it.replace(shown)); // This fails harmlessly outside of `observe`.
         checked.map_err(|refusal| Error::InvalidCertificate((&refusal).into()))
     }
 
@@ -133,7 +134,7 @@ impl Verifier {
         }
     }
 
-    /// Like rustls' own function, for certificates of every version.
+    /// Verifies a handshake signature. Unlike rustls' own function, it accepts certificates of every X.509 version.
     fn verify_tls12(
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -148,7 +149,7 @@ impl Verifier {
         Err(Error::InvalidCertificate(rustls::CertificateError::BadSignature))
     }
 
-    /// Like rustls' own function, for certificates of every version.
+    /// Verifies a handshake signature. Unlike rustls' own function, it accepts certificates of every X.509 version.
     fn verify_tls13(
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -232,11 +233,11 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Whether a server that trusts `authorities` accepts a client that shows `chain`, its own certificate first, at `now`,
-/// in seconds since 1970. All are encoded in DER.
+/// Verifies a client's certificate `chain`, leaf first, against the trusted `authorities` at the Unix time `now`. All
+/// certificates are DER-encoded.
 ///
 /// # Errors
-/// Why not.
+/// Go's message for the reason why the chain is rejected.
 pub fn verify_client(chain: &[&[u8]], authorities: &[&[u8]], now: i64) -> Result<(), String> {
     let mut trusted = Authorities::default();
     for der in authorities {

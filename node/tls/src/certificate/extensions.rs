@@ -30,11 +30,11 @@ const CLIENT_USAGE: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 /// The extensions that decide whether a certificate is accepted.
 #[derive(Default)]
 pub(crate) struct Extensions<'a> {
-    /// Whether it may sign others, and how many authorities may stand between it and the last certificate.
+    /// Whether the certificate is a CA, and the maximum number of intermediate CAs below it.
     pub(crate) basic_constraints: Option<(bool, Option<u64>)>,
-    /// Whether it lists the uses of its key, and signing certificates is not among them.
+    /// Whether the certificate has a key usage that does not include signing certificates.
     pub(crate) forbids_signing: bool,
-    /// What it may be used for, if it says so.
+    /// The extended key usage, or `None` if the certificate may be used for any purpose.
     pub(crate) purposes: Option<Purposes>,
     /// Its alternative names; `None` if it has no such extension.
     pub(crate) names: Option<Names<'a>>,
@@ -44,7 +44,7 @@ pub(crate) struct Extensions<'a> {
     pub(crate) key_id: &'a [u8],
     /// The identifier of its issuer's key, or empty.
     pub(crate) issuer_key_id: &'a [u8],
-    /// Whether an extension must not be ignored, and is not known.
+    /// Whether the certificate has a critical extension that is not supported.
     pub(crate) has_unknown_critical: bool,
 }
 
