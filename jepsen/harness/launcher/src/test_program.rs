@@ -1,0 +1,48 @@
+//! Runs members inside copies of the current test program.
+//!
+//! Cargo gives a test only the binaries of its own package. A package without the server binary can link the server as a
+//! library instead, and define a `#[test]` function that runs a member if [`member_arguments`] returns a command line.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::{Cluster, Error, Result};
+
+/// This variable passes a member's arguments to its process, one per line.
+const VARIABLE: &str = "QUORATE_TEST_MEMBER";
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts `size` members that each run the test named `test`, and waits until all of them serve linearizable reads.
+pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
+    let program = std::env::current_exe().map_err(|error| Error::Start { program: test.into(), error })?;
+    let mut cluster = Cluster::new(dir, size)?;
+    for member in 0..size {
+        let mut command = Command::new(&program);
+        command.args([test, "--exact", "--nocapture"]).env(VARIABLE, cluster.arguments(member).join("\n"));
+        cluster.processes[member].start(&mut command)?;
+    }
+    for (member, process) in cluster.members.iter().zip(&mut cluster.processes) {
+        // The log is in a temporary directory, which the failing test deletes.
+        let ready = process.block_until_ready(START_TIMEOUT, |_| check_health(member.client_address()));
+        ready.inspect_err(|_| eprintln!("{}", process.log_tail()))?;
+    }
+    Ok(cluster)
+}
+
+/// Returns the member's arguments in a process that [`start_cluster`] has started, and `None` in a normal test run.
+pub fn member_arguments() -> Option<Vec<String>> {
+    Some(std::env::var(VARIABLE).ok()?.lines().map(str::to_owned).collect())
+}
+
+/// Requests `/health`, which performs a linearizable read.
+fn check_health(address: &str) -> io::Result<()> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+    stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    if response.starts_with("HTTP/1.1 200 ") { Ok(()) } else { Err(io::Error::other(response)) }
+}
