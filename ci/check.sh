@@ -72,7 +72,9 @@ forbid quorate-storage 'tonic|hyper|rustls'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
-forbid quorate-jepsen 'tonic|tokio|fjall|madsim' --no-default-features
+forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-default-features
+# The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.
+forbid quorate-launcher 'tonic|hyper|quorate-core|quorate-api'
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
 
 echo "all checks passed"

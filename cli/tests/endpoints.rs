@@ -61,7 +61,7 @@ fn calls_watches_and_locks_survive_a_member_that_is_stopped() {
     let key = held.next().unwrap();
 
     // The system still accepts connections for it.
-    kill_process(Pid::from_child(&cluster.members[0]), Signal::STOP).unwrap();
+    cluster.members[0].signal(Signal::STOP).unwrap();
     assert_eq!(output(&all, &["put", "a", "1"]), "OK\n");
     assert_eq!(output(&all, &["get", "a"]), "a\n1\n");
     output(&others, &["put", "w", "last"]);

@@ -5,7 +5,6 @@
 mod completion;
 mod endpoints;
 mod etcdctl;
-mod load;
 mod offline;
 mod print;
 mod script_differential;

@@ -9,7 +9,7 @@ mod recorder;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -25,21 +25,7 @@ enum Outcome {
     Refused(Option<i32>),
 }
 
-static ETCDCTL: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-    let directories = std::env::var_os("QUORATE_ETCD").or_else(|| std::env::var_os("PATH")).unwrap_or_default();
-    let found = std::env::split_paths(&directories).map(|directory| directory.join("etcdctl")).find(|path| {
-        let output = command(path, "unix://none", &["version"]).output();
-        output.is_ok_and(|output| output.stdout.starts_with(b"etcdctl version: 3.7."))
-    });
-    found.or_else(|| std::env::var_os("QUORATE_CI").map(|_| build_etcdctl()))
-});
-
-fn build_etcdctl() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let built = Command::new(root.join("ci/etcd.sh")).args(["3.7", "etcdctl"]).current_dir(&root).output().unwrap();
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    root.join(String::from_utf8(built.stdout).unwrap().trim()).join("etcdctl")
-}
+static ETCDCTL: LazyLock<Option<PathBuf>> = LazyLock::new(|| quorate_launcher::etcd::etcdctl_3_7().unwrap());
 
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("QUORATE_SEEDS") else { return 0..100 };

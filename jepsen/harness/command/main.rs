@@ -4,7 +4,6 @@ mod api;
 mod check;
 mod differential;
 mod page;
-mod ports;
 mod record;
 mod run;
 mod verdict;

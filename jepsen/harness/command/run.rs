@@ -10,7 +10,6 @@ mod gateway;
 mod measure;
 mod nemesis;
 mod network;
-mod process;
 mod proxy;
 mod recorder;
 mod report;

@@ -1,16 +1,17 @@
-//! A real etcd and its tools, in the folder that `QUORATE_ETCD` names.
+//! A real etcd and its tools, in the directory that `QUORATE_ETCD` names.
 
-use std::fs::File;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_launcher::Process;
 
 use super::process::{free_port, http_get, real_etcd};
 
-/// A server with one member.
+/// A cluster of one etcd. Dropping it kills the process.
 pub(crate) struct Etcd {
-    process: Child,
+    process: Process,
     pub(crate) port: u16,
 }
 
@@ -18,41 +19,31 @@ impl Etcd {
     pub(crate) fn start(data_dir: &Path) -> Self {
         let (port, peer) = (free_port(), free_port());
         let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer}"));
-        let log = File::create(data_dir.with_extension("log")).unwrap();
-        let process = Command::new(real_etcd("etcd").unwrap())
-            .arg("--data-dir")
-            .arg(data_dir)
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer])
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let etcd = Self { process, port };
-        let until = Instant::now() + Duration::from_secs(60);
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < until, "etcd does not start");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        http_get(port, "/version"); // It is answered once etcd serves.
-        etcd
+        let mut command = Command::new(real_etcd("etcd").unwrap());
+        command.arg("--data-dir").arg(data_dir);
+        command.args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+            "--listen-peer-urls",
+            &peer,
+        ]);
+        let mut process = Process::new("etcd", data_dir.with_extension("log")).without_stdout();
+        process.start(&mut command).unwrap();
+        let listening = process.block_until_ready(Duration::from_secs(60), |_| TcpStream::connect(("127.0.0.1", port)));
+        listening.unwrap_or_else(|error| panic!("{error}\n{}", process.log()));
+        http_get(port, "/version"); // etcd answers this request once it serves.
+        Self { process, port }
     }
 
-    /// SIGTERM: etcd writes out what it holds.
+    /// Stops etcd with SIGTERM, so that it writes its state to disk.
     pub(crate) fn stop(mut self) {
-        let pid = rustix::process::Pid::from_child(&self.process);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        self.process.wait().unwrap();
+        self.process.terminate().unwrap();
     }
 }
 
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// Runs one of etcd's tools; whether it succeeded, and what it printed.
+/// Runs one of etcd's tools. Returns whether it succeeded, and its stdout.
 pub(crate) fn tool(name: &str, words: &[&str]) -> (bool, String) {
     let output = Command::new(real_etcd(name).unwrap()).args(words).stderr(Stdio::null()).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())

@@ -1,19 +1,18 @@
 //! Members and gRPC proxies of Quorate and of real etcd, started with the same flags, for tests that expect the same of both.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_launcher::{ClusterState, Member, Process, Signal};
 use quorate_tls::{Connector, Files, Stream, TlsVersion, Trust};
-use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
-use crate::process::{free_port, real_etcd};
+use crate::process::free_port;
 
 /// The value of the key `k` on every server.
 pub(crate) const VALUE: &str = "the value of k";
@@ -28,22 +27,7 @@ pub(crate) fn programs() -> Vec<PathBuf> {
     [quorate()].into_iter().chain(ETCD.clone()).collect()
 }
 
-/// The etcd in `QUORATE_ETCD` if it is version 3.7. Otherwise `ci/etcd.sh` builds that version, if `QUORATE_CI` is set.
-static ETCD: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-    let is_current = |etcd: &PathBuf| {
-        Command::new(etcd)
-            .arg("--version")
-            .output()
-            .is_ok_and(|output| output.stdout.starts_with(b"etcd Version: 3.7."))
-    };
-    let build = |_| {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/etcd.sh");
-        let built = Command::new(script).args(["3.7", "etcd"]).output().unwrap();
-        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-        Path::new(String::from_utf8(built.stdout).unwrap().trim()).join("etcd")
-    };
-    real_etcd("etcd").filter(is_current).or_else(|| std::env::var_os("QUORATE_CI").map(build))
-});
+static ETCD: LazyLock<Option<PathBuf>> = LazyLock::new(|| quorate_launcher::etcd::server_3_7().unwrap());
 
 /// A process that serves clients. Dropping it kills it.
 pub(crate) struct Listening {
@@ -51,8 +35,8 @@ pub(crate) struct Listening {
     pub(crate) name: String,
     pub(crate) port: u16,
     url: String,
-    process: Child,
-    directory: tempfile::TempDir,
+    process: Process,
+    _directory: tempfile::TempDir,
 }
 
 impl Listening {
@@ -60,12 +44,12 @@ impl Listening {
     pub(crate) async fn member(program: &Path, scheme: &str, flags: &[&str]) -> Self {
         let port = free_port();
         let (url, peer) = (format!("{scheme}://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", free_port()));
-        let own = format!(
-            "--name=m --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} \
-             --initial-advertise-peer-urls={peer} --initial-cluster=m={peer} --bcrypt-cost=4 --auto-tls={}",
-            scheme == "https"
-        );
-        Self::start(program, own.split(' ').chain(flags.iter().copied()), url, port).await
+        // The data directory is relative to the temporary directory in which the process runs.
+        let member = Member::new("m", "m.etcd".into(), url.clone(), peer);
+        let mut own = member.flags(&quorate_launcher::initial_cluster([&member]), ClusterState::New);
+        own.extend([("--bcrypt-cost", "4".to_owned()), ("--auto-tls", (scheme == "https").to_string())]);
+        let own = quorate_launcher::arguments(own);
+        Self::start(program, own.iter().map(String::as_str).chain(flags.iter().copied()), url, port).await
     }
 
     /// Starts a member, and a gRPC proxy in front of it.
@@ -81,21 +65,19 @@ impl Listening {
 
     async fn start(program: &Path, words: impl Iterator<Item = &str>, url: String, port: u16) -> Self {
         let (directory, mut command) = (tempfile::tempdir().unwrap(), Command::new(program));
-        let log = File::create(directory.path().join("log")).unwrap();
-        let process = command.args(words).current_dir(&directory).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        let server = Self { name: format!("{command:?}"), port, url, process, directory };
-        let until = Instant::now() + Duration::from_secs(60);
+        command.args(words).current_dir(&directory);
+        let name = format!("{command:?}");
+        let mut process = Process::new(&name, directory.path().join("log")).without_stdout();
+        process.start(&mut command).unwrap();
         let put = pb::PutRequest { key: "k".into(), value: VALUE.into(), ..Default::default() };
-        while KvClient::new(server.channel()).put(put.clone()).await.is_err() {
-            let log = || std::fs::read_to_string(server.directory.path().join("log")).unwrap();
-            assert!(Instant::now() < until, "{} does not serve:\n{}", server.name, log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        server
+        let probe = || async { KvClient::new(channel(&url)).put(put.clone()).await };
+        let ready = process.wait_until_ready(Duration::from_secs(60), probe).await;
+        ready.unwrap_or_else(|error| panic!("{error}\n{}", process.log()));
+        Self { name, port, url, process, _directory: directory }
     }
 
     pub(crate) fn channel(&self) -> Channel {
-        Endpoint::from_shared(self.url.clone()).unwrap().connect_with_connector_lazy(connector())
+        channel(&self.url)
     }
 
     /// Opens a connection, with TLS if the server uses it.
@@ -104,16 +86,14 @@ impl Listening {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process), signal).unwrap();
+        self.process.signal(signal).unwrap();
     }
+}
+
+fn channel(url: &str) -> Channel {
+    Endpoint::from_shared(url.to_owned()).unwrap().connect_with_connector_lazy(connector())
 }
 
 fn connector() -> Connector {
     Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13).unwrap()
-}
-
-impl Drop for Listening {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
-    }
 }

@@ -1,21 +1,25 @@
-//! Real `quorate` processes on loopback ports and temporary folders.
+//! Real `quorate` processes on loopback ports and temporary directories.
 
 use std::fs::File;
 use std::io;
 use std::io::{BufReader, Read as _, Seek as _, SeekFrom, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+pub(crate) use quorate_launcher::etcd::configured as real_etcd;
+use quorate_launcher::{ClusterState, Member, Process, Signal};
 use tonic::transport::{Channel, Endpoint};
 
-/// One member: where it is reached and what it is started with.
+/// How long tests wait for a member to reach a state.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One member with its addresses and flags. Dropping it kills its process.
 pub(crate) struct Node {
     pub(crate) name: String,
     scheme: &'static str,
@@ -23,30 +27,22 @@ pub(crate) struct Node {
     pub(crate) peer_port: u16,
     folder: PathBuf,
     flags: Vec<String>,
-    /// How many files it may have open, if less than usual.
+    /// The limit on open files, if it is lower than usual.
     files_max: Option<u32>,
-    process: Option<Child>,
+    process: Process,
 }
 
-/// A port that nobody listens on. It is below those the system gives to outgoing connections, or one of these might take
-/// it before the member does; and processes start at different places, since tests run side by side.
+/// Reserves a loopback port on which nothing listens.
 pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let n = std::process::id().wrapping_mul(97).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = u16::try_from(10_000 + n % 20_000).expect("below 30,000");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    quorate_launcher::free_port().unwrap()
 }
 
-/// Members of one cluster, not yet started.
+/// Returns the members of a new cluster, not yet started.
 pub(crate) fn cluster(folder: &Path, size: usize) -> Vec<Node> {
     cluster_of(folder, size, "http", &[])
 }
 
-/// The same with another scheme in all URLs and more flags.
+/// Returns the members of a new cluster with `scheme` in all URLs and with `more` flags.
 pub(crate) fn cluster_of(
     folder: &Path,
     size: usize,
@@ -56,17 +52,17 @@ pub(crate) fn cluster_of(
     let mut nodes: Vec<Node> = (1..=size).map(|n| joiner_of(folder, n, scheme)).collect();
     let members: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
     for node in &mut nodes {
-        node.configure(&members.join(","), "new", more);
+        node.configure(&members.join(","), ClusterState::New, more);
     }
     nodes
 }
 
-/// A member that is to join a cluster as number `n`; [`Node::joins`] says which.
+/// Returns the member `m<n>`, which belongs to no cluster until [`Node::joins`] is called.
 pub(crate) fn joiner(folder: &Path, n: usize) -> Node {
     joiner_of(folder, n, "http")
 }
 
-/// The same with another scheme in all URLs.
+/// Returns a member like [`joiner`], with `scheme` in all URLs.
 pub(crate) fn joiner_of(folder: &Path, n: usize, scheme: &'static str) -> Node {
     Node {
         name: format!("m{n}"),
@@ -76,12 +72,12 @@ pub(crate) fn joiner_of(folder: &Path, n: usize, scheme: &'static str) -> Node {
         folder: folder.to_owned(),
         flags: vec![],
         files_max: None,
-        process: None,
+        process: Process::new(format!("m{n}"), folder.join(format!("m{n}.log"))).without_stdout(),
     }
 }
 
-/// The members whose data directories are `m1`, `m2` ... in `folder`, at the addresses that their records have: the
-/// first one's clients reach it at `port`.
+/// Returns the members for the archived data directories `m1`, `m2` ... in `folder`. They use the addresses that are recorded
+/// in that data, and the first member's client port is `port`.
 pub(crate) fn released(folder: &Path, size: usize, port: u16) -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=size).map(|n| joiner(folder, n)).collect();
     for (node, port) in nodes.iter_mut().zip((port..).step_by(10)) {
@@ -89,14 +85,14 @@ pub(crate) fn released(folder: &Path, size: usize, port: u16) -> Vec<Node> {
     }
     let members: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
     for node in &mut nodes {
-        node.configure(&members.join(","), "new", &[("--initial-cluster-token", "released".to_owned())]);
+        node.configure(&members.join(","), ClusterState::New, &[("--initial-cluster-token", "released".to_owned())]);
         let data_dir = folder.join(&node.name).display().to_string();
         node.flag("--data-dir", &data_dir);
     }
     nodes
 }
 
-/// The binary with `args`, run to its end: exit code, stdout, stderr.
+/// Runs the binary until it exits, and returns its exit code, stdout and stderr.
 pub(crate) fn run(args: &[impl AsRef<std::ffi::OsStr>], env: &[(&str, &str)]) -> (i32, String, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate")).args(args).envs(env.iter().copied()).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
@@ -108,38 +104,29 @@ impl Node {
         format!("{}://127.0.0.1:{}", self.scheme, self.peer_port)
     }
 
-    fn configure(&mut self, initial_cluster: &str, state: &str, more: &[(&'static str, String)]) {
+    fn configure(&mut self, initial_cluster: &str, state: ClusterState, more: &[(&'static str, String)]) {
         let client = format!("{}://127.0.0.1:{}", self.scheme, self.client_port);
-        let peer = self.peer_url();
-        self.flags = [
-            ("--name", self.name.clone()),
-            ("--data-dir", self.data_dir().display().to_string()),
-            ("--listen-client-urls", client.clone()),
-            ("--advertise-client-urls", client),
-            ("--listen-peer-urls", peer.clone()),
-            ("--initial-advertise-peer-urls", peer),
-            ("--initial-cluster", initial_cluster.to_owned()),
-            ("--initial-cluster-state", state.to_owned()),
-            ("--heartbeat-interval", "50".to_owned()),
-            ("--election-timeout", "500".to_owned()),
-        ]
-        .into_iter()
-        .chain(more.iter().cloned())
-        // A switch has no value.
-        .flat_map(|(flag, value)| [flag.to_owned(), value].into_iter().filter(|word| !word.is_empty()))
-        .collect();
+        let member = Member::new(&self.name, self.data_dir(), client, self.peer_url());
+        self.flags = member
+            .flags(initial_cluster, state)
+            .into_iter()
+            .chain([("--heartbeat-interval", "50".to_owned()), ("--election-timeout", "500".to_owned())])
+            .chain(more.iter().cloned())
+            // A switch has no value.
+            .flat_map(|(flag, value)| [flag.to_owned(), value].into_iter().filter(|word| !word.is_empty()))
+            .collect();
     }
 
-    /// Starts will join a cluster of `members`, in which this one has `id`.
+    /// Configures this member to join a cluster of `members`, in which it has `id`.
     pub(crate) fn joins(&mut self, members: &[pb::Member], id: u64) {
         let own = format!("{}={}", self.name, self.peer_url());
         let others = members.iter().filter(|member| member.id != id);
         let others = others.map(|member| format!("{}={}", member.name, member.peer_ur_ls[0]));
         let initial_cluster: Vec<String> = others.chain([own]).collect();
-        self.configure(&initial_cluster.join(","), "existing", &[]);
+        self.configure(&initial_cluster.join(","), ClusterState::Existing, &[]);
     }
 
-    /// Starts will serve peers at another address, and say so.
+    /// Configures this member to listen on, and advertise, a new peer address.
     pub(crate) fn moves(&mut self) {
         let before = self.peer_url();
         self.peer_port = free_port();
@@ -147,29 +134,21 @@ impl Node {
         self.flags.iter_mut().for_each(|flag| *flag = flag.replace(&before, &after));
     }
 
-    /// Waits until it ends by itself; its exit code.
-    pub(crate) fn wait_end(&mut self, patience: Duration) -> Option<i32> {
-        let until = Instant::now() + patience;
-        loop {
-            if let Some(ended) = self.process.as_mut().expect("started").try_wait().unwrap() {
-                self.process = None;
-                return ended.code();
-            }
-            assert!(Instant::now() < until, "{} does not end:\n{}", self.name, self.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+    /// Waits until the process exits by itself, and returns its exit code.
+    pub(crate) fn wait_end(&mut self, timeout: Duration) -> Option<i32> {
+        self.process.wait_timeout(timeout).unwrap_or_else(|error| panic!("{error}\n{}", self.log())).code()
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the process is not running.
     pub(crate) fn has_ended(&mut self) -> bool {
-        self.process.as_mut().is_none_or(|process| process.try_wait().unwrap().is_some())
+        !self.process.is_running()
     }
 
     pub(crate) async fn try_channel(&self) -> Option<Channel> {
         Endpoint::from_shared(format!("http://127.0.0.1:{}", self.client_port)).unwrap().connect().await.ok()
     }
 
-    /// Waits until its client port takes connections, which is before it serves.
+    /// Waits until the client port accepts connections, which happens before the member serves.
     pub(crate) async fn wait_listening(&self) {
         wait_for("it does not listen", self, async || self.try_channel().await.is_some()).await;
     }
@@ -178,37 +157,32 @@ impl Node {
         self.folder.join(format!("{}.etcd", self.name))
     }
 
-    /// What it is started with.
+    /// Returns the arguments of the next start.
     pub(crate) fn flags(&self) -> Vec<String> {
         self.flags.clone()
     }
 
-    /// Starts it with these and nothing else from now on.
+    /// Replaces all arguments for later starts.
     pub(crate) fn replace_flags(&mut self, flags: Vec<String>) {
         self.flags = flags;
     }
 
-    /// Starts it with this flag from now on; the last one of a name wins.
+    /// Adds a flag for later starts. The last flag of a name wins.
     pub(crate) fn flag(&mut self, name: &str, value: &str) {
         self.flags.extend([name.to_owned(), value.to_owned()]);
     }
 
-    /// More to start it with; the last of equal flags wins.
+    /// Adds arguments for later starts. The last flag of a name wins.
     pub(crate) fn add_flags(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     }
 
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+        self.process.log()
     }
 
-    fn log_path(&self) -> PathBuf {
-        self.folder.join(format!("{}.log", self.name))
-    }
-
-    /// Starts it without waiting.
+    /// Starts the process without waiting until it is ready.
     pub(crate) fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.log_path()).unwrap();
         let mut command = match self.files_max {
             None => Command::new(env!("CARGO_BIN_EXE_quorate")),
             Some(files) => {
@@ -217,99 +191,77 @@ impl Node {
                 shell
             }
         };
-        command.args(&self.flags).stdout(Stdio::null()).stderr(log);
-        self.process = Some(command.spawn().unwrap());
+        self.process.start(command.args(&self.flags)).unwrap();
     }
 
-    /// Starts will allow it `files` open ones, or as many as are usual.
+    /// Limits the number of open files for later starts. `None` restores the usual limit.
     pub(crate) fn limit_files(&mut self, files: Option<u32>) {
         self.files_max = files;
     }
 
-    /// How much memory its process takes, and how much it has taken at most, in KiB.
+    /// Returns the current and the peak resident memory of the process, in KiB.
     pub(crate) fn memory(&self) -> [u64; 2] {
-        let pid = self.process.as_ref().expect("started").id();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        ["VmRSS:", "VmHWM:"].map(|name| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-            line.trim().trim_end_matches(" kB").parse().unwrap()
-        })
+        let memory = quorate_launcher::memory(self.pid()).expect("running");
+        [memory.resident_bytes / 1024, memory.peak_bytes / 1024]
     }
 
-    /// How many files it has open.
+    /// Returns the peak resident memory of the process, in bytes.
+    pub(crate) fn memory_peak(&self) -> u64 {
+        quorate_launcher::memory(self.pid()).expect("running").peak_bytes
+    }
+
+    /// Returns the number of files that the process has open.
     pub(crate) fn open_files(&self) -> usize {
-        let pid = self.process.as_ref().expect("started").id();
-        std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
+        std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count()
     }
 
-    /// Waits until `text` is in its log.
+    fn pid(&self) -> u32 {
+        self.process.pid().expect("started")
+    }
+
+    /// Waits until the log contains `text`.
     pub(crate) fn wait_log(&self, text: &str) {
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + TIMEOUT;
         while !self.log().contains(text) {
             assert!(Instant::now() < until, "{} does not log {text:?}:\n{}", self.name, self.log());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Waits until the last start says that it serves.
+    /// Waits until the member has logged `starts` times that it is ready.
     pub(crate) fn wait_ready(&mut self, starts: usize) {
-        let until = Instant::now() + Duration::from_secs(60);
-        while self.log().matches("ready to serve client requests").count() < starts {
-            let ended = self.process.as_mut().expect("started").try_wait().unwrap();
-            assert!(ended.is_none(), "{} ended with {ended:?}:\n{}", self.name, self.log());
-            assert!(Instant::now() < until, "{} does not serve:\n{}", self.name, self.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let probe = |process: &Process| {
+            let count = process.log().matches("ready to serve client requests").count();
+            if count < starts { Err("it has not logged that it is ready") } else { Ok(()) }
+        };
+        self.process.block_until_ready(TIMEOUT, probe).unwrap_or_else(|error| panic!("{error}\n{}", self.log()));
     }
 
-    /// Waits until its vote counts for the first time.
+    /// Waits until the member's vote counts for the first time.
     pub(crate) fn wait_counts(&self) {
-        let until = Instant::now() + Duration::from_secs(60);
-        while !self.log().contains(r#""recovery-state":"Normal""#) {
-            assert!(Instant::now() < until, "{} does not count:\n{}", self.name, self.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        self.wait_log(r#""recovery-state":"Normal""#);
     }
 
-    /// The most memory it has had so far, in bytes.
-    pub(crate) fn memory_peak(&self) -> u64 {
-        let pid = self.process.as_ref().expect("started").id();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux tells it");
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
-    }
-
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().unwrap();
-            process.wait().unwrap();
-        }
+        self.process.kill();
     }
 
-    /// Stops its time, SIGSTOP.
+    /// Sends SIGSTOP.
     pub(crate) fn pause(&self) {
-        self.signal(rustix::process::Signal::STOP);
+        self.process.signal(Signal::STOP).unwrap();
     }
 
-    /// Lets its time go on, SIGCONT.
+    /// Sends SIGCONT.
     pub(crate) fn resume(&self) {
-        self.signal(rustix::process::Signal::CONT);
+        self.process.signal(Signal::CONT).unwrap();
     }
 
-    fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(self.process.as_ref().expect("started"));
-        rustix::process::kill_process(pid, signal).unwrap();
-    }
-
-    /// SIGTERM; the exit code that a shell sees, and how long it took.
+    /// Sends SIGTERM. Returns the exit code that a shell would see, and how long the process took to exit.
     pub(crate) fn terminate(&mut self) -> (Option<i32>, Duration) {
-        let mut process = self.process.take().expect("started");
-        let pid = rustix::process::Pid::from_child(&process);
         let began = Instant::now();
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        let ended = process.wait().unwrap();
-        (ended.code().or_else(|| Some(128 + ended.signal()?)), began.elapsed())
+        let status = self.process.terminate().unwrap();
+        (status.code().or_else(|| Some(128 + status.signal()?)), began.elapsed())
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -321,39 +273,33 @@ impl Node {
         KvClient::new(self.channel().await)
     }
 
-    /// Waits until it has applied every write that was acknowledged, by a linearizable read.
+    /// Waits until the member has applied every acknowledged write, by making a linearizable read.
     pub(crate) async fn catch_up(&self) {
         self.kv().await.range(pb::RangeRequest { key: "any".into(), ..Default::default() }).await.unwrap();
     }
 
-    /// Waits until every write that was acknowledged is in its tables on disk: a defragmentation flushes first.
+    /// Waits until every write that was acknowledged is in the member's tables on disk. A defragmentation flushes them.
     pub(crate) async fn flush(&self) {
         self.catch_up().await;
         MaintenanceClient::new(self.channel().await).defragment(pb::DefragmentRequest {}).await.unwrap();
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Waits until `holds` says so. After a minute it fails with `what` and the log of `node`.
+/// Waits until `holds` returns true. After a minute, panics with `what` and the log of `node`.
 pub(crate) async fn wait_for(what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
+    let until = Instant::now() + TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < until, "{what}:\n{}", node.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// GET over HTTP/1.1: status line, headers and body as they come.
+/// Sends a GET request over HTTP/1.1, and returns the raw status line, headers and body.
 pub(crate) fn http_get(port: u16, path: &str) -> String {
     try_http_get(port, path).unwrap()
 }
 
-/// The same from a server that may be starting or ending.
+/// Sends a GET request like [`http_get`] to a server that may be starting or stopping.
 pub(crate) fn try_http_get(port: u16, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
@@ -362,7 +308,7 @@ pub(crate) fn try_http_get(port: u16, path: &str) -> io::Result<String> {
     Ok(answer)
 }
 
-/// Unpacks an archive of data directories, `tests/<archive>`; holes stay holes, since most of a log's segment is one.
+/// Unpacks an archive of data directories, `tests/<archive>`, as sparse files, because a log segment is mostly zeros.
 pub(crate) fn unpack(archive: &str, into: &Path) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(archive);
     let mut bytes = Vec::new();
@@ -390,10 +336,4 @@ pub(crate) fn unpack(archive: &str, into: &Path) {
         }
         file.set_len(length).unwrap();
     }
-}
-
-/// A real etcd, or one of its tools, in the folder that `QUORATE_ETCD` names.
-pub(crate) fn real_etcd(name: &str) -> Option<PathBuf> {
-    let path = Path::new(&std::env::var_os("QUORATE_ETCD")?).join(name);
-    path.is_file().then_some(path)
 }

@@ -1,23 +1,23 @@
-//! Server processes of one cluster on loopback ports. Their data is deleted with them.
+//! A cluster of etcd or Quorate for the comparison, with a connection to each member.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use quorate_api::etcdserverpb as pb;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use quorate_launcher::{Member, Signal};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::{Answer, Reply, Request};
 use crate::differential::identities::Identities;
-use crate::ports::free_port;
 
-/// The servers' limit on requests. It is small, so that requests which exceed it are cheap.
+/// The servers' limit on the size of a request. It is small, so that oversized requests are cheap to send.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// How long a new member may take to serve its first read.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Which server to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) enum Implementation {
 pub(crate) struct Setup {
     pub(crate) etcd: PathBuf,
     pub(crate) quorate: PathBuf,
-    /// Where the data goes.
+    /// The parent of the temporary data directories.
     pub(crate) dir: PathBuf,
     pub(crate) members: usize,
 }
@@ -39,11 +39,12 @@ pub(crate) struct Setup {
 /// Running members of one implementation. Dropping it kills them and deletes their data.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    processes: Vec<Child>,
+    servers: quorate_launcher::Cluster,
     /// A connection to each member.
     pub(crate) channels: Vec<Channel>,
     pub(crate) identities: Identities,
-    dir: TempDir,
+    /// This field is last, so that the processes are killed before their data is deleted.
+    _dir: TempDir,
 }
 
 impl Cluster {
@@ -62,54 +63,66 @@ impl Cluster {
     pub(crate) fn new(setup: &Setup) -> anyhow::Result<Cluster> {
         fs::create_dir_all(&setup.dir)?;
         let dir = tempfile::Builder::new().prefix("differential.").tempdir_in(&setup.dir)?;
-        let host = || free_port().map(|port| format!("127.0.0.1:{port}"));
-        let hosts = (0..setup.members).map(|_| Ok((host()?, host()?))).collect::<anyhow::Result<_>>()?;
-        Ok(Cluster { processes: Vec::new(), channels: Vec::new(), identities: Identities::new(hosts), dir })
+        let servers = quorate_launcher::Cluster::new(dir.path(), setup.members)?;
+        let hosts = |member: &Member| (member.client_address().to_owned(), member.peer_address().to_owned());
+        let identities = Identities::new(servers.members.iter().map(hosts).collect());
+        Ok(Cluster { servers, channels: Vec::new(), identities, _dir: dir })
     }
 
-    /// Starts the members on whatever their data directories hold. `more_flags` override the usual flags.
+    /// Starts the members on their current data directories. `more_flags` override the usual flags.
     pub(crate) fn launch(
         &mut self,
         setup: &Setup,
         implementation: Implementation,
         more_flags: &[String],
     ) -> anyhow::Result<()> {
+        let (binary, fsync_flag) = match implementation {
+            Implementation::Etcd => (&setup.etcd, Some("--unsafe-no-fsync=true")),
+            Implementation::Quorate => (&setup.quorate, None),
+        };
+        let shared = quorate_launcher::arguments([
+            // The timeout is long enough that a busy machine causes no elections. It also determines the minimum TTL.
+            ("--heartbeat-interval", "200".to_owned()),
+            ("--election-timeout", "2000".to_owned()),
+            ("--bcrypt-cost", "4".to_owned()),
+            ("--max-request-bytes", REQUEST_BYTES_MAX.to_string()),
+            ("--log-level", "warn".to_owned()),
+        ]);
         self.channels.clear();
         for member in 0..setup.members {
-            let process = self.spawn(setup, implementation, member, more_flags)?;
-            self.processes.push(process);
-            let endpoint = Endpoint::from_shared(format!("http://{}", self.identities.hosts[member].0))?;
+            let mut command = Command::new(binary);
+            command.args(self.servers.arguments(member)).args(&shared).args(fsync_flag).args(more_flags);
+            let process = &mut self.servers.processes[member];
+            // Empty the log, because the previous start may have run the other implementation.
+            File::create(process.log_path())?;
+            process.start(&mut command)?;
+            let endpoint = Endpoint::from_shared(self.servers.members[member].client_url.clone())?;
             self.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
         }
         Ok(())
     }
 
-    /// Sends `signal` to all members and waits until they have exited. Their data stays.
+    /// Sends `signal` to all members and waits until they have exited. Their data is kept.
     pub(crate) fn stop(&mut self, signal: Signal) -> anyhow::Result<()> {
-        for process in &mut self.processes {
-            if process.try_wait()?.is_none() {
-                kill_process(Pid::from_child(process), signal)?;
-            }
-        }
-        for mut process in self.processes.drain(..) {
-            process.wait()?;
-        }
-        Ok(())
+        Ok(self.servers.stop(signal)?)
     }
 
     /// Calls `work` while `member` is stopped by SIGSTOP, so that its files are as a crash would leave them.
-    pub(crate) fn while_paused<T>(&self, member: usize, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let pid = Pid::from_child(&self.processes[member]);
-        kill_process(pid, Signal::STOP)?;
-        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
+    pub(crate) fn while_paused<T>(
+        &self,
+        member: usize,
+        work: impl FnOnce() -> std::io::Result<T>,
+    ) -> anyhow::Result<T> {
+        let process = &self.servers.processes[member];
+        process.pause()?;
         let done = work();
-        kill_process(pid, Signal::CONT)?;
-        done
+        process.signal(Signal::CONT)?;
+        Ok(done?)
     }
 
-    /// The data directory of `member`.
+    /// Returns the data directory of `member`.
     pub(crate) fn data_dir(&self, member: usize) -> PathBuf {
-        self.dir.path().join(format!("m{member}"))
+        self.servers.members[member].data_dir.clone()
     }
 
     /// Sends a request of a script to `member`, and returns the normalised answer.
@@ -121,72 +134,17 @@ impl Cluster {
         answer
     }
 
-    fn spawn(
-        &self,
-        setup: &Setup,
-        implementation: Implementation,
-        member: usize,
-        more_flags: &[String],
-    ) -> anyhow::Result<Child> {
-        let hosts = &self.identities.hosts;
-        let peers: Vec<String> = hosts.iter().enumerate().map(|(i, (_, peer))| format!("m{i}=http://{peer}")).collect();
-        let (client, peer) = &hosts[member];
-        let mut flags = vec![
-            ("name", format!("m{member}")),
-            ("data-dir", self.data_dir(member).display().to_string()),
-            ("listen-client-urls", format!("http://{client}")),
-            ("advertise-client-urls", format!("http://{client}")),
-            ("listen-peer-urls", format!("http://{peer}")),
-            ("initial-advertise-peer-urls", format!("http://{peer}")),
-            ("initial-cluster", peers.join(",")),
-            ("initial-cluster-token", self.dir.path().display().to_string()),
-            ("initial-cluster-state", "new".to_owned()),
-            // Long enough that a busy machine holds no elections; it also decides the smallest TTL.
-            ("heartbeat-interval", "200".to_owned()),
-            ("election-timeout", "2000".to_owned()),
-            ("bcrypt-cost", "4".to_owned()),
-            ("max-request-bytes", REQUEST_BYTES_MAX.to_string()),
-            ("log-level", "warn".to_owned()),
-        ];
-        let binary = match implementation {
-            Implementation::Etcd => &setup.etcd,
-            Implementation::Quorate => &setup.quorate,
-        };
-        if implementation == Implementation::Etcd {
-            flags.push(("unsafe-no-fsync", "true".to_owned()));
-        }
-        let mut command = Command::new(binary);
-        command
-            .args(flags.iter().map(|(name, value)| format!("--{name}={value}")))
-            .args(more_flags)
-            .stdin(Stdio::null());
-        // The flags alone configure the server.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
-            command.env_remove(name);
-        }
-        let log = File::create(self.dir.path().join(format!("m{member}.log")))?;
-        command.stdout(log.try_clone()?).stderr(log);
-        command.spawn().with_context(|| format!("starting {}", binary.display()))
-    }
-
     /// Waits until a linearizable read succeeds at `member`.
     async fn wait_until_serving(&mut self, member: usize) -> anyhow::Result<()> {
-        const ATTEMPTS: usize = 1000;
-        for attempt in 1.. {
+        let channel = &self.channels[member];
+        let probe = || async {
             let read = Request::Range(pb::RangeRequest { key: "ready".into(), ..Default::default() });
-            let answer = tokio::time::timeout(Duration::from_secs(5), read.send(&self.channels[member], None)).await;
-            if let Ok(Ok(_)) = answer {
-                return Ok(());
-            }
-            if let Some(status) = self.processes[member].try_wait()? {
-                bail!("m{member} ended with {status}:\n{}", self.log(member));
-            }
-            if attempt == ATTEMPTS {
-                bail!("m{member} does not serve: {answer:?}\n{}", self.log(member));
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        unreachable!("the loop returns")
+            let answer = tokio::time::timeout(Duration::from_secs(5), read.send(channel, None)).await?;
+            answer.map_err(|refusal| anyhow::anyhow!("{refusal:?}"))
+        };
+        let ready = self.servers.processes[member].wait_until_ready(START_TIMEOUT, probe).await;
+        // The log file is deleted with the cluster, so the error includes its last lines.
+        ready.map(drop).map_err(|error| anyhow::anyhow!("{error}\n{}", self.log(member)))
     }
 
     /// Waits until every member knows all others, and records their IDs.
@@ -215,36 +173,24 @@ impl Cluster {
                 return Ok(());
             }
             if began.elapsed() > Duration::from_secs(60) {
-                bail!("the members do not know each other");
+                bail!("the members did not agree on the member list within 60 s");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// The last lines of a member's log.
+    /// Returns the last lines of a member's log.
     pub(crate) fn log(&self, member: usize) -> String {
-        let path = self.dir.path().join(format!("m{member}.log"));
-        let text = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
+        self.servers.processes[member].log_tail()
     }
 
-    /// Whether all members are still running.
+    /// Returns whether all members are still running.
     pub(crate) fn is_running(&mut self) -> bool {
-        self.processes.iter_mut().all(|process| matches!(process.try_wait(), Ok(None)))
+        self.servers.is_running()
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-/// The fastest place for data: a file system in memory, if there is one.
+/// Returns the fastest directory for data, which is an in-memory file system if there is one.
 pub(crate) fn fast_dir() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }

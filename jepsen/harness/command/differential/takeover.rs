@@ -13,7 +13,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use clap::Args;
 use quorate_core::rng::Rng;
-use rustix::process::Signal;
+use quorate_launcher::Signal;
 
 use self::script::Script;
 use self::state::State;

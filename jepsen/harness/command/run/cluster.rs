@@ -1,46 +1,46 @@
-//! The servers: processes on loopback ports that are killed, stopped and started again.
+//! The cluster under test: its members and proxies, and the operations that faults perform on them.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_launcher::{ClusterState, Process, Signal};
 
+use crate::run::Via;
 use crate::run::auth::{self, Session};
 use crate::run::certificates::Authority;
 use crate::run::client::Routes;
 use crate::run::connection::{Connection, Route};
 use crate::run::disk::Disk;
 use crate::run::gateway::Gateway;
-use crate::run::network::{Addresses, Kind, Network};
+use crate::run::network::{Kind, Network};
 use crate::run::proxy::Proxy;
-use crate::run::{Via, process};
 
-/// How long a single question to a member may take.
+/// The timeout of a single call to a member.
 const ASK: Duration = Duration::from_millis(500);
-/// How long the servers of a new cluster may take until they serve.
+/// How long the servers of a new cluster may take to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
 /// The number of gRPC proxies. With two, each one sees writes that did not pass through it.
 const PROXIES: usize = 2;
 
-/// What some faults need. It costs speed, so there is only what they ask for.
+/// How the cluster is set up. Clocks, disks and certificates slow it down, so they are used only if a fault needs them.
 #[derive(Clone, Debug)]
 pub(crate) struct Tools {
     pub(crate) network: Kind,
     pub(crate) via: Via,
     /// Whether authentication is enabled.
     pub(crate) auth: bool,
-    /// libfaketime, to make clocks wrong.
+    /// The path of libfaketime, if clocks are to be skewed.
     pub(crate) faketime: Option<PathBuf>,
-    /// Disks that can fail.
+    /// Whether the data is on disks that can fail.
     pub(crate) disks: bool,
-    /// TLS between members.
+    /// Whether members use TLS between each other.
     pub(crate) certificates: bool,
     /// More flags for every server.
     pub(crate) server_flags: Vec<String>,
@@ -51,14 +51,14 @@ pub(crate) struct Tools {
 pub(crate) struct Cluster {
     dir: PathBuf,
     members: BTreeMap<usize, Member>,
-    /// The next member's number: none is used again.
+    /// The next member's number. Numbers are never reused.
     next: usize,
     pub(crate) network: Network,
     tools: Tools,
-    /// The disk of each member, if it is to fail.
+    /// The disk of each member, if disks can fail.
     disks: BTreeMap<usize, Disk>,
     authority: Option<Authority>,
-    /// What clients use.
+    /// The routes that clients choose from.
     pub(crate) routes: Routes,
     proxies: Vec<Proxy>,
     /// The session for the cluster's own calls, once authentication is enabled.
@@ -67,12 +67,13 @@ pub(crate) struct Cluster {
 
 #[derive(Debug)]
 struct Member {
-    child: Option<Child>,
+    process: Process,
     program: PathBuf,
-    addresses: Addresses,
+    config: quorate_launcher::Member,
     route: Route,
-    /// The flags that differ between the first members and later ones.
-    initial: [String; 2],
+    /// The value of `--initial-cluster`, which differs between the first members and later ones.
+    initial_cluster: String,
+    initial_state: ClusterState,
 }
 
 impl Cluster {
@@ -95,9 +96,9 @@ impl Cluster {
         for program in programs.iter().cycle().take(count) {
             cluster.prepare(program.clone()).await?;
         }
-        let initial = cluster.peers(0..count);
+        let initial_cluster = cluster.initial_cluster();
         for number in 0..count {
-            cluster.member(number).initial = [initial.clone(), "new".to_owned()];
+            cluster.member(number).initial_cluster.clone_from(&initial_cluster);
             cluster.spawn(number)?;
         }
         for number in 0..count {
@@ -114,7 +115,11 @@ impl Cluster {
         if cluster.tools.via == Via::GrpcProxy {
             for (number, program) in programs.iter().cycle().take(PROXIES).enumerate() {
                 let proxy = Proxy::new(number, program, dir)?;
-                cluster.routes.lock().expect("no holder panics").push((proxy.name.clone(), proxy.route.clone()));
+                cluster
+                    .routes
+                    .lock()
+                    .expect("no holder panics")
+                    .push((proxy.process.name().to_owned(), proxy.route.clone()));
                 cluster.proxies.push(proxy);
             }
             cluster.restart_proxies()?;
@@ -123,7 +128,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Gives a new member all it needs to start; its number.
+    /// Allocates the addresses, disk and certificate of a new member, and returns its number.
     async fn prepare(&mut self, program: PathBuf) -> anyhow::Result<usize> {
         let number = self.next;
         self.next += 1;
@@ -141,7 +146,22 @@ impl Cluster {
         if let Some(authority) = &mut self.authority {
             authority.issue(number, &addresses.peer)?;
         }
-        let member = Member { child: None, program, addresses, route, initial: Default::default() };
+        let config = quorate_launcher::Member {
+            name: format!("m{number}"),
+            data_dir: self.data_dir(number),
+            client_url: format!("http://{}", addresses.client),
+            peer_url: self.peer_url(&addresses.peer),
+            advertised_peer_url: self.peer_url(&addresses.advertised),
+        };
+        let process = Process::new(&config.name, self.dir.join(format!("m{number}.log")));
+        let member = Member {
+            process,
+            program,
+            config,
+            route,
+            initial_cluster: String::new(),
+            initial_state: ClusterState::New,
+        };
         self.members.insert(number, member);
         Ok(number)
     }
@@ -150,21 +170,20 @@ impl Cluster {
         format!("{}://{address}", if self.authority.is_some() { "https" } else { "http" })
     }
 
-    /// A member's data directory. It is not the root of its disk: the server may want to create it, or to replace it.
+    /// Returns a member's data directory. It is below the root of the disk, because the server may create or replace it.
     pub(crate) fn data_dir(&self, number: usize) -> PathBuf {
         self.dir.join(format!("m{number}/data"))
     }
 
-    fn peers(&self, members: impl IntoIterator<Item = usize>) -> String {
-        let peer = |number: usize| format!("m{number}={}", self.peer_url(&self.members[&number].addresses.advertised));
-        members.into_iter().map(peer).collect::<Vec<_>>().join(",")
+    fn initial_cluster(&self) -> String {
+        quorate_launcher::initial_cluster(self.members.values().map(|member| &member.config))
     }
 
     fn member(&mut self, number: usize) -> &mut Member {
         self.members.get_mut(&number).expect("a member of this cluster")
     }
 
-    /// The numbers of all members.
+    /// Returns the numbers of all members.
     pub(crate) fn numbers(&self) -> Vec<usize> {
         self.members.keys().copied().collect()
     }
@@ -181,59 +200,44 @@ impl Cluster {
 
     /// Starts a member that is down.
     pub(crate) fn spawn(&mut self, number: usize) -> anyhow::Result<()> {
-        let log = File::options().create(true).append(true).open(self.dir.join(format!("m{number}.log")))?;
-        let token = self.dir.display().to_string();
         let member = &self.members[&number];
-        let [initial_cluster, initial_state] = member.initial.clone();
-        let flags = [
-            ("name", format!("m{number}")),
-            ("data-dir", self.data_dir(number).display().to_string()),
-            ("listen-client-urls", format!("http://{}", member.addresses.client)),
-            ("advertise-client-urls", format!("http://{}", member.addresses.client)),
-            ("listen-peer-urls", self.peer_url(&member.addresses.peer)),
-            ("initial-advertise-peer-urls", self.peer_url(&member.addresses.advertised)),
-            ("initial-cluster", initial_cluster),
-            ("initial-cluster-token", token),
-            ("initial-cluster-state", initial_state),
-            ("log-level", "info".to_owned()),
-        ];
+        let mut flags = member.config.flags(&member.initial_cluster, member.initial_state);
+        flags.extend([("--initial-cluster-token", self.dir.display().to_string()), ("--log-level", "info".to_owned())]);
         let mut command = self.network.command(number, &member.program);
-        command.args(flags.map(|(name, value)| format!("--{name}={value}")));
+        command.args(quorate_launcher::arguments(flags));
         command.args(self.authority.iter().flat_map(|authority| authority.flags(number)));
         // Every client logs in again after a restart, and the default cost would take most of the CPU time.
         command.args(self.tools.auth.then_some("--bcrypt-cost=4")).args(&self.tools.server_flags);
         if let Some(library) = &self.tools.faketime {
-            // The monotonic clock stays right: the kernel's never jumps.
+            // The monotonic clock is not skewed, because a real one never jumps.
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock_file(number));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
             self.set_clock(number, "+0")?;
         }
-        let child = process::spawn(command, log)?;
-        let process = child.id();
-        self.member(number).child = Some(child);
-        self.network.started(number, process);
+        // Ctrl-C must not reach the member. Otherwise its exit would be reported as a failure.
+        let pid = self.member(number).process.start(command.process_group(0))?;
+        self.network.started(number, pid);
         Ok(())
     }
 
-    /// A member's disk, if disks can fail.
+    /// Returns a member's disk, if disks can fail.
     pub(crate) fn disk(&self, number: usize) -> anyhow::Result<&Disk> {
         self.disks.get(&number).context("the cluster was started without disks that fail")
     }
 
-    /// Starts a member again if it has ended by itself: some faults are a reason to.
+    /// Restarts a member if it has exited by itself, which is a valid reaction to some faults.
     pub(crate) fn restart_if_ended(&mut self, number: usize) -> anyhow::Result<()> {
-        let Some(child) = &mut self.member(number).child else { return Ok(()) };
-        if child.try_wait()?.is_some() {
+        if self.member(number).process.check_running().is_err() {
             self.kill(number);
             self.spawn(number)?;
         }
         Ok(())
     }
 
-    /// Gives a member a new certificate, and waits until it uses that.
+    /// Gives a member a new certificate, and waits until the member presents it.
     pub(crate) async fn renew_certificate(&mut self, number: usize, limit: Duration) -> anyhow::Result<()> {
         let authority = self.authority.as_mut().context("the cluster was started without TLS")?;
-        let (address, began) = (&self.members[&number].addresses.peer, Instant::now());
+        let (address, began) = (self.members[&number].config.peer_address(), Instant::now());
         let name = authority.issue(number, address)?;
         while let Err(error) = tokio::task::block_in_place(|| authority.verify(address, &name)) {
             anyhow::ensure!(began.elapsed() < limit, "m{number} does not use its new certificate: {error:#}");
@@ -246,62 +250,46 @@ impl Cluster {
         self.dir.join(format!("m{number}.clock"))
     }
 
-    /// Changes a member's wall clock within a second: `change` is what faketime(1) takes, such as `+30` or `+0 x1.5`.
+    /// Changes a member's wall clock within a second. `change` has the syntax of faketime(1), such as `+30` or `+0 x1.5`.
     pub(crate) fn set_clock(&self, number: usize, change: &str) -> anyhow::Result<()> {
         Ok(fs::write(self.clock_file(number), format!("{change}\n"))?)
     }
 
-    /// Kills a member with SIGKILL, unless it has ended, and cleans up after its process.
+    /// Kills a member with SIGKILL, unless it has exited, and cleans up after its process.
     pub(crate) fn kill(&mut self, number: usize) {
-        if let Some(mut child) = self.member(number).child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-            if self.tools.faketime.is_some() {
-                // libfaketime leaves its shared memory behind.
-                for name in ["faketime_shm", "sem.faketime_sem"] {
-                    let _ = fs::remove_file(format!("/dev/shm/{name}_{}", child.id()));
-                }
+        let process = &mut self.member(number).process;
+        let Some(pid) = process.pid() else { return };
+        process.kill();
+        if self.tools.faketime.is_some() {
+            // libfaketime leaves its shared memory behind.
+            for name in ["faketime_shm", "sem.faketime_sem"] {
+                let _ = fs::remove_file(format!("/dev/shm/{name}_{pid}"));
             }
         }
     }
 
-    /// Asks a member to end, and waits for it.
+    /// Sends SIGTERM to a member and waits until it has exited.
     pub(crate) async fn terminate(&mut self, number: usize) -> anyhow::Result<()> {
         self.signal(number, Signal::TERM);
         let began = Instant::now();
-        while let Some(child) = &mut self.member(number).child {
-            if child.try_wait()?.is_some() {
-                self.kill(number);
-            } else if began.elapsed() > Duration::from_secs(30) {
-                bail!("m{number} does not end 30 s after SIGTERM");
-            } else {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+        while self.member(number).process.is_running() {
+            anyhow::ensure!(began.elapsed() < Duration::from_secs(30), "m{number} is still running 30 s after SIGTERM");
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        self.kill(number);
         Ok(())
     }
 
-    /// Stops a member's process, so that time passes without it, or lets it continue.
-    pub(crate) fn signal(&mut self, number: usize, signal: Signal) {
-        if let Some(child) = &self.member(number).child {
-            let _ = kill_process(Pid::from_child(child), signal); // It may have ended.
-        }
+    /// Sends a signal to a member, unless it is down.
+    pub(crate) fn signal(&self, number: usize, signal: Signal) {
+        let _ = self.members[&number].process.signal(signal);
     }
 
     /// Fails if a member or a proxy has exited by itself.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
-        self.proxies.iter_mut().try_for_each(Proxy::check_running)?;
-        for (number, member) in &mut self.members {
-            if let Some(child) = &mut member.child
-                && let Some(status) = child.try_wait()?
-            {
-                bail!(
-                    "m{number} ended by itself with {status}: see {}",
-                    self.dir.join(format!("m{number}.log")).display()
-                );
-            }
-        }
-        Ok(())
+        let proxies = self.proxies.iter_mut().map(|proxy| &mut proxy.process);
+        let members = self.members.values_mut().map(|member| &mut member.process);
+        Ok(proxies.chain(members).try_for_each(Process::check_running)?)
     }
 
     /// Fails unless a member answers a write and a linearizable read.
@@ -317,20 +305,21 @@ impl Cluster {
     /// Waits until every proxy answers a write and a linearizable read.
     pub(crate) async fn wait_for_proxies(&mut self, limit: Duration) -> anyhow::Result<()> {
         for number in 0..self.proxies.len() {
-            let Proxy { name, route, .. } = &self.proxies[number];
-            self.wait_for(&name.clone(), Connection { route: route.clone(), session: self.root.clone() }, limit)
-                .await?;
+            let Proxy { process, route, .. } = &self.proxies[number];
+            let (name, route) = (process.name().to_owned(), route.clone());
+            self.wait_for(&name, Connection { route, session: self.root.clone() }, limit).await?;
         }
         Ok(())
     }
 
+    /// Waits until `server` answers a probe. Fails as soon as any process exits, because the server may need that process.
     async fn wait_for(&mut self, name: &str, server: Connection, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
             let Err(error) = probe(&server).await else { return Ok(()) };
             self.check_running()?;
             if began.elapsed() > limit {
-                bail!("{name} does not serve {} s after it could: {error:#}", limit.as_secs());
+                bail!("{name} is still not serving after {} s: {error:#}", limit.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -340,7 +329,7 @@ impl Cluster {
     pub(crate) fn restart_proxy(&mut self, rng: &mut Rng) -> anyhow::Result<&str> {
         let (endpoints, number) = (self.endpoints(), rng.below(self.proxies.len() as u64) as usize);
         self.proxies[number].restart(&endpoints)?;
-        Ok(&self.proxies[number].name)
+        Ok(self.proxies[number].process.name())
     }
 
     /// Starts all proxies with the present members. A proxy has no token, so it cannot always list the members itself.
@@ -350,10 +339,10 @@ impl Cluster {
     }
 
     fn endpoints(&self) -> String {
-        self.members.values().map(|member| member.addresses.client.as_str()).collect::<Vec<_>>().join(",")
+        self.members.values().map(|member| member.config.client_address()).collect::<Vec<_>>().join(",")
     }
 
-    /// The leader, according to the members that answer.
+    /// Returns the leader, according to the members that answer.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let (mut ids, mut leader) = (BTreeMap::new(), (0, 0));
         for number in self.numbers() {
@@ -364,7 +353,7 @@ impl Cluster {
         ids.get(&leader.1).copied()
     }
 
-    /// A member's ID, as the cluster knows it.
+    /// Returns a member's ID in the cluster.
     pub(crate) async fn id(&self, number: usize) -> anyhow::Result<u64> {
         Ok(self.status(number, 10 * ASK).await?.header.unwrap_or_default().member_id)
     }
@@ -378,12 +367,13 @@ impl Cluster {
         let old = self.numbers();
         let number = self.prepare(program).await?;
         let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![self.peer_url(&self.members[&number].addresses.advertised)],
+            peer_ur_ls: vec![self.members[&number].config.advertised_peer_url.clone()],
             is_learner: false,
         };
         self.change(&old, "/etcdserverpb.Cluster/MemberAdd", &request).await?;
-        self.member(number).initial = [self.peers(self.numbers()), "existing".to_owned()];
-        // It asks any of them who the members are.
+        self.member(number).initial_cluster = self.initial_cluster();
+        self.member(number).initial_state = ClusterState::Existing;
+        // The new member may fetch the member list from any of the old members.
         for other in old {
             self.wait_until_serving(other, Duration::from_secs(60)).await?;
         }
@@ -405,7 +395,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks one member after the other to change the membership, until one does.
+    /// Sends a membership change to each member in turn, until one of them accepts it.
     async fn change<Q: prost::Message + Clone>(
         &self,
         members: &[usize],
@@ -429,7 +419,7 @@ impl Cluster {
 }
 
 /// Fails unless `server` answers a write and a linearizable read. The write deletes a key that does not exist, so it goes
-/// through the log and makes no revision.
+/// through the log and creates no revision.
 async fn probe(server: &Connection) -> anyhow::Result<()> {
     let write = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
     server.ask::<()>("/etcdserverpb.KV/DeleteRange", write, ASK).await?;
@@ -437,11 +427,13 @@ async fn probe(server: &Connection) -> anyhow::Result<()> {
     server.ask("/etcdserverpb.KV/Range", read, ASK).await
 }
 
-/// libfaketime, if it is installed and can change the clock of `binary`: one that is linked statically does not load it,
-/// and Go reads the clock without the C library.
+/// Returns the path of libfaketime, if it is installed and can change the clock of `binary`. A statically linked program
+/// does not load the library, and Go reads the clock without the C library.
 pub(crate) fn faketime(binary: &Path) -> Option<PathBuf> {
-    let folders = ["x86_64-linux-gnu/", "aarch64-linux-gnu/", ""].map(|folder| format!("/usr/lib/{folder}faketime"));
-    let library = folders.iter().map(|folder| Path::new(folder).join("libfaketimeMT.so.1")).find(|it| it.exists())?;
+    let directories =
+        ["x86_64-linux-gnu/", "aarch64-linux-gnu/", ""].map(|directory| format!("/usr/lib/{directory}faketime"));
+    let library =
+        directories.iter().map(|directory| Path::new(directory).join("libfaketimeMT.so.1")).find(|it| it.exists())?;
     let program = fs::read(binary).ok()?;
     let has = |mark: &[u8]| program.windows(mark.len()).any(|bytes| bytes == mark);
     (has(b"ld-linux") && !has(b".go.buildinfo")).then_some(library)

@@ -10,7 +10,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
-use rustix::process::Signal;
+use quorate_launcher::Signal;
 use tokio::time::sleep;
 
 use crate::run::client::Client;

@@ -1,8 +1,7 @@
-//! Server processes of one cluster on loopback ports.
+//! The cluster under load: starts its members, connects clients to them, and measures their resource usage.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{RangeRequest, StatusRequest};
@@ -13,27 +12,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::Setup;
 
-/// The processor time that a member uses in a second when it has nothing to do, at most.
+/// A member counts as idle if it uses less than this CPU time per second.
 const IDLE: Duration = Duration::from_millis(50);
-/// How long it may take until all are idle.
+/// How long [`Cluster::settle`] waits at most.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
-
-/// One member's process; `None` while it is down.
-#[derive(Debug)]
-struct Member {
-    child: Option<Child>,
-    args: Vec<String>,
-    /// `host:port` for clients.
-    endpoint: String,
-    data: PathBuf,
-    log: PathBuf,
-}
 
 /// The members of one cluster. Dropping it kills them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     binary: PathBuf,
-    members: Vec<Member>,
+    servers: quorate_launcher::Cluster,
+    /// The command line of each member.
+    arguments: Vec<Vec<String>>,
 }
 
 impl Cluster {
@@ -42,7 +32,7 @@ impl Cluster {
         Self::start_with(setup, binary, count, dir, &[]).await
     }
 
-    /// The same with more flags, each with its name and value, of which the last one counts.
+    /// Starts a cluster like [`Cluster::start`], with `more` flags that override the usual ones. Their names have no dashes.
     pub(crate) async fn start_with(
         setup: &Setup,
         binary: &Path,
@@ -57,48 +47,33 @@ impl Cluster {
     pub(crate) async fn start_doing_nothing(setup: &Setup, count: usize, dir: &Path) -> Result<Cluster, Failure> {
         let binary = std::env::current_exe().map_err(|e| Failure::error(e.to_string()))?;
         let mut cluster = Self::new(setup, &binary, count, dir, &[])?;
-        for member in &mut cluster.members {
-            member.args = vec!["do-nothing".to_owned(), member.endpoint.clone()];
-        }
+        let arguments = |endpoint| vec!["do-nothing".to_owned(), endpoint];
+        cluster.arguments = cluster.endpoints().into_iter().map(arguments).collect();
         cluster.started().await
     }
 
-    /// All members are down.
+    /// Prepares the members without starting them.
     fn new(setup: &Setup, binary: &Path, count: usize, dir: &Path, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
-        fs::create_dir_all(dir).map_err(|e| Failure::error(format!("{}: {e}", dir.display())))?;
-        let port = |i: usize| usize::from(setup.port) + i;
-        let peer = |i: usize| format!("http://127.0.0.1:{}", port(2 * i + 1));
-        let initial: Vec<String> = (0..count).map(|i| format!("m{i}={}", peer(i))).collect();
-        let members = (0..count).map(|i| {
-            let endpoint = format!("127.0.0.1:{}", port(2 * i));
-            let data = dir.join(format!("m{i}"));
-            let flags = [
-                ("name", format!("m{i}")),
-                ("data-dir", data.display().to_string()),
-                ("listen-client-urls", format!("http://{endpoint}")),
-                ("advertise-client-urls", format!("http://{endpoint}")),
-                ("listen-peer-urls", peer(i)),
-                ("initial-advertise-peer-urls", peer(i)),
-                ("initial-cluster", initial.join(",")),
-                ("initial-cluster-token", dir.display().to_string()),
-                ("initial-cluster-state", "new".to_owned()),
-                ("heartbeat-interval", (setup.election_ms / 10).to_string()),
-                ("election-timeout", setup.election_ms.to_string()),
-                ("quota-backend-bytes", (4i64 << 30).to_string()),
-                ("log-level", "warn".to_owned()),
-            ];
-            let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-            let args = flags.into_iter().chain(more).map(|(name, value)| format!("--{name}={value}")).collect();
-            Member { child: None, args, endpoint, data, log: dir.join(format!("m{i}.log")) }
-        });
-        Ok(Cluster { binary: binary.to_owned(), members: members.collect() })
+        let port = |offset| u16::try_from(usize::from(setup.port) + offset).ok();
+        let ports: Option<Vec<_>> = (0..count).map(|member| port(2 * member).zip(port(2 * member + 1))).collect();
+        let ports = ports.ok_or_else(|| Failure::error(format!("--port is too high for {count} members")))?;
+        let servers = quorate_launcher::Cluster::with_ports(dir, ports).map_err(failure)?;
+        let mut shared = quorate_launcher::arguments([
+            ("--heartbeat-interval", (setup.election_ms / 10).to_string()),
+            ("--election-timeout", setup.election_ms.to_string()),
+            ("--quota-backend-bytes", (4i64 << 30).to_string()),
+            ("--log-level", "warn".to_owned()),
+        ]);
+        shared.extend(more.iter().map(|(name, value)| format!("--{name}={value}")));
+        let arguments = (0..count).map(|member| [servers.arguments(member), shared.clone()].concat()).collect();
+        Ok(Cluster { binary: binary.to_owned(), servers, arguments })
     }
 
     async fn started(mut self) -> Result<Cluster, Failure> {
-        for member in 0..self.members.len() {
+        for member in 0..self.servers.members.len() {
             self.restart(member)?;
         }
-        for member in 0..self.members.len() {
+        for member in 0..self.servers.members.len() {
             self.wait_until_serving(member, Duration::from_secs(30)).await?;
         }
         Ok(self)
@@ -106,57 +81,33 @@ impl Cluster {
 
     /// Starts a member that is down.
     pub(crate) fn restart(&mut self, member: usize) -> Result<(), Failure> {
-        let m = &mut self.members[member];
-        let failed = |e: std::io::Error| Failure::error(format!("{}: {e}", self.binary.display()));
-        let log = File::options().create(true).append(true).open(&m.log).map_err(failed)?;
         let mut command = Command::new(&self.binary);
-        command.args(&m.args).stdin(Stdio::null()).stdout(log.try_clone().map_err(failed)?).stderr(log);
-        // The flags alone configure the server.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
-            command.env_remove(name);
-        }
-        m.child = Some(command.spawn().map_err(failed)?);
-        Ok(())
+        self.servers.processes[member].start(command.args(&self.arguments[member])).map(drop).map_err(failure)
     }
 
     /// Kills a member's process with SIGKILL.
     pub(crate) fn kill(&mut self, member: usize) {
-        if let Some(mut child) = self.members[member].child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.servers.processes[member].kill();
     }
 
     /// Deletes the data of a member that is down.
     pub(crate) fn wipe(&self, member: usize) -> Result<(), Failure> {
-        let data = &self.members[member].data;
-        fs::remove_dir_all(data).map_err(|e| Failure::error(format!("{}: {e}", data.display())))
+        let data = &self.servers.members[member].data_dir;
+        std::fs::remove_dir_all(data).map_err(|e| Failure::error(format!("{}: {e}", data.display())))
     }
 
     /// Waits until a linearizable read succeeds at `member`. Returns how long that took.
     pub(crate) async fn wait_until_serving(&mut self, member: usize, limit: Duration) -> Result<Duration, Failure> {
-        let start = Instant::now();
         let client = self.client(&[member], Duration::from_millis(500))?;
-        while start.elapsed() < limit {
-            let read = RangeRequest { key: "health".into(), ..Default::default() };
-            if client.range(read).await.is_ok() {
-                return Ok(start.elapsed());
-            }
-            let m = &mut self.members[member];
-            if let Some(status) = m.child.as_mut().and_then(|child| child.try_wait().ok().flatten()) {
-                return Err(Failure::error(format!("m{member} ended with {status}: see {}", m.log.display())));
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-        let log = self.members[member].log.display();
-        Err(Failure::error(format!("m{member} does not serve after {limit:?}: see {log}")))
+        let read = || client.range(RangeRequest { key: "health".into(), ..Default::default() });
+        self.servers.processes[member].wait_until_ready(limit, read).await.map_err(failure)
     }
 
-    /// Waits until the servers and the disk are done with what was written.
+    /// Flushes the page cache and waits until the servers are idle.
     pub(crate) async fn settle(&self) {
         let _progress = Progress::endless("waiting until the servers are idle");
         let _ = tokio::task::spawn_blocking(rustix::fs::sync).await;
-        let (begun, idle) = (Instant::now(), IDLE.as_micros() as u64 * self.members.len() as u64);
+        let (begun, idle) = (Instant::now(), IDLE.as_micros() as u64 * self.servers.members.len() as u64);
         while begun.elapsed() < SETTLE_MAX {
             let before = self.cpu_micros();
             sleep(Duration::from_secs(1)).await;
@@ -166,11 +117,11 @@ impl Cluster {
         }
     }
 
-    /// The leader, according to the members that are up.
+    /// Returns the leader, according to the members that are up.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut ids = Vec::new();
         let mut leader = 0;
-        for member in 0..self.members.len() {
+        for member in 0..self.servers.members.len() {
             let client = self.client(&[member], Duration::from_millis(500)).ok()?;
             let status = client.status(StatusRequest {}).await.unwrap_or_default();
             ids.push(status.header.map_or(0, |h| h.member_id));
@@ -179,10 +130,10 @@ impl Cluster {
         ids.iter().position(|id| *id == leader && leader != 0)
     }
 
-    /// A client of some of the members whose calls last at most `limit`.
+    /// Returns a client of these members whose calls time out after `limit`.
     pub(crate) fn client(&self, members: &[usize], limit: Duration) -> Result<Client, Failure> {
         let config = Config {
-            endpoints: members.iter().map(|&m| self.members[m].endpoint.clone()).collect(),
+            endpoints: members.iter().map(|&m| self.servers.members[m].client_address().to_owned()).collect(),
             dial_timeout: limit.min(Duration::from_secs(1)),
             command_timeout: Some(limit),
             keepalive_time: Duration::from_secs(10),
@@ -197,55 +148,36 @@ impl Cluster {
         Client::new(config).map(Client::silent).map_err(Failure::error)
     }
 
-    /// `host:port` of every member.
+    /// Returns each member's `host:port` for clients.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|m| m.endpoint.clone()).collect()
+        self.servers.endpoints()
     }
 
-    /// Microseconds of CPU that the processes have used so far.
+    /// Returns the CPU time that the members have used so far, in microseconds.
     pub(crate) fn cpu_micros(&self) -> u64 {
-        self.pids().map(cpu_micros).sum()
+        self.servers.pids().map(cpu_micros).sum()
     }
 
-    /// Resident memory of all processes, in bytes.
+    /// Returns the total resident memory of the members.
     pub(crate) fn rss_bytes(&self) -> u64 {
-        self.pids().filter_map(rss_bytes).sum()
+        self.resident_bytes().sum()
     }
 
-    /// Resident memory of the process that has most, in bytes.
+    /// Returns the resident memory of the largest member.
     pub(crate) fn rss_bytes_max(&self) -> u64 {
-        self.pids().filter_map(rss_bytes).max().unwrap_or(0)
+        self.resident_bytes().max().unwrap_or(0)
     }
 
-    fn pids(&self) -> impl Iterator<Item = u32> {
-        self.members.iter().filter_map(|m| m.child.as_ref().map(Child::id))
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in 0..self.members.len() {
-            self.kill(member);
-        }
+    fn resident_bytes(&self) -> impl Iterator<Item = u64> {
+        self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.resident_bytes)
     }
 }
 
-/// Resident memory of a process.
-fn rss_bytes(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.trim().trim_end_matches("kB").trim().parse::<u64>().ok().map(|kib| kib * 1024)
-}
-
-/// Microseconds of CPU that a process has used so far; 0 if it is gone.
+/// Returns the CPU time that a process has used so far in microseconds, or 0 if the process no longer exists.
 pub(crate) fn cpu_micros(pid: u32) -> u64 {
-    // Linux counts in ticks of 10 ms whatever its own clock does.
-    cpu_ticks(pid).unwrap_or(0) * 10_000
+    quorate_launcher::cpu_time(pid).map_or(0, |time| time.as_micros() as u64)
 }
 
-/// User and system time of a process. Its name, in parentheses, may itself contain spaces.
-fn cpu_ticks(pid: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
+fn failure(error: quorate_launcher::Error) -> Failure {
+    Failure::error(error.to_string())
 }

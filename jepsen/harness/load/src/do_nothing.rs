@@ -11,8 +11,8 @@ use axum::routing::post;
 use clap::Args;
 use quorate_api::etcdserverpb::PutResponse;
 use quorate_cli::failure::Failure;
-use quorate_node::server::grpc::{Reply, exchange};
-use quorate_node::server::listener::{Security, Tuning, serve};
+use quorate_server::grpc::{Reply, exchange};
+use quorate_server::listener::{Security, Tuning, serve};
 use tokio::net::TcpListener;
 use tonic::server::UnaryService;
 

@@ -1,43 +1,64 @@
-//! quorate-load as a process, with the load of a small Kubernetes cluster on members that are there already.
+//! Runs `quorate-load kubernetes` against members that are already running.
 
 use std::process::{Command, Output, Stdio};
 
-use crate::cluster::{Cluster, ctl};
+use quorate_api::etcdserverpb::RangeRequest;
+use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_launcher::{Cluster, test_program};
+use quorate_server::config::Invocation;
+use quorate_server::launch::launch;
 
-/// Tries 60 nodes for some seconds, in which everything is listed and compacted once. Any speed will do.
+/// Runs a member until it is killed, in a process that [`test_program::start_cluster`] has started. Does nothing in a
+/// normal test run.
+#[tokio::test(flavor = "multi_thread")]
+async fn member() {
+    let Some(flags) = test_program::member_arguments() else { return };
+    let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
+    let Ok(mut running) = launch(&config, false).await else { panic!("the member failed to start") };
+    panic!("{}", running.failed().await);
+}
+
+/// Returns a command that simulates 60 nodes, with one round of lists and one compaction. Any latency is accepted.
 fn load(cluster: &Cluster, seconds: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-load"));
-    command.args(["kubernetes", "--endpoints", &cluster.endpoints.join(",")]);
+    command.args(["kubernetes", "--endpoints", &cluster.endpoints().join(",")]);
     command.args(["--nodes", "60", "--seconds", seconds, "--limit-ms", "60000", "--churn", "1000"]);
     command
 }
 
-/// Its exit code, and what it said.
+/// Returns the exit code and stderr.
 fn result(output: Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]
 fn three_members_carry_a_small_kubernetes_cluster() {
-    let cluster = Cluster::start(3);
-    let (code, said) = result(load(&cluster, "3").output().unwrap());
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.starts_with("servers, 3 members, 60 nodes: carried\n"), "{said}");
-    assert!(said.contains(" 0 repeated: "), "nobody else writes these objects: {said}");
-    assert!(said.contains("5 lists ") && said.contains(" 1 compactions\n"), "{said}");
-    // The cluster might be somebody's.
-    let refusal = format!("Error: {}: the cluster is not empty\n", cluster.endpoints[0]);
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = test_program::start_cluster("member", directory.path(), 3).unwrap();
+    let (code, stderr) = result(load(&cluster, "3").output().unwrap());
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.starts_with("servers, 3 members, 60 nodes: carried\n"), "{stderr}");
+    assert!(stderr.contains(" 0 repeated: "), "nobody else writes these objects: {stderr}");
+    assert!(stderr.contains("5 lists ") && stderr.contains(" 1 compactions\n"), "{stderr}");
+    // A cluster that contains keys might be in use, so the second run must refuse it.
+    let refusal = format!("Error: {}: the cluster is not empty\n", cluster.endpoints()[0]);
     assert_eq!(result(load(&cluster, "3").output().unwrap()), (Some(1), refusal));
 }
 
-#[test]
-fn servers_that_go_away_carry_nothing() {
-    let mut cluster = Cluster::start(1);
+#[tokio::test]
+async fn servers_that_go_away_carry_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = test_program::start_cluster("member", directory.path(), 1).unwrap();
     let load = load(&cluster, "600").stderr(Stdio::piped()).spawn().unwrap();
-    // There are events only while the load lasts.
-    while ctl(&cluster.endpoints[0], &["get", "--prefix", "/registry/events/"]).stdout.is_empty() {}
-    cluster.members[0].kill().unwrap();
-    let (code, said) = result(load.wait_with_output().unwrap());
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("1 members, 60 nodes: not carried: ") && said.contains(" calls failed"), "{said}");
+    // The first event shows that the measurement has begun.
+    let mut client = KvClient::connect(cluster.members[0].client_url.clone()).await.unwrap();
+    let events =
+        RangeRequest { key: "/registry/events/".into(), range_end: "/registry/events0".into(), ..Default::default() };
+    while client.range(events.clone()).await.unwrap().into_inner().kvs.is_empty() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    cluster.processes[0].kill();
+    let (code, stderr) = result(load.wait_with_output().unwrap());
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("1 members, 60 nodes: not carried: ") && stderr.contains(" calls failed"), "{stderr}");
 }

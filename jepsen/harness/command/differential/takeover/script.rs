@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 use quorate_api::authpb;
 use quorate_api::etcdserverpb::{self as pb, request_op::Request as TxnOp};
 use quorate_core::rng::Rng;
+use quorate_launcher::free_port;
 
 use super::Plan;
 use crate::api::{Reply, Request};
 use crate::differential::cluster::Cluster;
 use crate::differential::generate::Generator;
 use crate::differential::op::{Op, Outcome};
-use crate::ports::free_port;
 
 /// The user whose password the script changes, and the passwords that it may have.
 pub(super) const USER: &str = "carol";
