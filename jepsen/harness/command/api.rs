@@ -1,4 +1,4 @@
-//! Every unary call as data: request, method and reply.
+//! Represents every unary call of etcd's API as data: its request, method and reply.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-/// Longer than any call takes: a server that has not answered by then never will.
+/// The timeout of a call. It is long enough that a server which has not answered by then never will.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server's answer to a call.
 pub(crate) type Answer = Result<Reply, Refusal>;
 
-/// A call that failed: the code and the text by which clients recognise the error.
+/// A failed call, with the code and the text by which clients recognise the error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// gRPC's status code; -1 if there was no answer.
@@ -45,7 +45,7 @@ macro_rules! calls {
         })*
 
         impl Request {
-            /// The method's name.
+            /// Returns the method's name.
             pub(crate) fn name(&self) -> &'static str {
                 match self { $(Self::$name(_) => stringify!($name)),* }
             }
@@ -57,7 +57,7 @@ macro_rules! calls {
         }
 
         impl Reply {
-            /// The header, for those that have one.
+            /// Returns the response header, if this kind of reply has one.
             pub(crate) fn header(&mut self) -> Option<&mut pb::ResponseHeader> {
                 match self { $(Self::$name(reply) => reply.header.as_mut()),* }
             }
@@ -130,7 +130,7 @@ where
     }
 }
 
-/// `request` with an authentication token, if there is one.
+/// Wraps `request` and adds the authentication token, if there is one.
 pub(crate) fn authenticated<Q>(token: Option<&str>, request: Q) -> tonic::Request<Q> {
     let mut request = tonic::Request::new(request);
     if let Some(token) = token {
@@ -151,7 +151,7 @@ pub(crate) async fn keep_alive(
     collect(async { Ok(call.await?.into_inner()) }).await
 }
 
-/// All chunks of a range.
+/// Returns all chunks of a streamed range.
 pub(crate) async fn range_stream(
     channel: &Channel,
     range: pb::RangeRequest,
@@ -162,7 +162,7 @@ pub(crate) async fn range_stream(
     collect(async { Ok(call.await?.into_inner()) }).await
 }
 
-/// Every message of a stream that ends by itself.
+/// Collects every message of a stream until the server ends it.
 async fn collect<R>(
     stream: impl Future<Output = Result<tonic::Streaming<R>, tonic::Status>>,
 ) -> Result<Vec<R>, Refusal> {

@@ -1,4 +1,4 @@
-//! `quorate-jepsen check`: judges a recorded history.
+//! `quorate-jepsen check`: checks recorded histories.
 
 mod edn;
 mod lines;
@@ -15,28 +15,29 @@ use crate::page::{self, Span};
 use crate::record::{Entry, TITLE};
 use crate::verdict::{Anomaly, Verdict};
 
-/// The text of a counterexample has its last calls, so many at most. The page has more.
+/// The text of a counterexample shows at most this many of its last calls. The HTML page shows more.
 const CALLS_PRINTED: usize = 10;
 const CALLS_DRAWN: usize = 200;
 
 /// The flags of `quorate-jepsen check`.
 #[derive(Debug, Args)]
 pub(crate) struct Flags {
-    /// The history of a run; Jepsen's history.edn of registers, a queue, a set or a lock; or its log of a register
+    /// Files to check: the history.txt of a run, Jepsen's history.edn for registers, a queue, a set or a lock, or
+    /// Jepsen's log for a register
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Calls that a search for a linearization tries before it gives up
+    /// Maximum number of calls that the search for a linearization tries before it gives up
     #[arg(long, default_value_t = 100_000_000)]
     steps: u64,
-    /// A queue may give out its items in any order
+    /// Allow a queue to return its items in any order
     #[arg(long)]
     unordered: bool,
-    /// Also write the verdicts as an HTML page, with a time line of each counterexample
+    /// Also write the results as an HTML page, with a timeline of each counterexample
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
 
-/// Says of each file whether its history is linearizable. Whether all are.
+/// Prints for each file whether its history is linearizable. Returns whether all of them are.
 pub(crate) fn check(flags: &Flags) -> anyhow::Result<bool> {
     let (mut is_good, mut body) = (true, String::new());
     for file in &flags.files {
@@ -54,7 +55,7 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<bool> {
     Ok(is_good)
 }
 
-/// What is wrong with a history, if anything is.
+/// Returns the anomaly in a history, if it has one.
 fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
     let mut lines = lines::read(BufReader::new(File::open(file)?));
     let first = lines.next().context("the file is empty")??;
@@ -66,7 +67,10 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
             let calls = register::parse(lines.join("\n").trim_end()).map_err(anyhow::Error::msg)?;
             return log.search(&register::Register, &calls);
         }
-        ensure!(lines.iter().any(|line| line.contains(":invoke")), "neither the history of a run nor one of Jepsen");
+        ensure!(
+            lines.iter().any(|line| line.contains(":invoke")),
+            "the file is neither the history of a run nor a Jepsen history"
+        );
         return edn::check(&log, flags.unordered);
     }
     let mut verdict = Verdict::default();
@@ -86,14 +90,14 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
     Ok(verdict.finish())
 }
 
-/// A history without revisions. The time of an event is the number of its line, from 0.
+/// Checks a history without revisions. The time of an event is its line number, counted from 0.
 struct Log<'a> {
     lines: &'a [String],
     steps: u64,
 }
 
 impl Log<'_> {
-    /// Looks for a linearization of its calls.
+    /// Searches for a linearization of the calls.
     fn search<S: Spec<Op: Clone>>(&self, spec: &S, calls: &[Call<S::Op>]) -> anyhow::Result<Option<Anomaly>> {
         let found = match linearize::check(spec, calls, self.steps) {
             Ok(()) => return Ok(None),

@@ -1,4 +1,5 @@
-//! `quorate-jepsen differential`: makes a real etcd and Quorate do the same, and compares every field of every answer.
+//! `quorate-jepsen differential`: sends the same requests to a real etcd and to Quorate, and compares every field of
+//! every response.
 
 mod cluster;
 mod generate;
@@ -30,13 +31,13 @@ use self::shrink::shrink;
 /// The flags of `quorate-jepsen differential`.
 #[derive(Debug, Args)]
 pub(crate) struct Flags {
-    /// The seeds A..B (B excluded), each a script of its own on fresh clusters
+    /// The seeds A..B (B excluded). Each seed generates a script that runs on new clusters
     #[arg(long, value_name = "A..B", value_parser = range, default_value = "0..10")]
     seeds: (u64, u64),
-    /// Steps of each script
+    /// Number of steps in each script
     #[arg(long, default_value_t = 5000)]
     ops: usize,
-    /// Sizes of the clusters: seeds take turns
+    /// Cluster sizes, which the seeds use in turn
     #[arg(long, value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
     /// The etcd binary
@@ -45,16 +46,16 @@ pub(crate) struct Flags {
     /// The quorate binary
     #[arg(long, env = "QUORATE_BIN")]
     quorate: PathBuf,
-    /// Where the servers keep their data
+    /// Directory for the servers' data
     #[arg(long, default_value_os_t = cluster::fast_dir())]
     dir: PathBuf,
-    /// Scripts that run at once
+    /// Number of scripts that run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// How often a failing script is run again to make it shorter
+    /// Maximum number of times that a failing script is run again to shorten it
     #[arg(long, default_value_t = 60)]
     shrink: usize,
-    /// Go on after seeds that fail, and show them all
+    /// Continue after a seed has failed, and report all failures
     #[arg(long)]
     keep_going: bool,
 }
@@ -66,7 +67,7 @@ fn range(text: &str) -> Result<(u64, u64), String> {
     if from < to { Ok((from, to)) } else { Err(format!("{from}..{to} is empty")) }
 }
 
-/// Runs the scripts of all seeds, several at once. Whether Quorate did the same as etcd in all of them.
+/// Runs the scripts of all seeds, several in parallel. Returns whether Quorate matched etcd in all of them.
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let (from, to) = flags.seeds;
     let began = Instant::now();
@@ -134,8 +135,8 @@ async fn script(setup: &Setup, seed: u64, ops: usize, totals: &mut Totals) -> an
         *totals.uses.entry(name).or_default() += uses;
     }
     if let Some(logs) = session.end() {
-        println!("seed {seed}: a member has ended\n{logs}");
-        anyhow::ensure!(failure.is_some(), "a member ended in the course of seed {seed}");
+        println!("seed {seed}: a member has exited\n{logs}");
+        anyhow::ensure!(failure.is_some(), "a member exited during seed {seed}");
     }
     Ok(failure)
 }

@@ -1,4 +1,4 @@
-//! quorate-jepsen: tests of real servers.
+//! quorate-jepsen: tests real servers under faults, checks histories, and compares Quorate with etcd.
 
 mod api;
 mod check;
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Tests of real servers. Exit code 0: all is well; 1: it is not; 2: the test itself failed.
+/// Tests real servers. Exits with 0 if the test passed, 1 if it found a problem, and 2 if it could not be run.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-jepsen", version)]
 struct Arguments {
@@ -22,13 +22,13 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes a real etcd and Quorate do the same and compares every field of every answer
+    /// Sends the same requests to a real etcd and to Quorate, and compares every field of every response
     Differential(differential::Flags),
     /// Stops a real etcd after a random script, and compares Quorate's takeover with etcd's own restart
     Takeover(differential::takeover::Flags),
-    /// Inflicts faults on a cluster while clients use it, and checks that their answers are linearizable
+    /// Injects faults into a cluster while clients use it, and checks that the responses are linearizable
     Run(run::Flags),
-    /// Judges recorded histories
+    /// Checks recorded histories
     Check(check::Flags),
 }
 

@@ -1,13 +1,13 @@
-//! The parts of HTML pages. A page is one file, and needs neither scripts nor a network.
+//! Building blocks for HTML reports. A report is one file, and needs neither scripts nor a network.
 
-/// Something that took a while: a call, or a fault.
+/// An interval on a timeline, such as a call or a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) from: u64,
     /// `None` if it never ended.
     pub(crate) to: Option<u64>,
     pub(crate) text: String,
-    /// It shows what is wrong; the others are its context.
+    /// Whether the span shows the anomaly. The other spans are its context.
     pub(crate) is_offending: bool,
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn bad(text: &str) -> String {
     format!("<pre class=bad>{}</pre>\n", escaped(text))
 }
 
-/// A row for each span: a bar on an axis that all share, and its text.
+/// Draws one row for each span, with its text and a bar on a shared time axis.
 pub(crate) fn timeline(spans: &[Span]) -> String {
     let first = spans.iter().map(|span| span.from).min().unwrap_or(0);
     let last = spans.iter().map(|span| span.to.unwrap_or(span.from)).max().unwrap_or(0) + 1;
@@ -47,7 +47,7 @@ pub(crate) fn timeline(spans: &[Span]) -> String {
     format!("<div class=timeline>\n{}</div>\n", spans.iter().map(row).collect::<String>())
 }
 
-/// Text that a browser shows as it is.
+/// Escapes text for HTML.
 pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\'', "&#39;")
 }

@@ -1,5 +1,5 @@
-//! What is recorded of a run, one entry a line: requests and answers as the messages that were on the wire, so that a
-//! recorded history can be checked again.
+//! The format of `history.txt`, with one entry per line. Requests and responses are stored as the messages that were on
+//! the wire, so that a recorded history can be checked again.
 
 use std::fmt;
 
@@ -28,9 +28,9 @@ pub(crate) enum Event {
     Refuse { operation: u32, message: String },
     /// An operation that was never sent.
     Fail { operation: u32 },
-    /// An operation whose outcome nobody will learn.
+    /// An operation whose outcome is unknown.
     Lose { operation: u32 },
-    /// A watcher is requested: a `WatchCreateRequest`.
+    /// A client sends a `WatchCreateRequest`.
     Watch { watcher: u64, request: Bytes },
     /// A `WatchResponse` for a watcher.
     Notify { watcher: u64, response: Bytes },
@@ -57,7 +57,7 @@ impl fmt::Display for Entry {
 }
 
 impl Entry {
-    /// The entry of a line; `None` if it is none.
+    /// Parses a line. Returns `None` if it is not a valid entry.
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (at, rest) = line.split_once(' ')?;
         let (kind, rest) = rest.split_once(' ')?;

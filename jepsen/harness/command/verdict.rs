@@ -1,5 +1,5 @@
-//! Judges recorded entries while they arrive, in bounded memory: operations by the revisions in their answers, watchers
-//! by what the operations did.
+//! Checks recorded entries as they arrive, in bounded memory. Operations are checked by the revisions in their
+//! responses, and watch events are checked against the effects of the operations.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,20 +15,20 @@ use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 use crate::page::Span;
 use crate::record::{Entry, Event};
 
-/// Entries between two checks: a check looks at everything since the last one.
+/// The number of entries between two checks. A check covers all entries since the previous one.
 const CHECK_ENTRIES: usize = 20_000;
-/// A write of unknown outcome may take effect for so long: while its member was stopped, or its entry was in the log of
-/// a member without a quorum. No fault lasts nearly as long.
+/// How long a write with an unknown outcome may still take effect, for example because its member was paused or had no
+/// quorum. No fault lasts nearly as long.
 const LOST_AFTER_NANOS: u64 = 120_000_000_000;
-/// So many revisions are kept for reads and watchers that are behind. No number is enough, since a member may lag by
-/// any: what is further behind is counted, and not judged.
+/// The number of revisions kept for reads and watchers that are behind. A member may lag by any amount, so reads and
+/// watchers that are further behind are counted instead of checked.
 const REVISIONS_KEPT: i64 = 100_000;
-/// No client uses a lease for longer.
+/// No client uses a lease for longer than this.
 const LEASE_USE_NANOS: u64 = 600_000_000_000;
-/// So many other calls that ran at the same time are shown with those of an anomaly.
+/// An anomaly is shown with at most this many other calls that ran at the same time.
 const CONTEXT_CALLS: usize = 30;
 
-/// Everything that was recorded so far, and what is known of it.
+/// The recorded entries and the state of their check.
 #[derive(Debug)]
 pub(crate) struct Verdict {
     history: History,
@@ -36,7 +36,7 @@ pub(crate) struct Verdict {
     watchers: BTreeMap<u64, WatcherState>,
     /// The newest revision that may have been compacted.
     compacted: Revision,
-    /// [`REVISIONS_KEPT`]
+    /// The number of revisions to keep, normally [`REVISIONS_KEPT`].
     revisions_kept: i64,
     /// The oldest revision that the checker still has.
     oldest: Revision,
@@ -44,32 +44,33 @@ pub(crate) struct Verdict {
     leases: BTreeMap<LeaseId, u64>,
     unchecked: usize,
     now: u64,
-    /// Operations and watch events so far.
+    /// The number of operations and watch events so far.
     pub(crate) operations: u64,
     pub(crate) events: u64,
-    /// Reads and watchers that were not judged, because the checker had discarded their revision.
+    /// The number of reads and watchers that were not checked, because the checker had discarded their revision.
     pub(crate) too_old: u64,
 }
 
 #[derive(Debug)]
 struct WatcherState {
-    /// Without one it begins after the revision that its member has, which may be far behind.
+    /// The start revision. Without one, the watcher starts after its member's current revision, which may be far
+    /// behind.
     start: Option<Revision>,
     watcher: Watcher,
     /// Responses that were not checked yet.
     waiting: VecDeque<watch::Response>,
     is_open: bool,
-    /// It begins at a revision that the checker has discarded.
+    /// Whether the watcher starts at a revision that the checker has discarded.
     is_too_old: bool,
 }
 
-/// A promise that a server broke, for people.
+/// A human-readable description of a guarantee that a server violated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Anomaly {
     pub(crate) text: String,
     /// When the checker noticed it, in nanoseconds.
     pub(crate) at: u64,
-    /// The calls that show it, and some that ran meanwhile.
+    /// The calls that show the anomaly, and some concurrent calls.
     pub(crate) calls: Vec<Span>,
 }
 
@@ -93,7 +94,7 @@ impl Default for Verdict {
 }
 
 impl Verdict {
-    /// Takes the next entry. The anomaly, if what has arrived so far has one.
+    /// Adds the next entry. Returns an anomaly if one is found in the entries so far.
     ///
     /// # Errors
     /// The entry is malformed.
@@ -169,7 +170,8 @@ impl Verdict {
         Ok(self.check(false))
     }
 
-    /// Judges everything. Each watcher that is still open must have received all that it asked for.
+    /// Checks all remaining entries. Each watcher that is still open must have received all the events that it asked
+    /// for.
     pub(crate) fn finish(&mut self) -> Option<Anomaly> {
         self.check(true)
     }
@@ -189,7 +191,7 @@ impl Verdict {
 
     fn notify(&mut self, watcher: u64, message: &pb::WatchResponse) -> anyhow::Result<()> {
         let revision = Revision(message.header.as_ref().map_or(0, |header| header.revision));
-        // What watchers saw tells which operations of unknown outcome took effect.
+        // Watch events reveal which operations with an unknown outcome took effect.
         for event in &message.events {
             let kv = wire::key_value(event.kv.clone().unwrap_or_default());
             let observation = if event.r#type == mvccpb::event::EventType::Delete as i32 {
@@ -253,7 +255,7 @@ impl Verdict {
         Ok(())
     }
 
-    /// Forgets what is explained and cannot be mentioned any more.
+    /// Discards the part of the history that has been checked and that no later response can refer to.
     fn checkpoint(&mut self, witness: Witness) {
         let oldest_waiting = self.history.operations().find(|(_, operation)| operation.completed.is_none());
         let since = oldest_waiting.map_or(self.now, |(_, operation)| operation.invoked.time).min(self.now);
@@ -268,7 +270,8 @@ impl Verdict {
         self.checker.checkpoint(&mut self.history, witness, &watermarks);
     }
 
-    /// The revisions that the next check may look at: it judges the end of the history again, and goes on with watchers.
+    /// Returns the revisions that the next check may need, because it checks the end of the history again and continues
+    /// with the watchers.
     fn mentioned(&self) -> impl Iterator<Item = Revision> {
         let read = self.history.operations().filter_map(|(_, call)| past_read(&call.op, call.response()?));
         let observed = self.history.observations().iter().map(Observation::revision);
@@ -295,7 +298,7 @@ impl Verdict {
     }
 }
 
-/// The revision that a read has seen, if that may be any in the past: it named one, or it is serializable.
+/// Returns the revision of a read that may be arbitrarily old, because the read named a revision or is serializable.
 fn past_read(op: &Op, response: &Response) -> Option<Revision> {
     let Op::Range(range) = op else { return None };
     range.revision.filter(|named| named.0 > 0).or_else(|| range.serializable.then(|| response.revision()))

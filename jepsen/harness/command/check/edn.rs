@@ -1,5 +1,5 @@
-//! Jepsen's `history.edn`: a map on each line, such as `{:process 3, :type :ok, :f :cas, :value [1 2]}`. The functions
-//! that are called tell which kind of object it is about.
+//! Reads Jepsen's `history.edn`, which has a map on each line, such as `{:process 3, :type :ok, :f :cas, :value [1
+//! 2]}`. The functions that are called determine the kind of object.
 
 mod line;
 
@@ -12,17 +12,17 @@ use quorate_jepsen::linearize::{Call, Independent, Spec, kv, lock, queue, regist
 use super::Log;
 use crate::verdict::Anomaly;
 
-/// A call as the file has it.
+/// A call as it appears in the file.
 struct Op<'a> {
     process: i64,
     function: String,
     key: Option<Edn<'a>>,
-    /// That of the answer, or of the invocation if there is none.
+    /// The value of the response, or of the invocation if there is no response.
     value: Edn<'a>,
     is_answered: bool,
 }
 
-/// What is wrong with the history, if anything is.
+/// Returns the anomaly in the history, if it has one.
 pub(super) fn check(log: &Log<'_>, is_unordered: bool) -> anyhow::Result<Option<Anomaly>> {
     let calls = calls(log.lines)?;
     let has = |functions: &[&str]| calls.iter().any(|call| functions.contains(&call.op.function.as_str()));
@@ -56,7 +56,8 @@ fn search<S: Spec<Op: Clone>>(
     log.search(spec, &translated.collect::<anyhow::Result<Vec<_>>>()?)
 }
 
-/// Pairs invocations with their ends. Calls that failed had no effect, and reads without an answer say nothing.
+/// Pairs invocations with their completions. Failed calls had no effect, and reads without a response carry no
+/// information.
 fn calls(lines: &[String]) -> anyhow::Result<Vec<Call<Op<'_>>>> {
     let (mut calls, mut pending) = (Vec::new(), BTreeMap::new());
     for (line, at) in lines.iter().zip(0..).filter(|(line, _)| !line::is_blank(line)) {
@@ -104,12 +105,12 @@ fn integer(value: &Edn<'_>) -> Option<i64> {
     if let Edn::Int(number) = value { Some(*number) } else { None }
 }
 
-/// `None` if it is neither an integer nor nil.
+/// Converts a value that is an integer or nil. Returns `None` for any other value.
 fn optional(value: &Edn<'_>) -> Option<Option<i64>> {
     if *value == Edn::Nil { Some(None) } else { integer(value).map(Some) }
 }
 
-/// With several registers each value is a pair of a key and what it would be otherwise. (`jepsen.independent`)
+/// Checks registers. With several registers, each value is a pair of a key and the usual value. (`jepsen.independent`)
 fn register_op(op: &Op<'_>) -> Option<(i64, register::Op)> {
     let plain = |value: &Edn<'_>| match op.function.as_str() {
         "read" => optional(value).map(register::Op::Read),
@@ -168,7 +169,7 @@ fn string_op(op: &Op<'_>) -> Option<kv::Op> {
 mod tests {
     use super::*;
 
-    /// Calls one after the other, each as process, end, function and value.
+    /// Builds a history of sequential calls, each given as process, completion type, function and value.
     fn is_linearizable(calls: &[(u8, &str, &str, &str)]) -> anyhow::Result<bool> {
         let mut lines =
             vec!["#jepsen.history.Op{:type :info, :process :nemesis, :f :kill, :value {\"n1\" 0.5}}".to_owned()];

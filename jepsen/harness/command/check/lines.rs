@@ -4,14 +4,14 @@ use std::io::{BufRead, Read as _};
 
 use anyhow::{Context as _, ensure};
 
-/// The longest line. A read of a set with a million elements takes about 7 MB.
+/// The maximum length of a line. A read of a set with a million elements takes about 7 MB.
 const LINE_BYTES_MAX: usize = 32 << 20;
-/// The most bytes of a history that is checked in memory. The history of a run is checked while it is read instead.
+/// The maximum size of a history that is checked in memory. The history of a run is checked while it is read instead.
 const HISTORY_BYTES_MAX: usize = 1 << 30;
-/// The most lines of a history that is checked in memory.
+/// The maximum number of lines in a history that is checked in memory.
 const HISTORY_LINES_MAX: usize = 10_000_000;
 
-/// The lines of `input`, without trailing white space.
+/// Returns the lines of `input`, without trailing white space.
 pub(super) fn read(mut input: impl BufRead) -> impl Iterator<Item = anyhow::Result<String>> {
     (1_u64..).map_while(move |number| {
         let mut line = Vec::new();

@@ -1,7 +1,8 @@
-//! Generates scripts from seeds: every call with every option, and one in five is to be refused.
+//! Generates scripts from seeds. The scripts use every call with every option, and one call in five is meant to be
+//! refused.
 //!
-//! The generator learns what the reference answers, so that it can ask for revisions, leases and watchers that exist. A
-//! finished script is plain data and can run again without it.
+//! The generator observes etcd's answers, so that it can refer to revisions, leases and watchers that exist. A finished
+//! script is plain data and can run again without the generator.
 
 mod auth;
 mod cluster;
@@ -32,23 +33,23 @@ pub(crate) struct Generator {
     revision: i64,
     /// The compacted revision: earlier ones cannot be read.
     floor: i64,
-    /// Whether it compacted at revision 0, which does nothing.
+    /// Whether the script compacted at revision 0, which has no effect.
     compacted_at_zero: bool,
     leases: BTreeSet<i64>,
     /// How many leases got their IDs from the servers.
     chosen_leases: i64,
     streams: BTreeMap<usize, watch::Stream>,
-    /// The member that gets the next calls.
+    /// The member that receives the next calls.
     member: usize,
-    /// The user that makes them.
+    /// The user who makes the next calls.
     user: Option<&'static str>,
     /// Whether authentication is enabled.
     enabled: bool,
-    /// Whether servers choose some lease IDs. What they store then differs, and so do its hashes.
+    /// Whether the servers choose some lease IDs. Their stored data then differs, and so do its hashes.
     server_chooses_leases: bool,
 }
 
-/// Generates some steps; with `true` one that is to be refused.
+/// Generates some steps. If the flag is `true`, one of them is meant to be refused.
 type Kind = fn(&mut Generator, bool);
 
 /// The kinds of steps, with their weights.
@@ -77,7 +78,7 @@ const KINDS: &[(u64, Kind)] = &[
 ];
 
 impl Generator {
-    /// The script of `seed` for a cluster of `members`.
+    /// Returns the generator of `seed` for a cluster of `members`.
     pub(crate) fn new(seed: u64, members: usize) -> Self {
         let mut rng = Rng::new(seed).split(1);
         let keys = draw::keys(&mut rng);
@@ -99,7 +100,7 @@ impl Generator {
         }
     }
 
-    /// The next step.
+    /// Returns the next step.
     pub(crate) fn next(&mut self) -> Op {
         while self.next.is_empty() {
             if self.rng.chance(1, 4) {
@@ -120,12 +121,12 @@ impl Generator {
         self.next.pop_front().expect("it was just filled")
     }
 
-    /// Whether the reference has authentication enabled.
+    /// Returns whether etcd has authentication enabled.
     pub(crate) fn is_auth_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Learns from what the reference answered.
+    /// Updates the generator's knowledge from etcd's answer.
     pub(crate) fn learn(&mut self, op: &Op, outcome: &Outcome) {
         let (Op::Call { request, .. }, Outcome::Answer(Ok(reply))) = (op, outcome) else { return };
         let mut reply = reply.clone();

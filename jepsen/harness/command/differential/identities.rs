@@ -9,7 +9,7 @@ use quorate_api::mvccpb;
 
 use crate::api::{Answer, Reply, Request};
 
-/// In scripts and normalised answers, the leases whose IDs the server chose have the IDs from this one on, in order of
+/// In scripts and normalised answers, leases whose IDs the server chose are numbered from this ID, in the order of
 /// their grants.
 pub(crate) const FIRST_CHOSEN_LEASE: i64 = 0x7000_0000_0000_0000;
 
@@ -22,28 +22,28 @@ pub(crate) struct Identities {
     pub(crate) members: Vec<u64>,
     /// `host:port` of clients and peers, in order of the members' numbers.
     pub(crate) hosts: Vec<(String, String)>,
-    /// By the lease ID that the server chose: its normalised ID.
+    /// Maps each lease ID that the server chose to its normalised ID.
     leases: BTreeMap<i64, i64>,
     /// Each user's last token.
     tokens: BTreeMap<String, String>,
     /// The highest term seen.
     term: u64,
-    /// When the cluster was set up: not after the script began.
+    /// When the cluster was set up, which is no later than the start of the script.
     began: Option<Instant>,
 }
 
 impl Identities {
-    /// The identities of a cluster whose members listen on `hosts`. Their IDs are not known yet.
+    /// Returns the identities of a cluster whose members listen on `hosts`. Their IDs are not known yet.
     pub(crate) fn new(hosts: Vec<(String, String)>) -> Self {
         Self { hosts, began: Some(Instant::now()), ..Self::default() }
     }
 
-    /// The ID that the lease with this normalised ID has on the server.
+    /// Returns the server's ID for the lease with this normalised ID.
     pub(crate) fn real_lease(&self, lease: i64) -> i64 {
         self.leases.iter().find(|(_, normalised)| **normalised == lease).map_or(lease, |(real, _)| *real)
     }
 
-    /// The token that `user` sends.
+    /// Returns the token that `user` sends.
     pub(crate) fn token(&self, user: Option<&str>) -> Option<&str> {
         user.map(|user| self.tokens.get(user).map_or("unknown.1", String::as_str))
     }
@@ -60,7 +60,7 @@ impl Identities {
         self.leases.entry(real).or_insert(normalised);
     }
 
-    /// Puts the lease IDs of this server into a request.
+    /// Replaces the normalised lease IDs in a request with this server's IDs.
     pub(crate) fn localise(&self, request: &mut Request) {
         match request {
             Request::Put(put) => put.lease = self.real_lease(put.lease),
@@ -128,7 +128,8 @@ impl Identities {
         }
     }
 
-    /// Sets the remaining TTL of a lease to the granted one, unless more is missing than the time that can have passed.
+    /// Sets the remaining TTL of a lease to the granted TTL, unless they differ by more than the time that can have
+    /// passed.
     fn remaining(&self, left: &mut pb::LeaseTimeToLiveResponse) {
         let age = self.began.map_or(0, |began| began.elapsed().as_secs());
         // Servers answer in whole seconds, rounded down.
@@ -138,7 +139,8 @@ impl Identities {
         }
     }
 
-    /// The cluster gets ID 1, its members 1, 2, 3, and every term that does not go back becomes 1.
+    /// Normalises a header. The cluster gets ID 1, its members get 1, 2, 3, and every term that has not decreased
+    /// becomes 1.
     pub(crate) fn header(&mut self, member: usize, header: &mut pb::ResponseHeader) {
         if header.cluster_id == self.cluster {
             header.cluster_id = 1;

@@ -29,7 +29,7 @@ enum How {
     Avoided,
 }
 
-/// The whole list. It must stay short.
+/// All intended differences. Keep this list short.
 pub(crate) const LIST: &[Justified] = &[
     Justified {
         name: "ties",
@@ -66,7 +66,7 @@ pub(crate) const LIST: &[Justified] = &[
     },
 ];
 
-/// Applies the adjustments of the list one by one until both outcomes are equal. Whether they are.
+/// Applies the adjustments in the list one by one until both outcomes are equal. Returns whether they are.
 pub(crate) fn outcome(op: &Op, reference: &mut Outcome, ours: &mut Outcome, uses: &mut Uses) -> bool {
     for justified in LIST {
         let before = (reference.clone(), ours.clone());
@@ -128,7 +128,7 @@ fn txn_ranges(
     }
 }
 
-/// Clears the count if a limit cut the keys after they were sorted by something else than keys.
+/// Clears the count if a limit truncated a result that was not sorted by key.
 fn uncount(range: &pb::RangeRequest, chunks: &mut [pb::RangeStreamResponse]) {
     let last = chunks.last_mut().and_then(|chunk| chunk.range_response.as_mut());
     if let Some(last) = last.filter(|last| last.more && range.sort_order <= 0 && range.sort_target > 0) {
@@ -136,7 +136,7 @@ fn uncount(range: &pb::RangeRequest, chunks: &mut [pb::RangeStreamResponse]) {
     }
 }
 
-/// Sorts ties by key. Of ties that a limit may have cut, only the number is compared.
+/// Sorts ties by key. If a limit may have truncated a group of ties, only its size is compared.
 fn untie(range: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
     use pb::range_request::SortTarget;
     let tie = |kv: &KeyValue| match SortTarget::try_from(range.sort_target) {

@@ -1,4 +1,4 @@
-//! What watch streams received, and whether two clusters sent the same.
+//! Compares the messages that the watch streams of two clusters received.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use quorate_api::etcdserverpb as pb;
 
 use crate::api::Refusal;
 
-/// The messages of each stream and watcher, in order. Those for no watcher have watcher ID -1.
+/// The messages of each stream and watcher, in order. Messages that belong to no watcher have watcher ID -1.
 pub(crate) type Received = BTreeMap<(usize, i64), Vec<Message>>;
 
 /// One message.
@@ -17,9 +17,9 @@ pub(crate) enum Message {
     End(Result<(), Refusal>),
 }
 
-/// The watchers that received different messages, however many revisions came in one. When a watcher starts at a past
-/// revision, chance decides how etcd splits the events into responses and which revisions these have. On such streams
-/// only the events are compared.
+/// Returns the watchers that received different messages, regardless of how revisions were batched. When a watcher
+/// starts at a past revision, etcd splits the events into responses unpredictably, and the revisions of those responses
+/// vary. On such streams only the events are compared.
 pub(crate) fn differing(reference: &Received, ours: &Received, loose: &BTreeSet<usize>) -> Vec<(usize, i64)> {
     let keys: BTreeSet<(usize, i64)> = reference.keys().chain(ours.keys()).copied().collect();
     let same = |key: &(usize, i64)| match (reference.get(key), ours.get(key)) {
@@ -29,7 +29,7 @@ pub(crate) fn differing(reference: &Received, ours: &Received, loose: &BTreeSet<
     keys.into_iter().filter(|key| !same(key)).collect()
 }
 
-/// The same messages with all events in a row in one. Events of one revision that came in several are left apart.
+/// Merges consecutive event messages into one. Events of one revision that arrived in several messages stay apart.
 fn joined(messages: &[Message]) -> Vec<Message> {
     let mut joined: Vec<Message> = Vec::new();
     for message in messages {
@@ -50,7 +50,7 @@ fn revision(event: &quorate_api::mvccpb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// The same messages with one event in each. The header only says whether its revision is at least the event's.
+/// Splits messages so that each has one event. The header records only whether its revision is at least the event's.
 fn flat(messages: &[Message]) -> Vec<Message> {
     let mut flat = Vec::new();
     for message in messages {
@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    /// A response for each list, with events at these revisions.
+    /// Returns a response for each list, with events at these revisions.
     fn responses(lists: &[&[i64]]) -> Vec<Message> {
         let event = |&mod_revision: &i64| Event {
             kv: Some(KeyValue { mod_revision, ..Default::default() }),

@@ -7,9 +7,9 @@ use crate::api::{Answer, Refusal, Request};
 /// A step that both clusters execute.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Op {
-    /// A unary call to a member, by a user or without one.
+    /// A unary call to a member, with or without a user.
     Call { member: usize, user: Option<&'static str>, request: Request },
-    /// A range in chunks.
+    /// A streamed range.
     RangeStream { member: usize, user: Option<&'static str>, range: pb::RangeRequest },
     /// Keep-alives on a new stream, which the client then ends.
     KeepAlive { member: usize, user: Option<&'static str>, ids: Vec<i64> },
@@ -19,11 +19,11 @@ pub(crate) enum Op {
     WatchSend { stream: usize, request: pb::WatchRequest },
     /// Closes a watch stream.
     WatchClose { stream: usize },
-    /// Waits until all watch streams have received the same.
+    /// Waits until the watch streams of both clusters have received the same messages.
     WatchSync,
 }
 
-/// What a step led to, with normalised identities.
+/// The result of a step, with normalised identities.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     Answer(Answer),
@@ -34,7 +34,7 @@ pub(crate) enum Outcome {
 }
 
 impl Op {
-    /// The name under which it is counted.
+    /// Returns the name under which the step is counted.
     pub(crate) fn name(&self) -> &'static str {
         use pb::watch_request::RequestUnion;
         match self {
@@ -53,7 +53,7 @@ impl Op {
         }
     }
 
-    /// The member that receives it. Messages on a watch stream do not name one.
+    /// Returns the member that receives the step. Messages on a watch stream do not name one.
     pub(crate) fn member(&self) -> Option<usize> {
         match self {
             Self::Call { member, .. }
@@ -64,7 +64,7 @@ impl Op {
         }
     }
 
-    /// Whether the member answers it from its own state, without a quorum.
+    /// Returns whether the member answers the step from its own state, without a quorum.
     pub(crate) fn is_local(&self) -> bool {
         match self {
             Self::Call { request, .. } => match request {

@@ -1,4 +1,4 @@
-//! The printed reports.
+//! Formats the statistics and the differences for printing.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -7,11 +7,11 @@ use crate::differential::justified::{LIST, Uses};
 use crate::differential::op::{Op, Outcome};
 use crate::differential::session::Failure;
 
-/// How much was compared.
+/// Statistics of the compared steps.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) seeds: u64,
-    /// Steps by name: how many were answered, and how many refused.
+    /// For each kind of step, how many were answered and how many refused.
     steps: BTreeMap<&'static str, (u64, u64)>,
     pub(crate) uses: Uses,
 }
@@ -53,7 +53,7 @@ impl fmt::Display for Totals {
     }
 }
 
-/// A difference, with the command that reproduces it.
+/// Describes a difference, with the command that reproduces it.
 pub(crate) fn failure(seed: u64, members: usize, failure: &Failure) -> String {
     let steps = failure.script.len();
     format!(
@@ -64,7 +64,7 @@ pub(crate) fn failure(seed: u64, members: usize, failure: &Failure) -> String {
     )
 }
 
-/// The last steps of a script, and what the last one led to.
+/// Describes the last steps of a script, and the outcome of the last one.
 pub(crate) fn script(failure: &Failure) -> String {
     const LONG: usize = 40;
     let mut text = String::new();
@@ -81,7 +81,7 @@ fn last(failure: &Failure) -> String {
     format!("{op}\n{}", differing_lines(reference, ours))
 }
 
-/// A step without the fields that have their usual values.
+/// Describes a step, omitting the fields that have default values.
 fn brief(op: &Op) -> String {
     let mut text = format!("{op:?}");
     for usual in ["user: None", "limit: 0", "revision: 0", "sort_order: None", "sort_target: Key", "lease: 0"] {
@@ -103,7 +103,7 @@ fn short(text: &str, chars: usize) -> String {
     }
 }
 
-/// The lines that differ, with a few equal ones before and after them.
+/// Returns the lines that differ, with a few lines of context.
 fn differing_lines(reference: &str, ours: &str) -> String {
     const AROUND: usize = 8;
     let (a, b): (Vec<&str>, Vec<&str>) = (reference.lines().collect(), ours.lines().collect());

@@ -1,4 +1,4 @@
-//! A cluster of real etcds and one of Quorate, which execute the same steps.
+//! Executes the same steps on an etcd cluster and a Quorate cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use crate::differential::messages::{Received, differing};
 use crate::differential::op::{Op, Outcome};
 use crate::differential::streams::Streams;
 
-/// The two clusters did not do the same.
+/// The outcomes of a step on which the two clusters disagree.
 #[derive(Debug)]
 pub(crate) struct Difference {
     pub(crate) reference: String,
@@ -47,13 +47,13 @@ pub(crate) struct Session {
     catching_up: BTreeSet<usize>,
     /// When the last such watcher was created.
     last_past_watcher: Option<Instant>,
-    /// How often each justified difference was met.
+    /// How often each justified difference occurred.
     pub(crate) uses: Uses,
 }
 
 /// etcd serves watchers that are behind every 100 ms.
 const CATCH_UP: Duration = Duration::from_millis(300);
-/// Longer than any event takes.
+/// How long to wait for an event.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Session {
@@ -93,7 +93,7 @@ impl Session {
         Ok(seen)
     }
 
-    /// Ends both clusters. Returns the last log lines if a member was no longer running.
+    /// Stops both clusters. Returns the last log lines if a member was no longer running.
     pub(crate) fn end(mut self) -> Option<String> {
         let mut text = String::new();
         for (name, side) in [("etcd", &mut self.reference), ("quorate", &mut self.ours)] {
@@ -131,8 +131,8 @@ impl Session {
         }
     }
 
-    /// Makes sure that a member which answers from its own state has applied everything: the quorum may not have
-    /// included it.
+    /// Waits until a member that answers from its own state has applied every write, because it may not have been part
+    /// of the quorum.
     async fn catch_up(&mut self, op: &Op) -> Result<(), Difference> {
         let stream = match op {
             Op::WatchSend { stream, .. } => self.streams.get(stream).copied(),
@@ -161,7 +161,7 @@ impl Session {
         })
     }
 
-    /// Waits until all streams have received the same.
+    /// Waits until the streams of both clusters have received the same messages.
     async fn sync(&mut self) -> Result<(), Difference> {
         if let Some(created) = self.last_past_watcher.take() {
             tokio::time::sleep(CATCH_UP.saturating_sub(created.elapsed())).await;
@@ -243,7 +243,7 @@ impl Side {
     }
 }
 
-/// Waits until every member accepts the user's new token: a member learns it from the log.
+/// Waits until every member accepts the user's new token, which members learn from the log.
 async fn wait_until_known(cluster: &Cluster, user: &str) {
     const UNAUTHENTICATED: i32 = 16;
     for channel in &cluster.channels {

@@ -1,16 +1,16 @@
-//! Makes a failing script shorter: removes every step without which it still fails.
+//! Shortens a failing script by removing the steps without which it still fails.
 
 use crate::differential::cluster::Setup;
 use crate::differential::op::Op;
 use crate::differential::session::{Failure, Session};
 
-/// The shortest script found with `budget` runs that still ends in a difference; `None` if it does not fail again.
+/// Returns the shortest failing script found in `budget` runs, or `None` if the script does not fail again.
 pub(crate) async fn shrink(setup: &Setup, failure: Failure, budget: usize) -> anyhow::Result<Option<Failure>> {
     let mut left = budget;
     let kind = failure.script.last().map(Op::name);
     let mut best = failure;
     let mut reproduced = false;
-    // Halves, quarters and so on; the step that differs stays.
+    // Remove halves, then quarters and so on, but keep the step that differs.
     let mut pieces = 1;
     while left > 0 {
         let steps = best.script.len() - 1;

@@ -17,7 +17,7 @@ use crate::differential::messages::{Message, Received};
 struct Stream {
     member: usize,
     send: mpsc::UnboundedSender<pb::WatchRequest>,
-    /// What has arrived and was not looked at yet.
+    /// Messages that have arrived and have not been compared yet.
     queue: Arc<Mutex<Vec<Message>>>,
 }
 
@@ -66,7 +66,7 @@ impl Streams {
         }
     }
 
-    /// How many answers to its client (messages without events) are in the queue of stream `number`.
+    /// Returns the number of answers (messages without events) in the queue of stream `number`.
     pub(crate) fn answers(&self, number: usize) -> usize {
         let Some(stream) = self.open.get(&number) else { return 0 };
         let queue = stream.queue.lock().expect("nobody panics with it");
@@ -77,13 +77,13 @@ impl Streams {
         queue.iter().filter(is_answer).count()
     }
 
-    /// Closes stream `number`. What it still receives is not compared.
+    /// Closes stream `number`. Messages that arrive later are not compared.
     pub(crate) fn close(&mut self, number: usize) {
         self.open.remove(&number);
         self.received.retain(|(stream, _), _| *stream != number);
     }
 
-    /// Everything received since [`Streams::clear`], with normalised identities.
+    /// Returns the messages received since [`Streams::clear`], with normalised identities.
     pub(crate) fn received(&mut self, identities: &mut Identities) -> &Received {
         for (number, stream) in &self.open {
             for mut message in std::mem::take(&mut *stream.queue.lock().expect("nobody panics with it")) {
@@ -104,7 +104,7 @@ impl Streams {
         &self.received
     }
 
-    /// Discards what was received so far: it has been compared.
+    /// Discards the messages received so far, after they have been compared.
     pub(crate) fn clear(&mut self) {
         self.received.clear();
     }

@@ -25,7 +25,7 @@ pub(crate) struct Flags {
     /// The seeds A..B (B excluded). Each seed runs once on each etcd
     #[arg(long, value_name = "A..B", value_parser = super::range, default_value = "0..6")]
     seeds: (u64, u64),
-    /// The most requests in a script
+    /// Maximum number of requests in a script
     #[arg(long, default_value_t = 400)]
     ops: usize,
     /// An etcd binary of version 3.4 to 3.7. Repeat the flag to test several versions
@@ -34,7 +34,7 @@ pub(crate) struct Flags {
     /// The quorate binary
     #[arg(long, env = "QUORATE_BIN")]
     quorate: PathBuf,
-    /// Where the servers keep their data
+    /// Directory for the servers' data
     #[arg(long, default_value_os_t = cluster::fast_dir())]
     dir: PathBuf,
     /// Continue after a seed has failed
@@ -54,7 +54,7 @@ enum Ending {
     Stop,
 }
 
-/// What a seed does with one etcd.
+/// The parameters of one seed's run on one etcd.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     seed: u64,

@@ -1,4 +1,4 @@
-//! Authentication: the users of a run, their tokens, and an outsider whom no server may ever serve.
+//! Sets up the users of a run, manages their tokens, and checks that a user without permissions is never served.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

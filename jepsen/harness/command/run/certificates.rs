@@ -1,4 +1,4 @@
-//! Certificates for the connections between members, all from one authority.
+//! Issues the certificates for connections between members, all from one certificate authority (CA).
 
 use std::fs;
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-/// Issues certificates, and keeps them in one folder.
+/// A CA that keeps its certificates in one directory.
 #[derive(Debug)]
 pub(crate) struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -27,12 +27,12 @@ impl Authority {
         Ok(Self { issuer, dir: dir.to_owned(), issued: 0 })
     }
 
-    /// Key and certificate are in one file, so that both change at once.
+    /// Returns the path of a member's key and certificate. They share one file, so that both change atomically.
     fn file(&self, member: usize) -> PathBuf {
         self.dir.join(format!("m{member}.pem"))
     }
 
-    /// The flags with which a member uses its certificate, and demands one of the others.
+    /// Returns the flags that make a member use its certificate and require one from its peers.
     pub(crate) fn flags(&self, member: usize) -> [String; 4] {
         let (own, trusted) = (self.file(member), self.dir.join("ca.pem"));
         [
@@ -56,14 +56,14 @@ impl Authority {
         Ok(name)
     }
 
-    /// Fails unless the member at `host:port` shows the certificate with this name. Blocks.
+    /// Fails unless the member at `host:port` presents the certificate with this name. Blocks the thread.
     pub(crate) fn verify(&self, address: &str, name: &str) -> anyhow::Result<()> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone())?;
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        // In TLS 1.3 a client is done before the server misses its certificate.
+        // In TLS 1.3 the client completes its handshake before the server notices that the client has no certificate.
         ClientConnection::new(Arc::new(config), name.to_owned().try_into()?)?.complete_io(&mut stream)?;
         Ok(())
     }

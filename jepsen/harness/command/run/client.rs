@@ -1,4 +1,4 @@
-//! A client: it sends operations to one member after the other and records everything.
+//! A client that sends operations to the members and records every request and response.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::run::auth::Session;
 use crate::run::connection::{Connection, KEEP_ALIVE, Route, was_never_sent};
 use crate::run::recorder::Recorder;
 
-/// Longer than an election takes; then a client asks another member.
+/// The timeout of a call, after which the client switches to another member. It is longer than an election takes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members or proxies that clients may use, with their names.
 pub(crate) type Routes = Arc<Mutex<Vec<(String, Route)>>>;
 
-/// One client. It does one thing after the other.
+/// A client that makes one call at a time.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) number: u64,
@@ -31,9 +31,9 @@ pub(crate) struct Client {
     pub(crate) routes: Routes,
     /// `None` calls without a token.
     pub(crate) session: Option<Arc<Session>>,
-    /// How long it waits before each call, on average.
+    /// The average pause before each call.
     pub(crate) pause: Duration,
-    /// The member or proxy that it talks to.
+    /// The member or proxy in use.
     at: Option<(String, Route)>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Client {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unanswered {
     Refused(Error),
-    /// It may have taken effect.
+    /// The operation may have taken effect.
     Unknown,
 }
 
@@ -50,7 +50,7 @@ impl Client {
         Self { number, rng, recorder, routes, session: None, pause: Duration::ZERO, at: None }
     }
 
-    /// The connection in use, or a new one.
+    /// Returns the connection in use, or a new one.
     pub(crate) fn connection(&mut self) -> Option<Connection> {
         if self.at.is_none() {
             let routes = self.routes.lock().expect("no holder panics");
@@ -65,7 +65,7 @@ impl Client {
         self.at.as_ref().map_or("no server", |(name, _)| name)
     }
 
-    /// The next call goes to any member.
+    /// Makes the next call go to a random member.
     pub(crate) fn disconnect(&mut self) {
         self.at = None;
     }
@@ -103,7 +103,7 @@ impl Client {
         result
     }
 
-    /// Renews a lease. Whether it is alive; `None` if nobody said.
+    /// Renews a lease. Returns whether the lease is alive, or `None` if there was no response.
     pub(crate) async fn keep_alive(&mut self, lease: LeaseId) -> Option<bool> {
         let connection = self.connection()?;
         let call =

@@ -1,4 +1,4 @@
-//! A disk that loses what was not synced, fills up, or fails: a file system in memory, through FUSE. It needs root.
+//! A disk that can lose unsynced data, fill up, or fail to sync. It is an in-memory FUSE file system, and needs root.
 
 mod store;
 
@@ -17,14 +17,14 @@ use quorate_core::rng::Rng;
 
 use self::store::{Data, Names, Node, Store};
 
-/// A mounted disk. Dropping it unmounts it and forgets everything.
+/// A mounted disk. Dropping it unmounts it and discards its data.
 #[derive(Debug)]
 pub(crate) struct Disk {
     store: Arc<Mutex<Store>>,
     _session: BackgroundSession,
 }
 
-/// Whether this machine lets us mount one.
+/// Returns whether this process can mount a disk.
 pub(crate) fn is_possible() -> bool {
     tempfile::tempdir().is_ok_and(|folder| Disk::mount(&folder.path().join("disk")).is_ok())
 }
@@ -41,17 +41,17 @@ impl Disk {
         Ok(Self { store, _session: session })
     }
 
-    /// The machine loses power. Its processes must have been killed before.
+    /// Simulates a power cut. The processes that use the disk must have been killed first.
     pub(crate) fn cut_power(&self, rng: &mut Rng) {
         lock(&self.store).cut_power(rng);
     }
 
-    /// There is no space left, or there is again.
+    /// Makes the disk full, or gives it free space again.
     pub(crate) fn set_full(&self, is_full: bool) {
         lock(&self.store).is_full = is_full;
     }
 
-    /// The next sync fails.
+    /// Makes the next sync fail.
     pub(crate) fn fail_sync(&self) {
         lock(&self.store).fails_sync = true;
     }
@@ -61,7 +61,7 @@ fn lock(store: &Mutex<Store>) -> MutexGuard<'_, Store> {
     store.lock().expect("no holder panics")
 }
 
-/// The kernel asks each time: after a power cut everything may be different.
+/// The kernel must not cache names or attributes, because a power cut can change any of them.
 const TTL: Duration = Duration::ZERO;
 
 #[derive(Debug)]

@@ -1,6 +1,6 @@
-//! Throughput and latency, second by second.
+//! Measures throughput and latency for each second of a run.
 
-/// What clients measured, for each second since the run began.
+/// The clients' measurements for each second since the run began.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measurements {
     seconds: Vec<Second>,
@@ -10,13 +10,13 @@ pub(crate) struct Measurements {
 #[derive(Clone, Debug)]
 pub(crate) struct Second {
     pub(crate) answered: u32,
-    /// Without an answer.
+    /// The number of operations without a response.
     pub(crate) failed: u32,
-    /// How many answers took a time of each [bucket](bucket).
+    /// The number of responses in each latency [bucket](bucket).
     latencies: [u32; BUCKETS],
 }
 
-/// Four for each doubling, from a microsecond up to more than a minute.
+/// There are four buckets for each doubling of latency, from a microsecond to more than a minute.
 const BUCKETS: usize = 4 * 27;
 
 impl Default for Second {
@@ -26,7 +26,7 @@ impl Default for Second {
 }
 
 impl Measurements {
-    /// An operation ended at `now` after `took`, both in nanoseconds.
+    /// Records an operation that ended at `now` after `took`, both in nanoseconds.
     pub(crate) fn add(&mut self, now: u64, took: u64, is_answered: bool) {
         let second = usize::try_from(now / 1_000_000_000).unwrap_or(usize::MAX);
         if self.seconds.len() <= second {
@@ -47,7 +47,7 @@ impl Measurements {
 }
 
 impl Second {
-    /// The latency in milliseconds that `part` of the answers did not exceed; `None` without answers.
+    /// Returns the latency in milliseconds that `part` of the responses did not exceed, or `None` if there were none.
     pub(crate) fn latency(&self, part: f64) -> Option<f64> {
         let mut left = f64::from(self.answered) * part;
         let found = self.latencies.iter().position(|count| {

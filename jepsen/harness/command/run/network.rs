@@ -1,4 +1,4 @@
-//! The network between members, and what is wrong with it.
+//! The network between members, with partitions and delays.
 
 mod namespaces;
 mod proxies;
@@ -18,22 +18,22 @@ use self::proxies::Proxies;
 /// How members are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
-    /// Through proxies on loopback, which hold bytes back
+    /// Through TCP proxies on loopback, which can hold data back
     Proxies,
     /// Each member has a network namespace, and nftables drops packets. Needs root, ip and nft
     Namespaces,
 }
 
-/// How one member's bytes reach another.
+/// The faults of the link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Nothing arrives.
+    /// Whether nothing arrives.
     pub(crate) is_cut: bool,
-    /// Everything arrives so much later.
+    /// The delay of everything that is sent.
     pub(crate) delay: Duration,
 }
 
-/// The links that are not as they should be, by sender and receiver.
+/// The faulty links, by sender and receiver.
 pub(crate) type Links = BTreeMap<(usize, usize), Link>;
 
 /// All connections between members.
@@ -43,14 +43,14 @@ pub(crate) enum Network {
     Namespaces(Namespaces),
 }
 
-/// Where a member is reached, as `host:port`.
+/// The addresses of a member, as `host:port`.
 #[derive(Clone, Debug)]
 pub(crate) struct Addresses {
-    /// By clients.
+    /// The address for clients.
     pub(crate) client: String,
-    /// Where it listens for its peers.
+    /// The address on which the member listens for peers.
     pub(crate) peer: String,
-    /// Where they reach it.
+    /// The address that peers connect to.
     pub(crate) advertised: String,
 }
 
@@ -79,7 +79,7 @@ impl Network {
         Ok(())
     }
 
-    /// The command that runs `program` as `member`.
+    /// Returns the command that runs `program` as `member`.
     pub(crate) fn command(&self, member: usize, program: &Path) -> Command {
         match self {
             Self::Proxies(_) => Command::new(program),
@@ -87,7 +87,7 @@ impl Network {
         }
     }
 
-    /// `member` runs as this process.
+    /// Records the process ID of `member`.
     pub(crate) fn started(&self, member: usize, process: u32) {
         if let Self::Proxies(proxies) = self {
             proxies.started(member, process);
@@ -95,14 +95,14 @@ impl Network {
     }
 }
 
-/// Runs a program of the system, with this input.
+/// Runs a system program with `input` on its stdin.
 fn system(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::process::Stdio;
     let what = || format!("{program} {}", arguments.join(" "));
     let mut command = Command::new(program);
     let mut child = command.args(arguments).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().with_context(what)?;
-    child.stdin.take().context("it has one")?.write_all(input.as_bytes())?;
+    child.stdin.take().context("stdin is not piped")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
     anyhow::ensure!(output.status.success(), "{}: {}", what(), String::from_utf8_lossy(&output.stderr).trim());
     Ok(())

@@ -1,4 +1,4 @@
-//! Puts what clients do in one order, writes it to a file and has it judged, on a thread of its own.
+//! Puts the actions of all clients in one order. A separate thread writes them to a file and checks them.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -14,7 +14,7 @@ use crate::record::{Entry, Event, TITLE};
 use crate::run::measure::Measurements;
 use crate::verdict::{Anomaly, Verdict};
 
-/// Takes entries of all clients.
+/// Collects the entries of all clients.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     began: Instant,
@@ -30,26 +30,27 @@ struct State {
     judge: Option<mpsc::SyncSender<Entry>>,
 }
 
-/// What became of the entries.
+/// The result of checking the entries.
 #[derive(Debug)]
 pub(crate) struct Judgement {
     pub(crate) anomaly: Option<Anomaly>,
     pub(crate) operations: u64,
     pub(crate) events: u64,
-    /// [`Verdict::too_old`]
+    /// See [`Verdict::too_old`].
     pub(crate) too_old: u64,
 }
 
-/// The thread that writes and judges.
+/// The thread that writes and checks the entries.
 pub(crate) type Judge = JoinHandle<anyhow::Result<Judgement>>;
 
-/// Entries that may wait for the judge; then clients wait, too.
+/// The number of entries that may wait to be checked. Clients block when the queue is full.
 const WAITING_MAX: usize = 100_000;
-/// Bytes of the history after which its file is begun again. The one before is kept, so hours of load do not fill a disk.
+/// The history file is rotated at this size, and only the previous file is kept, so that hours of load do not fill the
+/// disk.
 const FILE_BYTES_MAX: usize = 500 << 20;
 
 impl Recorder {
-    /// Records into `file`. `alarm` is called at an anomaly.
+    /// Starts recording into `file`. `alarm` is called when an anomaly is found.
     pub(crate) fn start(file: &Path, alarm: impl FnOnce() + Send + 'static) -> anyhow::Result<(Arc<Recorder>, Judge)> {
         let history = HistoryFile::create(file)?;
         let (judge, entries) = mpsc::sync_channel(WAITING_MAX);
@@ -60,12 +61,12 @@ impl Recorder {
         Ok((Arc::new(recorder), thread))
     }
 
-    /// Nanoseconds since the run began.
+    /// Returns the nanoseconds since the run began.
     pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// A client sends a request. Returns the operation's number.
+    /// Records that a client sends a request. Returns the operation's number.
     pub(crate) fn invoke(&self, client: u64, path: &str, request: Bytes) -> u32 {
         let mut state = self.lock();
         let operation = state.operations;
@@ -74,14 +75,14 @@ impl Recorder {
         operation
     }
 
-    /// How an operation that was invoked at `invoked` ended.
+    /// Records the outcome of an operation that was invoked at `invoked`.
     pub(crate) fn end(&self, invoked: u64, event: Event) {
         let mut state = self.lock();
         let now = self.add(&state, event.clone());
         state.measurements.add(now, now - invoked, matches!(event, Event::Answer { .. } | Event::Refuse { .. }));
     }
 
-    /// A new watcher's number.
+    /// Records a new watcher and returns its number.
     pub(crate) fn watch(&self, request: Bytes) -> u64 {
         let mut state = self.lock();
         let watcher = state.watchers;
@@ -90,24 +91,24 @@ impl Recorder {
         watcher
     }
 
-    /// Something about a watcher.
+    /// Records an entry about a watcher.
     pub(crate) fn note(&self, event: Event) {
         self.add(&self.lock(), event);
     }
 
-    /// Answers in the last whole second.
+    /// Returns the number of responses in the last complete second.
     pub(crate) fn rate(&self) -> u32 {
         let second = (self.began.elapsed().as_secs() as usize).saturating_sub(1);
         self.lock().measurements.seconds().get(second).map_or(0, |second| second.answered)
     }
 
-    /// What was measured so far.
+    /// Returns the measurements so far.
     pub(crate) fn measurements(&self) -> Measurements {
         self.lock().measurements.clone()
     }
 
-    /// The judge ends once it has seen everything. If `is_complete`, each watcher that is still open must have received
-    /// all that it asked for.
+    /// Ends the recording. The thread exits once it has checked every entry. If `is_complete`, each watcher that is
+    /// still open must have received all the events that it asked for.
     pub(crate) fn close(&self, is_complete: bool) {
         let mut state = self.lock();
         if !is_complete {
@@ -118,7 +119,7 @@ impl Recorder {
         state.judge = None;
     }
 
-    /// Time and order are decided under the lock, so that both agree.
+    /// Queues an entry. Its time and its position are both decided under the lock, so that they agree.
     fn add(&self, state: &State, event: Event) -> u64 {
         let at = self.now();
         if let Some(judge) = &state.judge {
@@ -152,7 +153,7 @@ fn judge_all(
     Ok(Judgement { anomaly, operations: verdict.operations, events: verdict.events, too_old: verdict.too_old })
 }
 
-/// The recorded history. A long one is a file without its beginning, and the part before.
+/// The file with the recorded history. A long history is rotated, and only its last two parts are kept.
 #[derive(Debug)]
 struct HistoryFile {
     path: PathBuf,

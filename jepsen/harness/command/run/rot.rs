@@ -1,4 +1,4 @@
-//! Bits that flip in files at rest.
+//! Simulates bit rot in a member's files.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,8 +10,8 @@ use quorate_core::rng::Rng;
 
 /// Flips a bit in one of the files under `dir`. Returns the file.
 ///
-/// The byte is not zero: most of a log's file is space that was only reserved. Of two files that are drawn the larger one
-/// is taken, since data directories have many small ones.
+/// It chooses a byte that is not zero, because most of a log file is preallocated space. It also takes the larger of
+/// two random files, because data directories have many small ones.
 pub(crate) fn flip_bit(dir: &Path, rng: &mut Rng) -> anyhow::Result<PathBuf> {
     let mut files = Vec::new();
     list(dir, &mut files)?;
@@ -29,7 +29,7 @@ pub(crate) fn flip_bit(dir: &Path, rng: &mut Rng) -> anyhow::Result<PathBuf> {
             return Ok(path.strip_prefix(dir)?.to_owned());
         }
     }
-    bail!("{} holds no data", dir.display())
+    bail!("{} contains no data", dir.display())
 }
 
 /// Adds all files under `dir`, each with its length.

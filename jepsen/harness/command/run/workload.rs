@@ -1,5 +1,5 @@
-//! What clients do. Every answer is checked against the revisions of all others (`quorate_jepsen::witness`), whatever the
-//! workload: each one here only brings about situations in which mistakes show.
+//! The workloads that clients run. `quorate_jepsen::witness` checks every response against the revisions of all others,
+//! so a workload needs no checker of its own. It only has to create situations in which bugs become visible.
 
 mod bank;
 mod kubernetes;
@@ -24,39 +24,39 @@ use crate::run::client::{Client, Unanswered};
 /// A kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Workload {
-    /// Few keys that are read, written, and set if they hold an expected value
+    /// Reads, writes and compare-and-swap on a few keys
     Register,
     /// Lists that txns read and append to
     List,
     /// Elements that are added once, and read all together
     Set,
-    /// Items that are put into a queue and taken out once
+    /// A queue whose items are each dequeued once
     Queue,
-    /// A lock with fencing: its holder alone may write, with the lock's revision as a guard
+    /// A lock with fencing: writes are guarded by the lock's revision, so only its holder can write
     Lock,
-    /// Candidates of an election whose leader proclaims
+    /// An election whose leader proclaims values
     Election,
-    /// Watchers of everything, who resume after each interruption
+    /// Watchers of all keys that resume after each interruption
     Watch,
-    /// Keys of leases that are renewed, abandoned and revoked
+    /// Keys with leases that are renewed, abandoned and revoked
     Lease,
-    /// Accounts whose sum never changes
+    /// Transfers between accounts whose sum never changes
     Bank,
-    /// Objects as Kubernetes keeps them: guarded updates, paged lists, watches
+    /// Kubernetes' access pattern: guarded updates, paginated lists and watches
     Kubernetes,
 }
 
-/// The key that is written when everything else is done.
+/// The last key that a run writes.
 pub(crate) const LAST_KEY: &str = "the-end";
 
-/// Why a client's step ended early. It begins another one.
+/// Why a client's step ended early. The client then starts another step.
 type Step<T> = Result<T, Unanswered>;
 
 impl Workload {
-    /// Does one thing after the other until the task is aborted.
+    /// Runs steps of the workload until the task is aborted.
     pub(crate) async fn run(self, mut client: Client) {
         loop {
-            // What became of a step does not matter here: the judge sees every answer.
+            // The result of a step is ignored, because the checker sees every response.
             let _ = self.step(&mut client).await;
         }
     }
@@ -81,7 +81,7 @@ impl Client {
         self.rng.below(below)
     }
 
-    /// A value that nobody else writes.
+    /// Returns a value that no other write uses.
     fn unique(&mut self) -> String {
         format!("{}.{:x}", self.number, self.rng.next_u64())
     }
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    /// Executes `then` if nobody has changed `guards` meanwhile; a revision of 0 stands for a key that does not exist.
+    /// Executes `then` if none of the `guards` has changed. A revision of 0 stands for a key that does not exist.
     async fn guarded(&mut self, guards: &[(&str, Revision)], then: Vec<RequestOp>) -> Step<TxnResult> {
         let compare = |(key, revision): &(&str, Revision)| Compare {
             range: key_of(key),
@@ -125,7 +125,7 @@ fn key_of(key: &str) -> KeyRange {
     KeyRange::Key(blob(key))
 }
 
-/// All keys that begin with `prefix`, which ends in a slash.
+/// Returns the range of all keys that begin with `prefix`, which ends in a slash.
 fn prefix_of(prefix: &str) -> KeyRange {
     let end = prefix.strip_suffix('/').expect("prefixes end in a slash").to_owned() + "0";
     KeyRange::Bounded { start: blob(prefix), end: blob(&end) }
@@ -143,7 +143,7 @@ fn text(bytes: &Blob) -> String {
     String::from_utf8_lossy(&bytes.0).into_owned()
 }
 
-/// The revision of a key as a guard: 0 if it does not exist.
+/// Returns the revision of a key for use as a guard, or 0 if the key does not exist.
 fn guard(found: Option<&KeyValue>) -> Revision {
     found.map_or(Revision(0), |kv| kv.mod_revision)
 }

@@ -1,4 +1,4 @@
-//! Measures servers in turns under the same load.
+//! Measures the throughput and latency of servers, alternating between them under the same load.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,10 +20,10 @@ use crate::report::{Cell, DO_NOTHING, Op, Report, Sample, percentile};
 use crate::users::{self, User};
 use crate::watchers::Watchers;
 
-/// Keys that exist before anything is measured.
+/// The number of keys that exist before the measurement.
 pub(crate) const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
-/// Clients that write the first keys.
+/// The number of clients that write the initial keys.
 const FILLERS: usize = 64;
 
 /// The flags of `quorate-load bench`.
@@ -37,7 +37,7 @@ pub(crate) struct Flags {
     /// The etcd binary to compare with
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Also measure puts to servers that do nothing: what sockets, HTTP/2 and gRPC cost
+    /// Also measure puts to servers that do nothing, which shows the cost of sockets, HTTP/2 and gRPC
     #[arg(long)]
     do_nothing: bool,
     /// Numbers of clients
@@ -46,18 +46,18 @@ pub(crate) struct Flags {
     /// Operations to measure
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,txn,get,sget,watch")]
     ops: Vec<Op>,
-    /// How often to measure each server, taking turns
+    /// Number of measurements of each server. The servers alternate
     #[arg(long, default_value_t = 5)]
     runs: usize,
-    /// How long each measurement lasts
+    /// Duration of each measurement
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// Keys of 256 bytes at which memory is measured; 0: not at all
+    /// Number of keys, with values of 256 bytes, at which memory is measured. 0 skips this measurement
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
 }
 
-/// `quorate-load bench`.
+/// Runs `quorate-load bench`.
 pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
     let servers = [("etcd", &flags.etcd), ("quorate", &flags.quorate)];
     let servers: Vec<(&'static str, &Path)> =
@@ -107,7 +107,7 @@ pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One run of the servers that do nothing. All calls are the same to them.
+/// Measures the servers that do nothing. Puts are enough, because these servers treat all calls alike.
 async fn measure_doing_nothing(flags: &Flags, time: Duration, report: &mut Report) -> Result<(), Failure> {
     let dir = flags.setup.dir.join(DO_NOTHING);
     for &members in &flags.setup.members {
@@ -120,7 +120,7 @@ async fn measure_doing_nothing(flags: &Flags, time: Duration, report: &mut Repor
     Ok(())
 }
 
-/// How many connections `clients` share.
+/// Returns how many connections `clients` share.
 fn connections(clients: usize) -> usize {
     match clients {
         0..8 => clients.max(1),
@@ -129,12 +129,12 @@ fn connections(clients: usize) -> usize {
     }
 }
 
-/// The key of this number.
+/// Returns the key with this number.
 pub(crate) fn key(number: u64) -> Bytes {
     Bytes::from(format!("bench/{number:010}"))
 }
 
-/// Some value.
+/// Returns a random value.
 pub(crate) fn value(rng: &mut Rng) -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
     for letters in value.as_chunks_mut().0 {
@@ -170,10 +170,10 @@ async fn fill(endpoints: &[String], count: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Lets `clients` repeat `op` for `time`, each waiting for the answer before it goes on.
+/// Lets `clients` repeat `op` for `time`, with one call at a time per client.
 async fn measure(cluster: &Cluster, op: Op, clients: usize, time: Duration) -> Result<Sample, Failure> {
     let endpoints = cluster.endpoints();
-    let lost = |e: std::io::Error| Failure::bad_connection(format!("a connection has ended: {e}"));
+    let lost = |e: std::io::Error| Failure::bad_connection(format!("a connection was closed: {e}"));
     let mut watchers = Watchers::default();
     if op == Op::Watch {
         watchers = Watchers::open(&endpoints).await.map_err(lost)?;

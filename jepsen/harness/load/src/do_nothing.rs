@@ -1,7 +1,7 @@
 //! A server that answers every put, txn and range at once and keeps nothing.
 //!
-//! It has Quorate's listener, runtime and allocator. So what a call costs here is the cost of sockets, HTTP/2 and gRPC
-//! alone, which no store on this stack can go below.
+//! It uses Quorate's listener, runtime and allocator, so a call costs only the sockets, HTTP/2 and gRPC. That is a lower bound
+//! for any store on this stack.
 
 use std::future::{Ready, ready};
 

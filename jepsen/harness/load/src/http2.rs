@@ -1,8 +1,8 @@
-//! gRPC calls over one HTTP/2 connection at the least cost.
+//! A minimal gRPC client that uses one HTTP/2 connection and as little CPU as possible.
 //!
-//! The load comes from the cores that the servers use. A general client takes a quarter of them, and would hide how much less
-//! one server needs than the other. This one sends the calls of all its users in one write, reads all answers in one read, and
-//! does not decode their headers: a call that fails has no message.
+//! The load generator shares its cores with the servers. A general client would take a quarter of them, and hide the
+//! difference between two servers. This client sends the calls of all its users in one write and reads all responses in
+//! one read. It does not decode response headers, so it recognises a failed call by its missing message.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -13,13 +13,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Length, type, flags and stream.
+/// The size of a frame header: length, type, flags and stream.
 const FRAME_HEADER_BYTES: usize = 9;
-/// Whether a message is compressed, and its length.
+/// The size of a gRPC message prefix: the compression flag and the length.
 const MESSAGE_HEADER_BYTES: usize = 5;
-/// How much of requests a server takes before it says more. (RFC 9113, 6.9.2)
+/// The server's initial flow-control window. (RFC 9113, 6.9.2)
 const WINDOW_BYTES: i64 = 65_535;
-/// How much of answers we take before we say more.
+/// The client's flow-control window.
 const ANSWERS_WINDOW_BYTES: u32 = 1 << 30;
 
 /// Types of frames.
@@ -36,19 +36,19 @@ const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 
-/// What a server sent for one call, by the number that the call was started with.
+/// A server's message for one call, identified by the number with which the call was started.
 #[derive(Debug)]
 pub(crate) enum Received {
     /// A message.
     Message(usize, Bytes),
-    /// The call has ended. Nothing else comes for it.
+    /// The call has ended, and no more messages follow.
     End(usize),
 }
 
 #[derive(Debug)]
 struct Call {
     number: usize,
-    /// The beginning of a message.
+    /// The part of a message that has arrived so far.
     part: BytesMut,
 }
 
@@ -58,14 +58,14 @@ pub(crate) struct Connection {
     stream: TcpStream,
     input: BytesMut,
     output: Vec<u8>,
-    /// How much more of requests the server takes, and those that must wait for it.
+    /// The server's remaining flow-control window, and the requests that are waiting for it to grow.
     window: i64,
     waiting: VecDeque<Vec<u8>>,
     calls: HashMap<u32, Call>,
     next_stream: u32,
-    /// Paths in the server's table of headers, in the order in which they went there, behind the other headers.
+    /// The paths in the server's header table, in the order in which they were inserted.
     paths: Vec<&'static str>,
-    /// Bytes of answers that the server was not told to have been read.
+    /// The bytes received since the last window update.
     unreported: u32,
 }
 
@@ -93,12 +93,12 @@ impl Connection {
         })
     }
 
-    /// Starts a call of the method at `path`, with its only request. It leaves with the next [`Connection::receive`].
+    /// Starts a unary call to the method at `path`. The next [`Connection::receive`] sends it.
     pub(crate) fn call(&mut self, number: usize, path: &'static str, request: &impl Message) {
         self.start(number, path, request, END_STREAM);
     }
 
-    /// Starts a call whose requests do not end before the connection does.
+    /// Starts a streaming call that stays open as long as the connection.
     pub(crate) fn open_stream(&mut self, number: usize, path: &'static str, request: &impl Message) {
         self.start(number, path, request, 0);
     }
@@ -122,7 +122,8 @@ impl Connection {
         self.send_waiting();
     }
 
-    /// The headers of a request. The first one of a path puts them into the server's table, the others refer to that. (RFC 7541)
+    /// Encodes the headers of a request. The first request for a path adds them to the server's table, and later
+    /// requests refer to that entry. (RFC 7541)
     fn headers(&mut self, path: &'static str) -> Vec<u8> {
         const STATIC_ENTRIES: usize = 61;
         const POST_HTTP: [u8; 2] = [0x83, 0x86];
@@ -172,10 +173,10 @@ impl Connection {
         }
     }
 
-    /// Sends what was started, waits until something has arrived, and adds all of that to `received`.
+    /// Sends the calls that were started, waits for a response, and adds all responses that have arrived to `received`.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// The connection was closed.
     pub(crate) async fn receive(&mut self, received: &mut Vec<Received>) -> io::Result<()> {
         const READ_BYTES: usize = 64 << 10;
         while received.is_empty() {
@@ -194,7 +195,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes a frame that has arrived whole.
+    /// Processes a complete frame.
     fn frame(&mut self) -> Option<(u8, u8, u32, Bytes)> {
         let header = self.input.first_chunk::<FRAME_HEADER_BYTES>()?;
         let length = usize::from(header[0]) << 16 | usize::from(header[1]) << 8 | usize::from(header[2]);
@@ -235,7 +236,7 @@ impl Connection {
                 frame(&mut self.output, PING, ACK, 0, payload.len());
                 self.output.extend_from_slice(&payload);
             }
-            // A request fits into the least window that its own stream can have.
+            // A request always fits into the smallest window that its own stream can have.
             WINDOW_UPDATE if stream == 0 && payload.len() >= 4 => {
                 self.window += i64::from(payload.get_u32());
                 self.send_waiting();
@@ -252,7 +253,7 @@ impl Connection {
 }
 
 impl Call {
-    /// Takes the messages that `payload` completes.
+    /// Extracts the messages that `payload` completes.
     fn messages(&mut self, mut payload: Bytes, received: &mut Vec<Received>) {
         if !self.part.is_empty() {
             self.part.extend_from_slice(&payload);
@@ -277,7 +278,7 @@ fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, length: usize) 
     output.put_u32(stream);
 }
 
-/// Lets the server send so many more bytes on the connection.
+/// Grows the connection's flow-control window by this many bytes.
 fn window_update(output: &mut Vec<u8>, bytes: u32) {
     frame(output, WINDOW_UPDATE, 0, 0, 4);
     output.put_u32(bytes);

@@ -1,4 +1,4 @@
-//! Measures how large a Kubernetes cluster a store carries.
+//! Measures how many Kubernetes nodes a store supports. The output calls a supported number of nodes "carried".
 
 mod api_server;
 pub(crate) mod connection;
@@ -32,23 +32,23 @@ use objects::{Kind, Objects, create};
 use schedule::Load;
 use search::Search;
 
-/// What servers need for it beside the usual flags: kubeadm's interval of bookmarks, and etcd's largest quota.
+/// Additional server flags: kubeadm's bookmark interval, and etcd's largest quota.
 const SERVER_FLAGS: [(&str, &str); 2] =
     [("watch-progress-notify-interval", "5s"), ("quota-backend-bytes", "8589934592")];
-/// More than this do not fit into any of these stores.
+/// No store under test has room for more nodes than this.
 const MAX_NODES: i64 = 10_000_000;
-/// Connections that create objects.
+/// The number of connections that create objects.
 const FILLERS: usize = 4;
 
 /// The flags of `quorate-load kubernetes`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-The load is that of API servers, one beside each member. Every node renews its lease every 10 seconds and writes its status \
-every 5 minutes. Pods are created, updated four times, and deleted, with five events each. Everything is listed in pages of \
-500 objects, every kind of object is watched by every API server, and history is compacted.
+The command simulates one API server per member. Every node renews its lease every 10 seconds and writes its status every \
+5 minutes. Pods are created, updated four times, and deleted, with five events each. All objects are listed in pages of 500, every \
+API server watches every kind of object, and history is compacted.
 
-A number of nodes is carried if 99 % of the writes take less than the limit, none fails, and no watch is further behind. That \
-every watch brings every event once and in order is checked as well.")]
+A number of nodes is reported as \"carried\" if 99% of the writes take less than --limit-ms, no call fails, and no watch lags by more \
+than that limit. The command also checks that every watch delivers every event once and in order.")]
 pub(crate) struct Flags {
     #[command(flatten)]
     setup: Setup,
@@ -58,19 +58,20 @@ pub(crate) struct Flags {
     /// The etcd binary to measure
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Members of a running cluster to measure instead. It must be empty: objects of a real one would be lost
+    /// Endpoints of a running cluster to measure instead. The cluster must be empty, because the load would overwrite
+    /// real objects
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["quorate", "etcd"])]
     endpoints: Vec<String>,
-    /// Say whether this number of nodes is carried, instead of searching for the greatest
+    /// Test only this number of nodes, instead of searching for the maximum
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: Option<u32>,
-    /// Where the search begins
+    /// Number of nodes at which the search starts
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     from: u32,
-    /// How long each number of nodes is tried
+    /// Duration of the trial for each number of nodes
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// What 99 % of the writes may take, and how far a watch may be behind
+    /// Limit on the p99 write latency and on the lag of a watch, in milliseconds
     #[arg(long, default_value_t = 1000)]
     limit_ms: u64,
     /// Pods created and deleted per second for every 5,000 nodes. SIG Scalability calls up to 20 a steady state
@@ -82,16 +83,16 @@ pub(crate) struct Flags {
     /// Seconds from one compaction to the next; at least one in each trial
     #[arg(long, default_value_t = 300)]
     compaction_interval: u64,
-    /// Seconds in which everything is listed once; at least once in each trial
+    /// Seconds in which every kind of object is listed once; at least once in each trial
     #[arg(long, default_value_t = 300)]
     list_interval: u64,
     /// Linearizable reads per second, answered from watch caches
     #[arg(long, default_value_t = 10)]
     reads: u32,
-    /// Config maps that fill the store before anything is measured
+    /// Number of config maps that fill the store before the measurement
     #[arg(long, default_value_t = 0)]
     objects: u32,
-    /// The size of each of them
+    /// Size of each config map, in bytes
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     object_bytes: u32,
 }
@@ -110,7 +111,7 @@ impl Flags {
     }
 }
 
-/// `quorate-load kubernetes`.
+/// Runs `quorate-load kubernetes`.
 pub(crate) async fn kubernetes(flags: &Flags) -> Result<(), Failure> {
     terminal::enable();
     let interrupted = signals::interrupted()?;
@@ -121,18 +122,18 @@ pub(crate) async fn kubernetes(flags: &Flags) -> Result<(), Failure> {
     Err(signals::end_by(signal))
 }
 
-/// What was found about one kind of server with some number of members.
+/// The result for one server and one cluster size.
 struct Row {
     server: &'static str,
     members: usize,
     found: Found,
 }
 
-/// How many nodes are carried.
+/// The number of nodes that are supported.
 #[derive(Clone, Copy, Default)]
 struct Found {
     nodes: u32,
-    /// Perhaps it is more: the load program did not keep up with the next number.
+    /// Whether the real limit may be higher, because the load generator could not keep up with the next number.
     is_least: bool,
 }
 
@@ -165,7 +166,7 @@ async fn measure_all(flags: &Flags) -> Result<(), Failure> {
     conclude(flags, &rows)
 }
 
-/// Prints what was found. With `--nodes` the exit code says whether all carried them.
+/// Prints the results. With `--nodes`, fails unless every server supported that number.
 fn conclude(flags: &Flags, rows: &[Row]) -> Result<(), Failure> {
     if let Some(nodes) = flags.nodes {
         return if rows.iter().all(|row| row.found.nodes == nodes) { Ok(()) } else { Err(Failure::silent(1)) };
@@ -174,7 +175,7 @@ fn conclude(flags: &Flags, rows: &[Row]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The greatest numbers of nodes side by side.
+/// Formats the maximum numbers of nodes side by side.
 fn table(rows: &[Row]) -> String {
     let mut text = String::from("members  server             nodes\n");
     for Row { server, members, found } in rows {
@@ -189,14 +190,14 @@ fn table(rows: &[Row]) -> String {
     text
 }
 
-/// A folder that goes with its owner, if it is still there then.
+/// A data directory that is deleted on drop, unless its path has been taken out.
 struct Data(Option<PathBuf>);
 
 impl Drop for Data {
     fn drop(&mut self) {
         let Some(dir) = &self.0 else { return };
         let _ = fs::remove_dir_all(dir);
-        // The folder around it, if nothing else is in there.
+        // Also remove the parent directory if it is empty.
         let _ = dir.parent().map(fs::remove_dir);
     }
 }
@@ -206,12 +207,12 @@ struct Target<'a> {
     flags: &'a Flags,
     server: &'static str,
     endpoints: Vec<String>,
-    /// The servers end before their data goes. `None` if somebody else started them.
+    /// The cluster is dropped before its data. `None` if this program did not start the servers.
     cluster: Option<(Cluster, Data)>,
 }
 
 impl Target<'_> {
-    /// The greatest number of nodes that is carried, or `--nodes` if that is.
+    /// Returns the maximum number of nodes that is supported, or the result for `--nodes`.
     async fn measure(&self) -> Result<Found, Failure> {
         let objects = Rc::new(RefCell::new(Objects::default()));
         if self.flags.objects > 0 {
@@ -229,7 +230,7 @@ impl Target<'_> {
         while let Some(nodes) = search.next() {
             let mut verdict = self.judge(&objects, nodes).await?;
             if verdict != Verdict::Carried {
-                // One bad moment must not end the search: only what fails twice is too much.
+                // A number counts as too high only if it fails twice, so that one hiccup does not end the search.
                 verdict = self.judge(&objects, nodes).await?;
             }
             let is_carried = verdict == Verdict::Carried;
@@ -241,7 +242,7 @@ impl Target<'_> {
         Ok(Found { nodes: search.greatest(), is_least })
     }
 
-    /// Tries a number of nodes, and says how it went. What no server may do ends it all.
+    /// Runs a trial with this number of nodes and prints its result. A correctness violation ends the search.
     async fn judge(&self, objects: &Rc<RefCell<Objects>>, nodes: u32) -> Result<Verdict, Failure> {
         let measured = self.trial(objects, nodes).await?;
         let (verdict, members) = (measured.verdict(), self.endpoints.len());
@@ -259,7 +260,7 @@ impl Target<'_> {
         let connections = self.connections().await?;
         let mut grown = objects.take();
         if grown.grow(&connections, nodes, self.flags.pods_per_node, &progress).await? > 0 {
-            // No cluster grows by thousands of nodes at once.
+            // Let the servers settle, because a real cluster does not grow by thousands of nodes at once.
             if let Some((cluster, _)) = &self.cluster {
                 cluster.settle().await;
             }
@@ -285,11 +286,11 @@ impl Target<'_> {
             };
             Ok(measured)
         };
-        // Whatever still runs ends with the set.
+        // Dropping the set aborts the remaining tasks.
         tasks.run_until(trial).await
     }
 
-    /// Leaves data and logs for whoever looks for the reason of a failure.
+    /// Keeps the data and logs, so that a failure can be investigated.
     fn keep_data(&mut self) {
         if let Some(dir) = self.cluster.as_mut().and_then(|(_, data)| data.0.take()) {
             eprintln!("data and logs are in {}", dir.display());
@@ -304,7 +305,7 @@ impl Target<'_> {
         Ok(connections)
     }
 
-    /// What was used until now.
+    /// Returns the resource usage so far.
     fn used(&self) -> Used {
         let cluster = self.cluster.as_ref().map(|(cluster, _)| cluster);
         Used {
@@ -315,14 +316,14 @@ impl Target<'_> {
     }
 }
 
-/// Processor time, and bytes written to this machine's disks.
+/// CPU time, and bytes written to this machine's disks.
 struct Used {
     own_micros: u64,
     server_micros: u64,
     disk_bytes: u64,
 }
 
-/// What was written to all disks of this machine since it has started.
+/// Returns the bytes written to all disks of this machine since it booted.
 fn written_bytes() -> u64 {
     let counters = fs::read_to_string("/proc/vmstat").unwrap_or_default();
     let kib = counters.lines().find_map(|line| line.strip_prefix("pgpgout ")?.parse::<u64>().ok());

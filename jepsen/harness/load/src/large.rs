@@ -1,4 +1,4 @@
-//! Measures a large store: puts while it is empty, full, and busy with itself, its memory, and how fast it starts.
+//! Measures a large store: put latency when it is empty, full and under maintenance, memory usage, and restart time.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -21,23 +21,23 @@ use crate::kubernetes::connection::Connection;
 use crate::kubernetes::histogram::Histogram;
 use crate::kubernetes::objects::{Kind, Values, create};
 
-/// Connections that share the puts, and that fill the store.
+/// The number of connections that send the puts and fill the store.
 const CONNECTIONS: usize = 4;
-/// One in so many objects is written again before history is compacted, and while a member is down.
+/// One in this many objects is rewritten before history is compacted, and while a member is down.
 const REWRITTEN: u32 = 10;
 /// How long compacting, defragmenting and catching up may take.
-const PATIENCE: Duration = Duration::from_secs(3600);
-/// What servers need for it beside the usual flags: no quota.
+const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Additional server flags, which disable the quota.
 const SERVER_FLAGS: [(&str, &str); 1] = [("quota-backend-bytes", "-1")];
 
 /// The flags of `quorate-load large`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-The same puts go on at an even rate while the store is empty, while it is full, and while history is compacted, a snapshot \
-is read and members are defragmented. Then all members are killed in the middle of them and start again. With three members or more, \
-one more is killed, and gets a snapshot when it comes back.
+Puts are sent at a constant rate while the store is empty, while it is full, and during a compaction, a snapshot download and a \
+defragmentation. Then all members are killed under load and restarted. With three or more members, one member is killed once more, \
+and catches up from a snapshot.
 
-The data takes --objects times --object-bytes for each member, and half as much again for a while.")]
+Each member needs --objects times --object-bytes of disk space, and temporarily 50% more.")]
 pub(crate) struct Flags {
     #[command(flatten)]
     setup: Setup,
@@ -47,24 +47,24 @@ pub(crate) struct Flags {
     /// The etcd binary to measure
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Objects in the full store
+    /// Number of objects in the full store
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1000..))]
     objects: u32,
-    /// The size of each of them
+    /// Size of each object, in bytes
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     object_bytes: u32,
     /// Puts per second
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// How long each measurement lasts, at least
+    /// Minimum duration of each measurement
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How long a snapshot and a defragmentation are waited for
-    #[arg(long, default_value_t = PATIENCE.as_secs())]
+    /// Timeout of the snapshot download and of the defragmentation, in seconds
+    #[arg(long, default_value_t = STEP_TIMEOUT.as_secs())]
     seconds_max: u64,
 }
 
-/// `quorate-load large`.
+/// Runs `quorate-load large`.
 pub(crate) async fn large(flags: &Flags) -> Result<(), Failure> {
     terminal::enable();
     for &members in &flags.setup.members {
@@ -80,7 +80,7 @@ pub(crate) async fn large(flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// All steps with one cluster.
+/// Runs all steps on one cluster.
 async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Result<(), Failure> {
     let mut cluster = Cluster::start_with(&flags.setup, binary, members, dir, &SERVER_FLAGS).await?;
     let everyone: Vec<usize> = (0..members).collect();
@@ -96,7 +96,7 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
 
     puts.fill(flags.objects / REWRITTEN).await?;
     cluster.settle().await;
-    let client = cluster.client(&everyone, PATIENCE)?;
+    let client = cluster.client(&everyone, STEP_TIMEOUT)?;
     let revision = puts.connections[0].revision().await?;
     let compaction = async { Ok(client.compact(CompactionRequest { revision, physical: true }).await?) };
     let (measured, _) = puts.during(compaction).await?;
@@ -104,23 +104,23 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     let (limit, mut bytes) = (Duration::from_secs(flags.seconds_max), 0);
     let (measured, ()) = puts.during(within(limit, "snapshot", read_snapshot(&client, &mut bytes))).await?;
     measured.print("snapshot", &cluster);
-    // The last step, since it goes on when nobody waits for it.
+    // Defragmentation comes last, because the server continues it after a timeout.
     let defragmentation = async {
         for &member in &everyone {
-            cluster.client(&[member], PATIENCE)?.defragment(DefragmentRequest {}).await?;
+            cluster.client(&[member], STEP_TIMEOUT)?.defragment(DefragmentRequest {}).await?;
         }
         Ok(())
     };
     let (measured, ()) = puts.during(within(limit, "defragmentation", defragmentation)).await?;
     measured.print("defragmentation", &cluster);
 
-    // The load goes on until then.
+    // Keep the members under load until they are killed.
     puts.during(async { Ok(()) }).await?;
     everyone.iter().for_each(|&member| cluster.kill(member));
     everyone.iter().try_for_each(|&member| cluster.restart(member))?;
-    let restart = cluster.wait_until_serving(0, PATIENCE).await?;
+    let restart = cluster.wait_until_serving(0, STEP_TIMEOUT).await?;
     for &member in &everyone {
-        cluster.wait_until_serving(member, PATIENCE).await?;
+        cluster.wait_until_serving(member, STEP_TIMEOUT).await?;
     }
     let puts = Puts::open(flags, cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
@@ -133,14 +133,14 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
         let puts = Puts::open(flags, cluster.endpoints()[..last].to_vec()).await?;
         puts.fill(flags.objects / REWRITTEN).await?;
         cluster.restart(last)?;
-        let (measured, taken) = puts.during(cluster.wait_until_serving(last, PATIENCE)).await?;
+        let (measured, taken) = puts.during(cluster.wait_until_serving(last, STEP_TIMEOUT)).await?;
         measured.print("follower", &cluster);
         println!("a follower that got a snapshot served after {:.1} s", taken.as_secs_f64());
     }
     Ok(())
 }
 
-/// Gives `step` up after `limit`, and says so.
+/// Abandons `step` after `limit`, and prints a note.
 async fn within(limit: Duration, name: &str, step: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     timeout(limit, step).await.unwrap_or_else(|_| {
         println!("the {name} has not ended after {} s", limit.as_secs());
@@ -157,7 +157,7 @@ async fn read_snapshot(client: &Client, bytes: &mut u64) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Whoever writes at an even rate, whatever the servers do.
+/// Sends puts at a constant rate, regardless of how fast the servers respond.
 struct Puts {
     connections: Vec<Connection>,
     objects: u32,
@@ -166,7 +166,7 @@ struct Puts {
     time: Duration,
 }
 
-/// How long puts took.
+/// The latencies of the puts during one step.
 struct Measured {
     puts: Histogram,
     time: Duration,
@@ -189,7 +189,7 @@ impl Puts {
         create(&self.connections, Kind::ConfigMap, 0..count, Some(self.object_bytes), &progress).await.map(drop)
     }
 
-    /// Puts objects until `action` is done, and for the usual time at least. Each put counts from when it was due.
+    /// Puts objects until `action` is done, and for at least `--seconds`. Latency is measured from when a put was due.
     async fn during<T>(&self, action: impl Future<Output = Result<T, Failure>>) -> Result<(Measured, T), Failure> {
         let (begun, mut puts, mut running) = (Instant::now(), Histogram::default(), JoinSet::new());
         let (mut values, mut rng) = (Values::new(self.object_bytes), Rng::new(1));
@@ -223,7 +223,7 @@ impl Puts {
     }
 }
 
-/// How long a put has taken.
+/// Returns the latency of a finished put.
 fn taken(put: Result<Result<Duration, Status>, JoinError>) -> Result<Duration, Failure> {
     Ok(put.map_err(|error| Failure::error(error.to_string()))??)
 }

@@ -1,6 +1,6 @@
-//! quorate-load: measures servers, and kills them under load to check that no acknowledged write is lost.
+//! quorate-load: benchmarks servers, and kills them under load to check that no acknowledged write is lost.
 //!
-//! It starts the servers itself, Quorate's or etcd's: both understand the flags that it passes.
+//! It starts the servers itself. Quorate and etcd both accept the flags that it passes.
 
 mod bench;
 mod cluster;
@@ -20,12 +20,12 @@ use clap::{Args, Parser, Subcommand};
 use quorate_cli::failure::Failure;
 use tokio::runtime::Builder;
 
-/// The server's: the load takes less of the cores that it shares with the servers, and `do-nothing` is comparable.
+/// The same allocator as the server's. It leaves more CPU time to the servers, and makes `do-nothing` comparable with them.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
-#[command(name = "quorate-load", about = "Measures servers, and kills them under load")]
+#[command(name = "quorate-load", about = "Benchmarks servers, and kills them under load")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -33,13 +33,13 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures Quorate, etcd, or both in turns, under the same load
+    /// Measures Quorate, etcd, or both alternately, under the same load
     Bench(bench::Flags),
     /// Kills members with SIGKILL under load, and checks that no acknowledged write is lost
     Kill9(kill9::Flags),
-    /// Measures for how many Kubernetes nodes servers suffice
+    /// Measures how many Kubernetes nodes a cluster supports
     Kubernetes(kubernetes::Flags),
-    /// Measures a large store: puts while it is busy with itself, memory, restarts
+    /// Measures put latency during maintenance, memory usage and restart time of a large store
     Large(large::Flags),
     /// The server that `bench --do-nothing` starts
     #[command(hide = true)]
@@ -49,13 +49,13 @@ enum Command {
 /// How the clusters are set up.
 #[derive(Debug, Args)]
 struct Setup {
-    /// Where the servers keep their data; must not exist
+    /// Directory for the servers' data. It must not exist
     #[arg(long, default_value = "quorate-load.data")]
     dir: PathBuf,
-    /// Sizes of the clusters
+    /// Cluster sizes
     #[arg(long, value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
-    /// The first of the loopback ports used
+    /// First loopback port. Each member uses two consecutive ports
     #[arg(long, default_value_t = 24790)]
     port: u16,
     /// Election timeout of the servers, in milliseconds
@@ -66,7 +66,7 @@ struct Setup {
 fn main() -> ExitCode {
     let command = Arguments::parse().command;
     let runtime = match command {
-        // One thread does it all: there is no core to spare while servers are measured.
+        // Use a single thread, because the servers under test need the other cores.
         Command::Kubernetes(_) | Command::Large(_) => Builder::new_current_thread().enable_all().build(),
         _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };

@@ -1,11 +1,11 @@
-//! The measurements of several runs, and the table that compares two servers.
+//! Collects the measurements of several runs, and formats the table that compares two servers.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use clap::ValueEnum;
 
-/// What each client repeats.
+/// The operation that each client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Op {
     /// A put
@@ -17,7 +17,7 @@ pub(crate) enum Op {
     /// A serializable read
     #[value(name = "sget")]
     SerializableGet,
-    /// A put that 200 watchers are told of: the rate counts their events
+    /// A put that 200 watchers receive. The rate counts their events
     Watch,
 }
 
@@ -75,7 +75,7 @@ impl Report {
         })
     }
 
-    /// The table: medians, and ratios in which more than 1 means that Quorate is better.
+    /// Formats the table of medians and ratios. A ratio above 1 means that Quorate is better.
     pub(crate) fn render(&self, order: &[Cell]) -> String {
         let mut text = String::from(
             "members clients op    |  etcd op/s  p50 us  p99 us cpu us | quorate op/s p50 us  p99 us cpu us | \
@@ -119,7 +119,7 @@ fn columns(sample: Option<Sample>) -> String {
     }
 }
 
-/// The middle of `values`, or of the two in the middle their mean.
+/// Returns the median of `values`.
 pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     match values.len() {
@@ -129,7 +129,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// The value below which `share` percent of `sorted` lie.
+/// Returns the value below which `share` percent of `sorted` lie.
 pub(crate) fn percentile(sorted: &[u32], share: usize) -> f64 {
     match sorted {
         [] => 0.0,

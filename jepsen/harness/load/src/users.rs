@@ -1,4 +1,4 @@
-//! The users of a benchmark: each waits for the answer to its call before it makes the next one.
+//! The simulated clients of a benchmark. Each waits for the response to its call before it makes the next one.
 
 use std::io;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use crate::report::Op;
 pub(crate) struct User {
     op: Op,
     rng: Rng,
-    /// The key this user guards by its revision.
+    /// The key that this user writes in guarded txns.
     own: Bytes,
-    /// Its mod revision as this user knows it.
+    /// The key's mod revision, as this user last saw it.
     revision: i64,
     begun: Instant,
     is_answered: bool,
@@ -35,7 +35,7 @@ impl User {
         Self { op, rng, own, revision: 0, begun: Instant::now(), is_answered: false }
     }
 
-    /// Makes its next call.
+    /// Starts the user's next call.
     fn call(&mut self, connection: &mut Connection, number: usize, now: Instant) {
         (self.begun, self.is_answered) = (now, false);
         let any = key(self.rng.below(KEYS));
@@ -81,7 +81,7 @@ impl User {
 /// Lets `users` share a connection until `end`. Returns the latencies in microseconds, and how many calls failed.
 ///
 /// # Errors
-/// The connection has ended.
+/// The connection was closed.
 pub(crate) async fn run(mut connection: Connection, mut users: Vec<User>, end: Instant) -> io::Result<(Vec<u32>, u64)> {
     let (mut latencies, mut errors) = (Vec::new(), 0);
     let (mut received, mut waiting, mut now) = (Vec::new(), users.len(), Instant::now());
@@ -117,7 +117,7 @@ pub(crate) async fn run(mut connection: Connection, mut users: Vec<User>, end: I
     Ok((latencies, errors))
 }
 
-/// The mod revision of the key that a guard's failure read.
+/// Returns the mod revision that a txn read after its guard failed.
 fn found_revision(response: &TxnResponse) -> Option<i64> {
     match response.responses.first()?.response.as_ref()? {
         Response::ResponseRange(range) => Some(range.kvs.first()?.mod_revision),

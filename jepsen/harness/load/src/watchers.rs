@@ -15,7 +15,7 @@ use crate::http2::{Connection, Received};
 const WATCHERS: usize = 200;
 const CONNECTIONS: usize = 8;
 
-/// They watch until they are dropped.
+/// A set of watchers, which run until they are dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     events: Arc<AtomicU64>,
@@ -23,10 +23,10 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    /// Returns once every watch has begun.
+    /// Opens the watchers, and returns once every watch has been created.
     ///
     /// # Errors
-    /// A connection has ended.
+    /// A connection was closed.
     pub(crate) async fn open(endpoints: &[String]) -> io::Result<Self> {
         let mut watchers = Self::default();
         for i in 0..CONNECTIONS {
@@ -60,7 +60,7 @@ impl Watchers {
         Ok(watchers)
     }
 
-    /// How many events have arrived.
+    /// Returns the number of events received so far.
     pub(crate) fn events(&self) -> u64 {
         self.events.load(Ordering::Relaxed)
     }

@@ -6,14 +6,14 @@ use clojure_reader::edn::{self, Edn};
 /// The deepest nesting of collections and tags. Jepsen's events use fewer than 10 levels.
 const DEPTH_MAX: usize = 64;
 
-/// Whether `text` contains only white space and a comment.
+/// Returns whether `text` contains only white space and a comment.
 pub(super) fn is_blank(text: &str) -> bool {
     let rest = text.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
     // A carriage return ends a comment, so an event could follow it.
     rest.is_empty() || rest.starts_with(';') && !rest.contains('\r')
 }
 
-/// The value on `line`. An error continues the sentence "line N".
+/// Returns the value on `line`. An error message continues the sentence "line N".
 pub(super) fn parse(line: &str) -> anyhow::Result<Edn<'_>> {
     let too_deep = || format!("is nested more than {DEPTH_MAX} levels deep");
     // The parser needs memory for each open bracket, so those are counted first.
@@ -24,7 +24,7 @@ pub(super) fn parse(line: &str) -> anyhow::Result<Edn<'_>> {
     Ok(value)
 }
 
-/// The greatest number of open brackets outside strings.
+/// Returns the greatest number of open brackets outside strings.
 fn bracket_depth(line: &str) -> usize {
     let (mut depth, mut deepest, mut in_string) = (0_usize, 0, false);
     let mut bytes = line.bytes();
@@ -41,7 +41,7 @@ fn bracket_depth(line: &str) -> usize {
     deepest
 }
 
-/// Whether `value` has at most this many levels of collections and tags.
+/// Returns whether `value` has at most this many levels of collections and tags.
 fn fits(value: &Edn<'_>, levels: usize) -> bool {
     let inner = |item: &Edn<'_>| levels > 0 && fits(item, levels - 1);
     match value {

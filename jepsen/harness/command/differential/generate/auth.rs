@@ -1,4 +1,5 @@
-//! Users, roles and permissions: created while authentication is disabled, then enforced for a while.
+//! Generates users, roles and permissions. They are created while authentication is disabled, and then enforced for a
+//! while.
 
 use quorate_api::{authpb, etcdserverpb as pb};
 

@@ -1,4 +1,4 @@
-//! Members, locks and elections.
+//! Generates calls for members, locks and elections.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::{v3electionpb as election, v3lockpb as lock};

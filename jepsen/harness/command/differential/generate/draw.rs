@@ -1,4 +1,4 @@
-//! Draws keys, values, revisions and leases.
+//! Chooses random keys, values, revisions and leases.
 
 use quorate_core::rng::Rng;
 
@@ -63,7 +63,7 @@ impl Generator {
         }
     }
 
-    /// A value that makes a request clearly too large, or just not.
+    /// Returns a value that makes a request either clearly too large or just small enough.
     pub(super) fn large_value(&mut self) -> Vec<u8> {
         let bytes = self.pick(&[REQUEST_BYTES_MAX - 200, REQUEST_BYTES_MAX + 1, 3 * REQUEST_BYTES_MAX]);
         vec![b'L'; bytes]

@@ -1,4 +1,4 @@
-//! Put, Range, RangeStream, DeleteRange, Compact.
+//! Generates Put, Range, RangeStream, DeleteRange and Compact calls.
 
 use quorate_api::etcdserverpb as pb;
 
@@ -122,8 +122,8 @@ impl Generator {
         pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: self.chance(1, 2) }
     }
 
-    /// Waits for the watchers first: those behind the compacted revision are cancelled, and which ones these are is up
-    /// to chance.
+    /// Generates a compaction. It waits for the watchers first, because those behind the compacted revision are
+    /// cancelled, and timing would decide which ones these are.
     pub(super) fn compact(&mut self, invalid: bool) {
         let revision = match (invalid, self.below(3)) {
             (true, 0) => self.floor,

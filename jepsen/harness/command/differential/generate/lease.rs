@@ -1,4 +1,5 @@
-//! Leases. None expires during a script: their TTLs are long, and those with short ones are revoked at once.
+//! Generates lease calls. No lease expires during a script, because TTLs are long and leases with short TTLs are
+//! revoked at once.
 
 use quorate_api::etcdserverpb as pb;
 
@@ -6,7 +7,7 @@ use super::Generator;
 use crate::differential::identities::FIRST_CHOSEN_LEASE;
 use crate::differential::op::Op;
 
-/// More seconds than any script takes.
+/// A TTL in seconds that is longer than any script takes.
 const LONG: i64 = 3600;
 
 impl Generator {

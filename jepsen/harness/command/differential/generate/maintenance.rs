@@ -1,4 +1,4 @@
-//! Status, alarms, hashes and other maintenance calls.
+//! Generates calls for status, alarms, hashes and other maintenance.
 
 use quorate_api::etcdserverpb as pb;
 
@@ -33,7 +33,7 @@ impl Generator {
         self.call(alarm(2, kind));
     }
 
-    /// Not at a compacted revision: see "stored-hashes" in justified.rs.
+    /// Generates a hash request. It avoids the compacted revision: see "stored-hashes" in justified.rs.
     pub(super) fn hash(&mut self, invalid: bool) {
         if self.server_chooses_leases {
             return self.status(invalid);

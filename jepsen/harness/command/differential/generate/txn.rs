@@ -1,4 +1,4 @@
-//! Txns with compares of all targets and with nested txns, valid and invalid.
+//! Generates valid and invalid txns, with compares of all targets and with nested txns.
 
 use quorate_api::etcdserverpb::{self as pb, compare::TargetUnion, request_op};
 

@@ -1,11 +1,11 @@
-//! Watchers that start at past, current and future revisions, on a few streams.
+//! Generates watchers that start at past, current and future revisions, on a few streams.
 
 use quorate_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 
 use super::Generator;
 use crate::differential::op::Op;
 
-/// What is known of an open stream.
+/// The generator's knowledge of an open stream.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     /// How many watchers were requested so far.
@@ -14,9 +14,10 @@ pub(super) struct Stream {
     waiting: bool,
 }
 
-/// The most streams open at once.
+/// The maximum number of open streams.
 const STREAMS: usize = 3;
-/// The most watchers on one stream, cancelled ones included. Every later event costs time for each.
+/// The maximum number of watchers on one stream, including cancelled ones, because each watcher slows down every later
+/// event.
 const WATCHERS: i64 = 12;
 
 impl Generator {
@@ -104,7 +105,8 @@ impl Generator {
         self.next.push_back(Op::WatchClose { stream });
     }
 
-    /// Syncs first: whether a cancelled watcher still delivers its last events is up to chance.
+    /// Cancels a watcher. It waits for pending events first, because timing would decide whether they are still
+    /// delivered.
     fn cancel(&mut self, number: usize, created: i64, invalid: bool) {
         self.sync();
         let watch_id = if invalid { self.pick(&[-1, -5, 777]) } else { self.between(0, created) };

@@ -19,7 +19,7 @@ use crate::differential::generate::password;
 /// The description of each part of the state, by the name of the part.
 pub(super) type State = BTreeMap<String, String>;
 
-/// Long enough for a start or an election on a busy machine.
+/// This timeout is long enough for a start or an election on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -1,7 +1,7 @@
-//! Files in memory, as a process sees them and as they are after a power cut.
+//! In-memory files, both as a process sees them and as they would be after a power cut.
 //!
-//! As on ext4 and XFS, syncing a file makes its data durable, and all changes of names before. What was not synced may
-//! survive a power cut or not, each sector by itself.
+//! As on ext4 and XFS, syncing a file makes its data durable, together with all earlier directory changes. Each
+//! unsynced sector may or may not survive a power cut, independently of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -9,10 +9,10 @@ use std::time::SystemTime;
 
 use quorate_core::rng::Rng;
 
-/// What a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// The root folder.
+/// The root directory.
 pub(super) const ROOT: u64 = 1;
 
 pub(super) type Names = BTreeMap<OsString, u64>;
@@ -26,16 +26,16 @@ pub(super) enum Node {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Data {
     pub(super) bytes: Content,
-    /// As of the last sync.
+    /// The contents as of the last sync.
     durable: Content,
-    /// The sectors that have changed since then.
+    /// The sectors that have changed since the last sync.
     changed: BTreeSet<usize>,
     pub(super) modified: Option<SystemTime>,
-    /// Open files that have no name any more stay.
+    /// A file without a name is kept while it is open.
     open: usize,
 }
 
-/// Bytes whose last zeros take no memory: servers allocate their logs in advance.
+/// Bytes whose trailing zeros take no memory, because servers preallocate their logs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     written: Vec<u8>,
@@ -47,7 +47,7 @@ impl Content {
         self.length
     }
 
-    /// At most `count` bytes from `offset` on.
+    /// Returns at most `count` bytes, starting at `offset`.
     pub(super) fn read(&self, offset: usize, count: usize) -> Vec<u8> {
         let count = count.min(self.length.saturating_sub(offset));
         let written = self.written.get(offset..).unwrap_or_default();
@@ -73,11 +73,11 @@ impl Content {
 pub(super) struct Store {
     nodes: BTreeMap<u64, Node>,
     next: u64,
-    /// The folders as of the last sync; `None` if they have not changed since.
+    /// The directories as of the last sync, or `None` if they have not changed since.
     durable_folders: Option<BTreeMap<u64, Names>>,
-    /// Nothing can be written any more.
+    /// Whether the disk is full.
     pub(super) is_full: bool,
-    /// The next sync fails, and what it should have written is lost.
+    /// Whether the next sync fails and loses the data that it should have written.
     pub(super) fails_sync: bool,
 }
 
@@ -105,7 +105,7 @@ impl Store {
         }
     }
 
-    /// The names in a folder, to be changed.
+    /// Returns the entries of a directory for modification.
     fn names_mut(&mut self, folder: u64) -> Option<&mut Names> {
         if self.durable_folders.is_none() {
             self.durable_folders = Some(self.folders());
@@ -124,7 +124,7 @@ impl Store {
         self.nodes.iter().filter_map(folder).collect()
     }
 
-    /// Adds an empty file or folder; its number.
+    /// Adds an empty file or directory, and returns its number.
     pub(super) fn add(&mut self, folder: u64, name: &OsStr, node: Node) -> Option<u64> {
         let number = self.next;
         self.names_mut(folder)?.insert(name.to_owned(), number);
@@ -133,12 +133,12 @@ impl Store {
         Some(number)
     }
 
-    /// Removes a name. Whether it was there.
+    /// Removes a name. Returns whether it existed.
     pub(super) fn remove(&mut self, folder: u64, name: &OsStr) -> bool {
         self.names_mut(folder).and_then(|names| names.remove(name)).is_some()
     }
 
-    /// Gives a file or folder another name, in place of whatever has it. Whether it was there.
+    /// Renames a file or directory, replacing the target. Returns whether the source existed.
     pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr)) -> bool {
         let Some(number) = self.names_mut(from.0).and_then(|names| names.remove(from.1)) else { return false };
         self.names_mut(to.0).is_some_and(|names| {
@@ -147,7 +147,7 @@ impl Store {
         })
     }
 
-    /// Makes a file's data durable, or nothing but names. False if that fails.
+    /// Makes the directory changes durable, and a file's data if a file is given. Returns false if the sync fails.
     pub(super) fn sync(&mut self, number: u64) -> bool {
         let fails = std::mem::take(&mut self.fails_sync);
         if let Some(data) = self.file(number) {
@@ -172,7 +172,7 @@ impl Store {
         }
     }
 
-    /// Whether a file or folder has a name.
+    /// Returns whether a file or directory has a name.
     pub(super) fn is_named(&self, number: u64) -> bool {
         let names = |node: &Node| matches!(node, Node::Folder(names) if names.values().any(|named| *named == number));
         number == ROOT || self.nodes.values().any(names)
@@ -187,7 +187,7 @@ impl Store {
         });
     }
 
-    /// The machine loses power and starts again.
+    /// Simulates a power cut and a reboot.
     pub(super) fn cut_power(&mut self, rng: &mut Rng) {
         // Names are journaled in order: here either all unsynced changes survive, or none.
         if let Some(folders) = self.durable_folders.take().filter(|_| rng.below(3) > 0) {
@@ -220,7 +220,7 @@ impl Data {
         self.modified = Some(SystemTime::now());
     }
 
-    /// `is_lost`: as Linux does after an error, what was not written counts as written.
+    /// Marks the file as synced. If `is_lost`, its changes are not written, which is what Linux does after an error.
     fn sync(&mut self, is_lost: bool) {
         let changed = std::mem::take(&mut self.changed);
         if is_lost {
@@ -243,7 +243,7 @@ impl Data {
         let changed = std::mem::take(&mut self.changed);
         if (!changed.is_empty() || self.durable.len() != self.bytes.len()) && rng.below(2) == 0 {
             self.durable.resize(self.bytes.len());
-            // Some of it had been written already; one in three cuts leaves nothing.
+            // Some unsynced sectors had already been written, except in one of three power cuts.
             let odds = rng.below(3);
             for sector in changed {
                 if rng.below(2) < odds {

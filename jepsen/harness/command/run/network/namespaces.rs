@@ -1,5 +1,5 @@
-//! Each member has a network namespace with an interface of its own on one bridge, where nftables drops what is cut. So
-//! connections behave as between machines: packets are lost, and sent again later and later.
+//! Gives each member a network namespace with its own interface on a shared bridge, where nftables drops the packets of cut
+//! links. Connections therefore behave as they do between machines: packets are lost, and retransmitted with backoff.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::{Addresses, Links, system};
 /// The bridge and the namespaces. Dropping them deletes them.
 #[derive(Debug)]
 pub(crate) struct Namespaces {
-    /// Names the bridge, the namespaces and the table, so that runs do not meet.
+    /// The name of the bridge and the table, and the prefix of the namespaces. It is unique, so that runs do not collide.
     name: String,
     /// The first three numbers of all addresses.
     subnet: String,
@@ -71,7 +71,7 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // What fails here is left over, and named after this process.
+        // Errors are ignored. Anything left over has the ID of this process in its name.
         let _ = system("nft", &["delete", "table", "bridge", &self.name], "");
         for member in &self.members {
             // Connections that were not closed keep a namespace for minutes, and with it the interface.

@@ -1,8 +1,7 @@
-//! Every connection to a member's peer port passes a proxy, which can hold back what one
-//! member sends another.
+//! Routes every connection to a member's peer port through a proxy, which can hold back the data between two members.
 //!
-//! Bytes are held back and not dropped, as TCP would: after a partition it delivers everything, or a member has given
-//! up the connection. The proxy knows a connection's sender by the process that owns its socket.
+//! The proxy never drops data, because TCP does not either: after a partition everything is delivered, unless a member has
+//! closed the connection. The proxy identifies the sender of a connection by the process that owns its socket.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::{Addresses, Links, sockets};
 
-/// The proxies of all members. Dropping them ends them.
+/// The proxies of all members. Dropping it stops them.
 #[derive(Debug, Default)]
 pub(crate) struct Proxies {
     state: State,
@@ -46,7 +45,7 @@ impl Proxies {
         self.state.processes.lock().expect("no holder panics").insert(member, process);
     }
 
-    /// A new member gets its ports, and a proxy in front of the one for its peers.
+    /// Reserves the ports of a new member, and starts a proxy in front of its peer port.
     pub(super) async fn add(&mut self, member: usize) -> anyhow::Result<Addresses> {
         let (client, port) = (free_port()?, free_port()?);
         let proxy = TcpListener::bind(("127.0.0.1", free_port()?)).await?;
@@ -67,7 +66,7 @@ impl State {
         while let Ok((stream, from)) = listener.accept().await {
             let state = self.clone();
             tokio::spawn(async move {
-                // A connection whose sender nobody knows is closed: it would pass through a partition.
+                // Close a connection from an unknown sender, because it could bypass a partition.
                 let Some(sender) = state.sender(from.port(), own.port()) else { return };
                 let Ok(inner) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                 let _ = (stream.set_nodelay(true), inner.set_nodelay(true)); // Without it they are only slower.
@@ -82,7 +81,7 @@ impl State {
         }
     }
 
-    /// The member that has connected port `from` to port `to`.
+    /// Returns the member that has connected port `from` to port `to`.
     fn sender(&self, from: u16, to: u16) -> Option<usize> {
         let inode = sockets::inode(from, to)?;
         let processes = self.processes.lock().expect("no holder panics").clone();

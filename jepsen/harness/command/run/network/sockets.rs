@@ -1,23 +1,23 @@
-//! Which process has a connection on loopback.
+//! Finds the process that owns a loopback connection.
 
 use std::fs;
 use std::path::Path;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
-/// The inode of the socket that has connected port `from` to port `to`.
+/// Returns the inode of the socket that has connected port `from` to port `to`.
 pub(super) fn inode(from: u16, to: u16) -> Option<u32> {
     ask_kernel(from, to).or_else(|| read_table(from, to))
 }
 
-/// Whether `process` has the socket with this inode.
+/// Returns whether `process` owns the socket with this inode.
 pub(super) fn owns(process: u32, inode: u32) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
     let socket = format!("socket:[{inode}]");
     files.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&socket)))
 }
 
-/// See sock_diag(7). Not every kernel has it.
+/// Looks up the inode with sock_diag(7), which not every kernel supports.
 fn ask_kernel(from: u16, to: u16) -> Option<u32> {
     const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
     const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();
@@ -35,7 +35,7 @@ fn ask_kernel(from: u16, to: u16) -> Option<u32> {
     answer.last_chunk().copied().filter(|_| answer[4..6] == SOCK_DIAG_BY_FAMILY).map(u32::from_ne_bytes)
 }
 
-/// This takes 10 ms or more: the kernel goes through all sockets that there could be.
+/// Looks up the inode in `/proc`. This takes 10 ms or more, because the kernel scans its whole socket table.
 fn read_table(from: u16, to: u16) -> Option<u32> {
     let ends = [from, to].map(|port| format!("0100007F:{port:04X}"));
     fs::read_to_string("/proc/net/tcp").ok()?.lines().find_map(|line| {

@@ -5,7 +5,7 @@ use quorate_core::request::{RangeRequest, RequestOp};
 use super::{Client, Step, guard, key_of, prefix_of, put, text};
 
 const ACCOUNTS: u64 = 8;
-/// What each account has at first.
+/// The initial balance of each account.
 const BALANCE: i64 = 100;
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {

@@ -1,4 +1,5 @@
-//! Objects as Kubernetes keeps them: created once, updated and deleted under a guard, listed in pages at one revision.
+//! Kubernetes' access pattern: objects are created once, updated and deleted under a guard, and listed in pages at one
+//! revision.
 
 use quorate_core::Revision;
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp};

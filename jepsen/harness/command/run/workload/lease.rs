@@ -7,7 +7,7 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::{Client, Step};
 
-/// Seconds. Servers raise it to what an election takes.
+/// The TTL in seconds. Servers raise it to a minimum that depends on the election timeout.
 const TTL: Ttl = Ttl(2);
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {

@@ -1,10 +1,10 @@
-//! Lists that txns read and append to: each element tells which appends a reader has seen.
+//! Lists that txns read and append to. The elements show which appends a reader has seen.
 
 use quorate_core::request::{RangeRequest, RequestOp};
 
 use super::{Client, Step, guard, key_of, put, text};
 
-/// A list that has grown to so many bytes is begun again.
+/// A list is reset when it reaches this many bytes.
 const BYTES_MAX: usize = 300;
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {
@@ -18,7 +18,7 @@ pub(super) async fn step(client: &mut Client) -> Step<()> {
         Some(list) if list.len() < BYTES_MAX => format!("{list} {element}"),
         _ => element.clone(),
     };
-    // To both lists or to none; and what it wrote is read in the same txn.
+    // The txn appends to both lists or to neither, and reads its own writes.
     let mut then: Vec<RequestOp> = (0..2).map(|at| RequestOp::Put(put(&keys[at], longer(at), None))).collect();
     then.push(RequestOp::Range(RangeRequest::new(key_of(&keys[0]))));
     let guards = [(keys[0].as_str(), guard(found[0].as_ref())), (keys[1].as_str(), guard(found[1].as_ref()))];

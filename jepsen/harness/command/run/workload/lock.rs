@@ -1,5 +1,5 @@
-//! Locks and elections as etcd's client libraries make them: the oldest leased key under a name has its turn. The holder
-//! writes only while its key exists, so a holder that was paused cannot harm the next one.
+//! Locks and elections as etcd's client libraries implement them: the oldest leased key under a name holds the lock.
+//! The holder writes only while its key exists, so a holder that was paused cannot interfere with the next one.
 
 use std::time::Duration;
 

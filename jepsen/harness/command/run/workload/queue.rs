@@ -1,11 +1,11 @@
-//! Items that are put into a queue and taken out once: whoever deletes an item has it.
+//! A queue whose items are each dequeued once. An item belongs to the client that deletes it.
 
 use quorate_core::request::{RangeRequest, RequestOp, SortOrder, SortTarget};
 
 use super::{Client, Step, delete, prefix_of, text};
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {
-    // Less often than items are taken, or the queue would grow.
+    // Enqueue less often than dequeue. Otherwise the queue would keep growing.
     if client.draw(3) == 0 {
         let key = format!("queue/{}", client.unique());
         client.put(&key, String::new(), None).await?;

@@ -1,4 +1,4 @@
-//! Few keys that are read, written, and set if they hold an expected value.
+//! Reads, writes and compare-and-swap on a few keys.
 
 use quorate_core::request::{Compare, CompareResult, CompareTarget, RangeRequest, RequestOp, TxnRequest};
 use quorate_jepsen::history::Op;

@@ -6,7 +6,7 @@ use quorate_jepsen::history::Op;
 
 use super::{Client, Step, delete, prefix_of, put, text};
 
-/// More elements are removed again, so that reads stay cheap.
+/// Elements beyond this number are removed, so that reads stay cheap.
 const ELEMENTS_MAX: usize = 200;
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {

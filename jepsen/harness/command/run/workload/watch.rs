@@ -1,5 +1,5 @@
-//! A watcher of everything. After an interruption it resumes where it was, or, like a cache that was restored from a
-//! backup, from the oldest revision that is left after a compaction. It ends with the last write of the run.
+//! A watcher of all keys. After an interruption it resumes where it was, or, like a cache that was restored from a
+//! backup, from the oldest revision that compaction has left. It stops at the last write of the run.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::record::Event;
 use crate::run::auth::is_stale_token;
 use crate::run::connection::WATCH;
 
-/// A watcher ends by itself after less than so many seconds.
+/// A watcher closes its stream after less than this many seconds.
 const SECONDS_MAX: u64 = 8;
-/// How far it goes back at most.
+/// The maximum number of revisions by which a watcher goes back.
 const REVISIONS_BACK: i64 = 100;
-/// Between two streams.
+/// The pause between two streams.
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(mut client: Client) {
@@ -47,8 +47,8 @@ pub(crate) async fn observe(mut client: Client) {
     }
 }
 
-/// Records what a watcher from revision `next` receives until its stream ends, or until the last write of the run came:
-/// whether that was so.
+/// Records the responses of a watcher that starts at revision `next`, until its stream ends or the last write of the
+/// run arrives. Returns whether that write arrived.
 async fn watch(client: &mut Client, next: &mut i64) -> bool {
     let Some(connection) = client.connection() else { return false };
     let create = pb::WatchCreateRequest {
@@ -80,7 +80,7 @@ async fn watch(client: &mut Client, next: &mut i64) -> bool {
             if response.created && *next == 0 {
                 *next = response.header.as_ref().map_or(0, |header| header.revision) + 1;
             }
-            // Its history was compacted: it begins again with what is left.
+            // The revision was compacted, so the watcher restarts with the remaining history.
             if response.canceled {
                 *next = response.compact_revision;
             }
@@ -89,7 +89,7 @@ async fn watch(client: &mut Client, next: &mut i64) -> bool {
             let is_over = response.events.iter().any(is_last);
             client.recorder.note(Event::Notify { watcher, response: response.encode_to_vec().into() });
             if is_over {
-                // It has everything up to here. A write that was given up may still take effect later.
+                // The watcher has every event up to here. A write that timed out may still take effect later.
                 client.recorder.note(Event::Unwatch { watcher });
                 return true;
             }

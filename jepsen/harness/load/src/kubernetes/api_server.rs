@@ -1,4 +1,4 @@
-//! One API server as its store sees it: guarded writes, shared leases of events, watch caches.
+//! Simulates the requests of one kube-apiserver: guarded writes, shared leases for events, and watch caches.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use super::objects::{Compaction, Kind};
 const PAGE: i64 = 500;
 /// How many seconds events are kept. (kube-apiserver: event-ttl)
 const EVENT_TTL: i64 = 3600;
-/// How many seconds new events get the same lease, and how many of them. (kube-apiserver: lease-reuse-duration-seconds)
+/// For how many seconds, and for how many events, a lease is reused. (kube-apiserver: lease-reuse-duration-seconds)
 const LEASE_REUSE: u32 = 60;
 const LEASE_OBJECTS: u32 = 1000;
 /// How often a bookmark is requested while a consistent read waits for one. (kube-apiserver: progressRequestPeriod)
@@ -33,14 +33,15 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Write {
     pub(crate) kind: Kind,
     pub(crate) number: u32,
-    /// `None` deletes it.
+    /// The new value, or `None` to delete the object.
     pub(crate) value: Option<Bytes>,
-    /// The mod revision that it must have; 0 if it must not exist.
+    /// The expected mod revision, or 0 if the object must not exist.
     pub(crate) revision: i64,
 }
 
 impl Write {
-    /// The txn that kube-apiserver makes of it. If the object has changed, an update or a deletion reads it.
+    /// Returns the txn that kube-apiserver sends for this write. If the object has changed, an update or a deletion
+    /// reads it.
     fn request(&self, lease: i64) -> TxnRequest {
         let key = self.kind.key(self.number);
         let guard = Compare {
@@ -72,12 +73,12 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
     }
 }
 
-/// A list of everything of one kind.
+/// The result of listing all objects of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listed {
-    /// Objects in all pages.
+    /// The number of objects in all pages.
     pub(crate) objects: i64,
-    /// Objects that the first page promised.
+    /// The number of objects that the first page announced.
     pub(crate) promised: i64,
 }
 
@@ -89,7 +90,7 @@ pub(crate) struct ApiServer {
     event_lease: Mutex<EventLease>,
 }
 
-/// How far the watch of one kind is.
+/// The progress of the watch for one kind.
 #[derive(Debug)]
 struct Cache {
     revision: watch::Sender<i64>,
@@ -105,7 +106,7 @@ struct EventLease {
 }
 
 impl ApiServer {
-    /// An API server with `connections` for all kinds, and what its watches bring from `revision` on.
+    /// Returns an API server with `connections` for all kinds, and the responses of its watches from `revision` on.
     pub(crate) async fn start(
         connections: &[Connection],
         revision: i64,
@@ -124,7 +125,7 @@ impl ApiServer {
         &self.connections[kind as usize]
     }
 
-    /// Writes an object, whatever others have made of it meanwhile. Returns its mod revision, and how often it had changed.
+    /// Writes an object, and retries on conflicts. Returns its mod revision and the number of conflicts.
     pub(crate) async fn write(&self, mut write: Write) -> Result<(i64, u64), Status> {
         let lease = if write.kind == Kind::Event { self.event_lease().await? } else { 0 };
         let mut conflicts = 0;
@@ -136,13 +137,13 @@ impl ApiServer {
             conflicts += 1;
             write.revision = match found(response) {
                 Some(object) => object.mod_revision,
-                None if write.revision == 0 => return Err(Status::already_exists("a new object exists already")),
+                None if write.revision == 0 => return Err(Status::already_exists("a new object already exists")),
                 None => return Err(Status::not_found("an object is gone")),
             };
         }
     }
 
-    /// The lease for one more event.
+    /// Returns the lease for the next event.
     async fn event_lease(&self) -> Result<i64, Status> {
         let mut lease = self.event_lease.lock().await;
         if lease.objects == LEASE_OBJECTS || lease.granted.elapsed() > Duration::from_secs(LEASE_REUSE.into()) {
@@ -153,7 +154,7 @@ impl ApiServer {
         Ok(lease.id)
     }
 
-    /// Lists everything of one kind, page by page, all at the revision of the first.
+    /// Lists all objects of one kind page by page, at the revision of the first page.
     pub(crate) async fn list(&self, kind: Kind) -> Result<Listed, Status> {
         let (mut key, range_end) = kind.range();
         let (mut revision, mut listed) = (0, Listed::default());
@@ -161,7 +162,7 @@ impl ApiServer {
             let request =
                 RangeRequest { key, range_end: range_end.clone(), limit: PAGE, revision, ..Default::default() };
             let response = match self.connection(kind).range(request).await {
-                // The list took longer than history is kept: clients begin again. (HTTP: 410 Gone)
+                // The revision was compacted during the list, so the client starts again. (HTTP: 410 Gone)
                 Err(status) if revision > 0 && status.code() == Code::OutOfRange => {
                     (key, revision, listed) = (kind.range().0, 0, Listed::default());
                     continue;
@@ -179,8 +180,8 @@ impl ApiServer {
         }
     }
 
-    /// Answers a read that must not be older than its request from the watch cache: asks the store for its revision, and waits
-    /// until the cache is as new.
+    /// Performs a consistent read from the watch cache: fetches the store's revision, and waits until the cache has
+    /// reached it.
     pub(crate) async fn read(&self, kind: Kind) -> Result<(), Status> {
         let request = RangeRequest { key: kind.place().into(), limit: 1, ..Default::default() };
         let revision = self.connection(kind).range(request).await?.header.unwrap_or_default().revision;
@@ -192,7 +193,7 @@ impl ApiServer {
         Ok(())
     }
 
-    /// Removes the history up to the revision that was the newest at the last compaction, unless another API server does.
+    /// Compacts up to the revision that was the newest at the previous compaction, unless another API server does so.
     pub(crate) async fn compact(&self, Compaction { version, revision }: Compaction) -> Result<Compaction, Status> {
         let key = Bytes::from_static(b"compact_rev_key");
         let guard = Compare {
@@ -220,7 +221,7 @@ impl ApiServer {
         Ok(Compaction { version: version + 1, revision: newest })
     }
 
-    /// The cache of `kind` has everything up to `revision`.
+    /// Records that the cache of `kind` is complete up to `revision`.
     pub(crate) fn cached(&self, kind: Kind, revision: i64) {
         self.caches[kind as usize].revision.send_replace(revision);
     }

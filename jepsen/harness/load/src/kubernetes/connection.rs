@@ -1,4 +1,4 @@
-//! One connection to a server, as kube-apiserver has one for each kind of objects.
+//! A connection to a server. kube-apiserver has one for each kind of object.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
-/// Clones share the connection.
+/// A connection to a server. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection(Channel);
 
@@ -31,7 +31,7 @@ impl Connection {
         channel.map(Self).map_err(|error| Failure::bad_connection(format!("{endpoint}: {error}")))
     }
 
-    /// Some connections to the same server.
+    /// Opens several connections to the same server.
     pub(crate) async fn open_all(endpoint: &str, count: usize) -> Result<Vec<Self>, Failure> {
         let mut connections = Vec::new();
         for _ in 0..count {
@@ -56,13 +56,13 @@ impl Connection {
         self.kv().compact(CompactionRequest { revision, physical: false }).await.map(drop)
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     pub(crate) async fn revision(&self) -> Result<i64, Status> {
         let request = RangeRequest { key: "/registry".into(), limit: 1, ..Default::default() };
         Ok(self.range(request).await?.header.unwrap_or_default().revision)
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub(crate) async fn count_keys(&self) -> Result<i64, Status> {
         let all = Bytes::from_static(&[0]);
         let request = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..Default::default() };
@@ -75,8 +75,8 @@ impl Connection {
         Ok(LeaseClient::new(self.0.clone()).lease_grant(request).await?.into_inner().id)
     }
 
-    /// Watches a range from `revision` on, as a watch cache does: with previous values and bookmarks, and only where there is
-    /// a leader. Also returns where to ask for a bookmark.
+    /// Watches a range from `revision` on, as a watch cache does: with previous values and bookmarks, and requiring a
+    /// leader. Also returns a handle for requesting bookmarks.
     pub(crate) async fn watch(
         &self,
         (key, range_end): (Bytes, Bytes),
@@ -109,13 +109,13 @@ impl Connection {
     }
 }
 
-/// Asks the server how far a watch is.
+/// Requests a progress notification for the watch.
 #[derive(Clone, Debug)]
 pub(crate) struct Bookmarks(mpsc::Sender<WatchRequest>);
 
 impl Bookmarks {
     pub(crate) fn request(&self) {
-        // If the queue is full, earlier requests are still waiting: their answers will do.
+        // If the queue is full, the answers to the earlier requests are enough.
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         let _ = self.0.try_send(WatchRequest { request_union: Some(request) });
     }

@@ -1,4 +1,4 @@
-//! A cluster's API servers at work: one beside each member, as kubeadm sets them up.
+//! Runs the API servers of a cluster, with one API server per member as kubeadm sets them up.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,13 +18,13 @@ use super::measurement::{Measurement, ms};
 use super::objects::{Kind, Objects, Pod, Values};
 use super::schedule::{Action, Load, Schedule};
 
-/// How often it is looked whether the servers keep up.
+/// The interval between checks of whether the servers keep up.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long the servers have for what is left at the end.
+/// How long the servers may take to finish the outstanding work at the end of a trial.
 const REST: Duration = Duration::from_secs(15);
 
-/// What happens while a pod starts: after how many milliseconds its object is written, with how many bytes, or an event is
-/// reported about it. The scheduler binds it, then the kubelet tells how far it is.
+/// The steps of a pod's start. After the given number of milliseconds, either its object is written with the given
+/// size, or an event is reported. The scheduler binds the pod, and then the kubelet reports its progress.
 const POD_START: [(u64, Option<usize>); 8] = [
     (50, Some(2150)),
     (60, None),
@@ -35,7 +35,7 @@ const POD_START: [(u64, Option<usize>); 8] = [
     (1700, Some(3300)),
     (2500, Some(3500)),
 ];
-/// How long a pod takes to end, and the bytes of its object meanwhile.
+/// How long a pod takes to terminate, and the size of its object meanwhile.
 const POD_END: (Duration, usize) = (Duration::from_secs(1), 3550);
 
 /// All API servers during one step.
@@ -45,14 +45,14 @@ pub(crate) struct ControlPlane {
     values: RefCell<Values>,
     measured: RefCell<Measurement>,
     start: Instant,
-    /// When nothing more is begun, after the start.
+    /// The time after the start at which no more actions begin.
     end: Cell<Duration>,
-    /// Lists, reads and compactions that are not done.
+    /// The lists, reads and compactions in progress.
     others: Cell<usize>,
 }
 
 impl ControlPlane {
-    /// An API server for each of `endpoints`, which has seen everything up to the present.
+    /// Starts an API server with an up-to-date watch cache for each of `endpoints`.
     pub(crate) async fn start(
         endpoints: &[String],
         objects: &Rc<RefCell<Objects>>,
@@ -85,7 +85,7 @@ impl ControlPlane {
         Ok(this)
     }
 
-    /// Does what is due until the time is over, or until it is certain that the servers do not keep up.
+    /// Performs the scheduled actions until the time is over, or until it is certain that the servers do not keep up.
     pub(crate) async fn run(self: &Rc<Self>, load: &Load, progress: &Progress) {
         let mut schedule = Schedule::new(load, Kind::ALL.len() as u64);
         let (mut look, mut is_hopeless) = (LOOK, false);
@@ -93,7 +93,7 @@ impl ControlPlane {
             if due.min(look) > self.now() {
                 sleep_until(self.start + due.min(look)).await;
             } else {
-                // Answers and events must have their turn as well.
+                // Yield, so that responses and events are processed too.
                 yield_now().await;
             }
             let now = self.now();
@@ -114,7 +114,7 @@ impl ControlPlane {
         }
     }
 
-    /// What was measured.
+    /// Returns the measurements.
     pub(crate) fn measurement(&self) -> Measurement {
         let mut measured = self.measured.borrow().clone();
         measured.end(self.now());
@@ -125,7 +125,7 @@ impl ControlPlane {
         self.start.elapsed()
     }
 
-    /// Shows how it goes, and ends a step that cannot succeed. Returns whether that is so.
+    /// Updates the progress display. Returns whether the trial can no longer succeed and must end.
     fn look(&self, load: &Load, now: Duration, progress: &Progress) -> bool {
         let measured = self.measured.borrow();
         let (writes, behind) = (ms(measured.writes.percentile(99)), ms(measured.behind.longest()));
@@ -150,7 +150,7 @@ impl ControlPlane {
         }
     }
 
-    /// Does what is no write of an object.
+    /// Performs an action other than writing an object.
     async fn other(&self, call: impl Future<Output = Result<(), Status>>) {
         self.others.update(|others| others + 1);
         if let Err(status) = call.await {
@@ -159,7 +159,7 @@ impl ControlPlane {
         self.others.update(|others| others - 1);
     }
 
-    /// Writes an object that each node has: its lease or its status.
+    /// Writes a node's lease or its status.
     async fn update_node(&self, kind: Kind, node: u32, due: Duration) {
         let revision = self.objects.borrow_mut().of_nodes(kind)[node as usize];
         let value = Some(self.values.borrow_mut().fresh(kind));
@@ -168,7 +168,7 @@ impl ControlPlane {
         }
     }
 
-    /// A pod is created and starts.
+    /// Creates and starts a pod.
     async fn create_pod(&self, due: Duration) {
         let number = self.objects.borrow_mut().next_pod();
         let value = Some(self.values.borrow_mut().fresh(Kind::Pod));
@@ -192,7 +192,7 @@ impl ControlPlane {
         self.objects.borrow_mut().pods.push_back(Pod { number, revision });
     }
 
-    /// The pod that has run for longest ends.
+    /// Terminates the oldest pod.
     async fn delete_pod(&self, due: Duration) {
         let Some(Pod { number, revision }) = self.objects.borrow_mut().pods.pop_front() else { return };
         let (time, bytes) = POD_END;
@@ -214,7 +214,7 @@ impl ControlPlane {
         self.write(Write { kind: Kind::Event, number, value, revision: 0 }, due).await;
     }
 
-    /// Writes an object through one of the API servers, always the same for each. Returns its mod revision unless that failed.
+    /// Writes an object, always through the same API server. Returns its mod revision unless the write failed.
     async fn write(&self, write: Write, due: Duration) -> Option<i64> {
         let (kind, server) = (write.kind, write.number as usize % self.servers.len());
         let ticket = self.measured.borrow_mut().begin(due);
@@ -223,7 +223,7 @@ impl ControlPlane {
         outcome.ok().map(|(revision, _)| revision)
     }
 
-    /// Whose turn it is with `number`.
+    /// Returns the API server that handles `number`.
     fn turn(&self, number: u64) -> (&ApiServer, Kind) {
         let (kinds, number) = (Kind::ALL.len(), usize::try_from(number).expect("memory ends before"));
         (&self.servers[number / kinds % self.servers.len()], Kind::ALL[number % kinds])
@@ -243,7 +243,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Removes the history up to the revision that was the newest at the last compaction.
+    /// Compacts up to the revision that was the newest at the previous compaction.
     async fn compact(&self) -> Result<(), Status> {
         let compaction = self.objects.borrow().compaction;
         let compaction = self.servers[0].compact(compaction).await?;
@@ -252,7 +252,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Takes what a watch brings.
+    /// Processes the responses of a watch.
     async fn follow(self: Rc<Self>, server: usize, kind: Kind, mut stream: Streaming<WatchResponse>) {
         loop {
             let response = stream.message().await;
@@ -265,7 +265,7 @@ impl ControlPlane {
                 }
                 Err(status) => return measured.failed(&status),
             };
-            // Without events it is a bookmark.
+            // A response without events is a bookmark.
             let mut revision = response.header.unwrap_or_default().revision;
             for event in &response.events {
                 let Some(object) = &event.kv else { continue };
@@ -274,7 +274,7 @@ impl ControlPlane {
                 if event.prev_kv.is_none() && (is_deleted || object.version > 1) {
                     measured.fault(format!("a watch of {} lacks the value before revision {revision}", kind.place()));
                 }
-                // Nobody writes when an event expires.
+                // The expiry of an event has no matching write.
                 if !(is_deleted && kind == Kind::Event) {
                     measured.brought(kind, server, revision, now);
                 }

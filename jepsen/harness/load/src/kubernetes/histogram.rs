@@ -1,8 +1,8 @@
-//! How long many things took, in little memory and at any moment.
+//! A compact histogram of durations that can be read at any time.
 
 use std::time::Duration;
 
-/// Buckets for each power of two: a duration is known to 1/32 of itself.
+/// The number of buckets for each power of two, which gives a relative precision of 1/32.
 const PER_POWER: u64 = 32;
 
 /// Counts durations by their length.
@@ -32,7 +32,7 @@ impl Histogram {
         self.longest
     }
 
-    /// The duration that `share` percent do not exceed; zero if nothing was recorded.
+    /// Returns the duration that `share` percent of the samples do not exceed, or zero if there are none.
     pub(crate) fn percentile(&self, share: u64) -> Duration {
         let rank = (self.count * share).div_ceil(100).max(1);
         let mut counted = 0;

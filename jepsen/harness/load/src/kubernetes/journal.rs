@@ -1,4 +1,4 @@
-//! Compares what watches bring with what was written: every event must come once, in order.
+//! Compares watch events with acknowledged writes. Every event must arrive once and in order.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,25 +7,25 @@ use std::time::Duration;
 /// The writes to one kind of objects, and the watches that must see each of them.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
-    /// By revision: writes that some watch has not brought, or whose answers are not here yet.
+    /// The writes that some watch has not delivered or that are not acknowledged yet, by revision.
     open: BTreeMap<i64, Write>,
     /// For each watch the revision up to which it is complete.
     complete: Vec<i64>,
 }
 
-/// When a write was answered, and which watches have brought it, a bit for each.
+/// When a write was acknowledged, and a bit for each watch that has delivered it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Write {
     answered: Option<Duration>,
     brought_by: u64,
 }
 
-/// What a watch must not do.
+/// A violation of the watch guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// An event came after a later one, or twice, or after a bookmark that promised all up to there.
+    /// An event arrived twice, after a later event, or after a bookmark that covered its revision.
     OutOfOrder { revision: i64, after: i64 },
-    /// A write was left out.
+    /// The event of a write was skipped.
     Missing { revision: i64 },
 }
 
@@ -39,13 +39,13 @@ impl fmt::Display for Fault {
 }
 
 impl Journal {
-    /// `watches` begin after `revision`.
+    /// Returns a journal for `watches` that start after `revision`.
     pub(crate) fn new(watches: usize, revision: i64) -> Self {
         assert!(watches <= 64, "{watches} watches have no bit of their own");
         Self { open: BTreeMap::new(), complete: vec![revision; watches] }
     }
 
-    /// The write that made `revision` was answered.
+    /// Records that the write of `revision` was acknowledged.
     pub(crate) fn answered(&mut self, revision: i64, now: Duration) -> Result<(), Fault> {
         let all = self.all();
         let write = self.open.entry(revision).or_default();
@@ -61,7 +61,7 @@ impl Journal {
         }
     }
 
-    /// `watch` brought the event of `revision`. Returns how long after the write's answer that was.
+    /// Records that `watch` delivered the event of `revision`. Returns the delay since the write was acknowledged.
     pub(crate) fn brought(&mut self, watch: usize, revision: i64, now: Duration) -> Result<Duration, Fault> {
         let after = self.complete[watch];
         if revision <= after {
@@ -78,7 +78,7 @@ impl Journal {
         Ok(answered.map_or(Duration::ZERO, |answered| now.saturating_sub(answered)))
     }
 
-    /// `watch` has promised that it has brought everything up to `revision`: by a bookmark, or by a later event.
+    /// Records that `watch` claims to be complete up to `revision`, by a bookmark or by a later event.
     pub(crate) fn advance(&mut self, watch: usize, revision: i64) -> Result<(), Fault> {
         let after = self.complete[watch];
         if revision <= after {
@@ -92,7 +92,7 @@ impl Journal {
         }
     }
 
-    /// How long the oldest answered write has waited for the last watch that must bring it.
+    /// Returns how long the oldest acknowledged write has been waiting for its slowest watch.
     pub(crate) fn behind(&self, now: Duration) -> Duration {
         let oldest = self.open.values().filter_map(|write| write.answered).min();
         oldest.map_or(Duration::ZERO, |answered| now.saturating_sub(answered))

@@ -1,4 +1,4 @@
-//! What a control plane saw of its store, and whether that is good enough.
+//! Collects the measurements of one trial, and decides whether the store supported the load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,36 +12,36 @@ use super::histogram::Histogram;
 use super::journal::{Fault, Journal};
 use super::objects::Kind;
 
-/// The load program is late if it begins one in a hundred actions so long after its time.
+/// The load generator counts as late if it starts 1% of its actions this long after they were due.
 const LATE: Duration = Duration::from_millis(100);
-/// It is to blame for that if it used most of the one core that it can use.
+/// The lateness is the generator's own fault if it used this share of the one core that it can use.
 const BUSY: f64 = 0.8;
-/// Faults that are kept: one says enough, and all may follow from the first.
+/// The number of violations that are kept. A few are enough, because the others may follow from the first.
 const FAULTS_MAX: usize = 10;
 
-/// A write that is not answered yet: when it was due, and its number.
+/// A write that is waiting for its response: when it was due, and its number.
 pub(crate) type Ticket = (Duration, u64);
 
-/// What was used in a second.
+/// Resource usage per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Usage {
-    /// Processor time of this program, in cores.
+    /// The CPU usage of this program, in cores.
     pub(crate) own_cores: f64,
-    /// Processor time of the servers, if this program has started them.
+    /// The CPU usage of the servers, if this program started them.
     pub(crate) server_cores: f64,
-    /// What was written to the disks of this machine, by whomever.
+    /// The bytes that any process wrote to this machine's disks.
     pub(crate) disk_bytes: f64,
 }
 
-/// Whether a number of nodes is carried.
+/// Whether the servers support a number of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Carried,
     /// The servers do not keep up.
     Refused(String),
-    /// The load program does not keep up, so nothing is known.
+    /// The load generator does not keep up, so the result is unknown.
     Unknown(String),
-    /// A server did what none may do.
+    /// A server violated a guarantee.
     Wrong(String),
 }
 
@@ -56,37 +56,37 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Times since the beginning of the step.
+/// The measurements of one trial. Times are relative to its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Measurement {
-    /// What a write may take, and how far a watch may be behind.
+    /// The limit on write latency and on watch lag.
     limit: Duration,
-    /// From when a write was due to its answer.
+    /// The time from when a write was due until its response.
     pub(crate) writes: Histogram,
     /// Writes that took longer than the limit.
     slow: u64,
     begun: u64,
     unanswered: BTreeSet<Ticket>,
-    /// Writes that were repeated because somebody else had changed the object.
+    /// The number of writes that were retried because of a conflict.
     conflicts: u64,
     failures: BTreeMap<String, u64>,
     journals: Vec<Journal>,
-    /// From a write's answer to its event.
+    /// The time from a write's response to its event.
     pub(crate) behind: Histogram,
-    /// From a consistent read to the watch cache being as new.
+    /// The time that a consistent read waited for the watch cache.
     pub(crate) reads: Histogram,
-    /// How long a list of everything of one kind took.
+    /// The time to list all objects of one kind.
     lists: Histogram,
     objects_listed: i64,
     pub(crate) compactions: u64,
     faults: Vec<String>,
-    /// How long after its time the load program began an action.
+    /// How late the load generator started each action.
     pub(crate) late: Histogram,
     pub(crate) usage: Usage,
 }
 
 impl Measurement {
-    /// `watches` of each kind begin after `revision`.
+    /// Starts a measurement with `watches` for each kind, which start after `revision`.
     pub(crate) fn new(limit: Duration, watches: usize, revision: i64) -> Self {
         Self {
             limit,
@@ -108,14 +108,14 @@ impl Measurement {
         }
     }
 
-    /// A write begins that was due at `due`.
+    /// Records the start of a write that was due at `due`.
     pub(crate) fn begin(&mut self, due: Duration) -> Ticket {
         self.begun += 1;
         self.unanswered.insert((due, self.begun));
         (due, self.begun)
     }
 
-    /// A write was answered, well or not.
+    /// Records that a write succeeded or failed.
     pub(crate) fn finish(&mut self, ticket: Ticket, kind: Kind, outcome: &Result<(i64, u64), Status>, now: Duration) {
         self.unanswered.remove(&ticket);
         let taken = now.saturating_sub(ticket.0);
@@ -131,12 +131,12 @@ impl Measurement {
         }
     }
 
-    /// A call failed.
+    /// Records a failed call.
     pub(crate) fn failed(&mut self, status: &Status) {
         *self.failures.entry(status_text(status)).or_default() += 1;
     }
 
-    /// A watch of `kind` brought the event of `revision`.
+    /// Records that a watch of `kind` delivered the event of `revision`.
     pub(crate) fn brought(&mut self, kind: Kind, watch: usize, revision: i64, now: Duration) {
         match self.journals[kind as usize].brought(watch, revision, now) {
             Ok(behind) => self.behind.record(behind),
@@ -144,7 +144,7 @@ impl Measurement {
         }
     }
 
-    /// A watch of `kind` promised that it had brought everything up to `revision`.
+    /// Records that a watch of `kind` claims to be complete up to `revision`.
     pub(crate) fn bookmark(&mut self, kind: Kind, watch: usize, revision: i64) {
         let outcome = self.journals[kind as usize].advance(watch, revision);
         self.note(kind, outcome);
@@ -156,24 +156,24 @@ impl Measurement {
         }
     }
 
-    /// A server did what none may do.
+    /// Records that a server violated a guarantee.
     pub(crate) fn fault(&mut self, text: String) {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push(text);
         }
     }
 
-    /// How far the last watch is behind.
+    /// Returns the lag of the slowest watch.
     fn watches_behind(&self, now: Duration) -> Duration {
         self.journals.iter().map(|journal| journal.behind(now)).max().unwrap_or_default()
     }
 
-    /// Whether every write was answered, and every event of it has come.
+    /// Returns whether every write was answered and all its events have arrived.
     pub(crate) fn is_complete(&self) -> bool {
         self.unanswered.is_empty() && self.watches_behind(Duration::MAX).is_zero()
     }
 
-    /// Nothing more comes: what is missing has failed.
+    /// Ends the measurement, and counts missing responses and events as failures.
     pub(crate) fn end(&mut self, now: Duration) {
         let behind = self.watches_behind(now);
         if !behind.is_zero() {
@@ -184,7 +184,7 @@ impl Measurement {
         }
     }
 
-    /// Everything of one kind was listed.
+    /// Records a complete list of one kind.
     pub(crate) fn listed(&mut self, kind: Kind, listed: Listed, taken: Duration) {
         let Listed { objects, promised } = listed;
         if objects != promised {
@@ -194,14 +194,14 @@ impl Measurement {
         self.objects_listed += objects;
     }
 
-    /// Whether it is certain already that the step does not end well. `planned`: all its writes.
+    /// Returns whether the trial is already certain to fail. `planned` is its total number of writes.
     pub(crate) fn is_hopeless(&self, planned: u64, now: Duration) -> bool {
         let overdue = self.unanswered.range(..(now.saturating_sub(self.limit), 0)).count() as u64;
         let behind = self.watches_behind(now).max(self.behind.longest());
         self.refusal(self.slow + overdue, planned.max(self.begun), behind).is_some()
     }
 
-    /// Whether the load was carried, after all is done.
+    /// Returns the result of a finished trial.
     pub(crate) fn verdict(&self) -> Verdict {
         if let Some(fault) = self.faults.first() {
             return Verdict::Wrong(fault.clone());
@@ -248,7 +248,7 @@ impl fmt::Display for Measurement {
     }
 }
 
-/// In milliseconds, with a decimal where it matters.
+/// Formats a duration in milliseconds, with a decimal for small values.
 pub(crate) fn ms(duration: Duration) -> String {
     let ms = duration.as_secs_f64() * 1000.0;
     if ms < 10.0 { format!("{ms:.1} ms") } else { format!("{ms:.0} ms") }
@@ -260,7 +260,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A hundred writes at once, of which `slow` take two seconds, each seen by one watch `behind` later.
+    /// Simulates 100 concurrent writes, of which `slow` take two seconds. One watch delivers each write `behind` later.
     fn measured(slow: i64, behind: Duration) -> Measurement {
         let mut measurement = Measurement::new(SECOND, 1, 0);
         let tickets: Vec<Ticket> = (0..100).map(|_| measurement.begin(Duration::ZERO)).collect();

@@ -1,4 +1,4 @@
-//! The objects of a Kubernetes cluster as kube-apiserver stores them: keys, sizes, and what it knows of them.
+//! The objects of a Kubernetes cluster as kube-apiserver stores them: their keys, sizes and mod revisions.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,10 +16,10 @@ use tonic::{Code, Status};
 
 use super::connection::Connection;
 
-/// What servers accept in one txn: operations (etcd: max-txn-ops), and bytes with room to spare (etcd: max-request-bytes).
+/// The limits on one txn: operations (etcd: max-txn-ops), and bytes with a margin (etcd: max-request-bytes).
 const TXN_OPERATIONS: usize = 128;
 const TXN_BYTES: usize = 1 << 20;
-/// How long servers may refuse to create objects because they have too much to do, and how long to wait in between.
+/// How long the creation of objects is retried while the servers are overloaded, and the pause between attempts.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
 /// Namespaces of pods, events and config maps.
@@ -28,7 +28,7 @@ const NAMESPACES: u32 = 50;
 /// The kinds of objects. kube-apiserver has a connection and a watch for each. They are listed in this order, the largest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Those that only fill the store.
+    /// These objects only fill the store.
     ConfigMap,
     Node,
     Pod,
@@ -42,7 +42,7 @@ impl Kind {
     /// The size of the largest new objects.
     pub(crate) const BYTES_MAX: usize = 10_000;
 
-    /// Where the objects stand, without the last slash.
+    /// Returns the key prefix of this kind, without the last slash.
     pub(crate) fn place(self) -> &'static str {
         match self {
             Kind::Lease => "/registry/leases",
@@ -59,7 +59,7 @@ impl Kind {
         (format!("{}/", self.place()).into(), format!("{}0", self.place()).into())
     }
 
-    /// The key of the object `number`. Those that follow each other in time do not stand side by side.
+    /// Returns the key of object `number`. Objects that are created consecutively do not have adjacent keys.
     pub(crate) fn key(self, number: u32) -> Bytes {
         let name = number.wrapping_mul(0x9E37_79B1);
         match self {
@@ -70,7 +70,7 @@ impl Kind {
         .into()
     }
 
-    /// The bytes of a new object.
+    /// Returns the size of a new object in bytes.
     fn bytes(self) -> usize {
         match self {
             Kind::Lease => 500,
@@ -81,7 +81,7 @@ impl Kind {
     }
 }
 
-/// Values that cost nothing: pieces of one random text, which does not compress.
+/// Values that are cheap to produce, because they are slices of one random, incompressible buffer.
 #[derive(Debug)]
 pub(crate) struct Values {
     text: Bytes,
@@ -89,7 +89,7 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    /// For values of up to `longest` bytes.
+    /// Returns a source of values of up to `longest` bytes.
     pub(crate) fn new(longest: usize) -> Self {
         let mut rng = Rng::new(1);
         let words = (longest + (1 << 20)) / 8;
@@ -109,34 +109,34 @@ impl Values {
     }
 }
 
-/// A pod that runs.
+/// A running pod.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pod {
     pub(crate) number: u32,
     pub(crate) revision: i64,
 }
 
-/// How API servers agree which of them compacts, and what.
+/// The state by which API servers agree on which of them compacts, and at which revision.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Compaction {
-    /// The version of the key that they agree by.
+    /// The version of the key that coordinates compaction.
     pub(crate) version: i64,
     /// The revision to compact next.
     pub(crate) revision: i64,
 }
 
-/// What kube-apiserver knows of the store: mod revisions, by which it guards its writes.
+/// kube-apiserver's view of the store: the mod revisions with which it guards its writes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Objects {
-    /// Of each node's lease object.
+    /// The mod revision of each node's lease object.
     leases: Vec<i64>,
-    /// Of each node.
+    /// The mod revision of each node.
     nodes: Vec<i64>,
-    /// The oldest one first.
+    /// The running pods, oldest first.
     pub(crate) pods: VecDeque<Pod>,
-    /// How many pods there have been.
+    /// The number of pods created so far.
     pods_made: u32,
-    /// How many events there have been.
+    /// The number of events created so far.
     events_made: u32,
     pub(crate) compaction: Compaction,
 }
@@ -159,7 +159,7 @@ impl Objects {
         self.events_made - 1
     }
 
-    /// Creates what a cluster of `nodes` still lacks. Returns how many objects that was.
+    /// Creates the objects that a cluster of `nodes` still lacks. Returns their number.
     pub(crate) async fn grow(
         &mut self,
         connections: &[Connection],
@@ -184,7 +184,8 @@ impl Objects {
         Ok(created)
     }
 
-    /// Renews the leases of all nodes. In a running cluster none is older than ten seconds, so stores have them at hand.
+    /// Renews the leases of all nodes. In a real cluster no lease is older than ten seconds, so the store has them in
+    /// its cache.
     pub(crate) async fn renew_leases(
         &mut self,
         connections: &[Connection],
@@ -196,7 +197,7 @@ impl Objects {
     }
 }
 
-/// Writes objects in large txns, several at a time. Returns their mod revisions. `bytes`: their size, if not the usual one.
+/// Writes objects in large, concurrent txns, and returns their mod revisions. `bytes` overrides their usual size.
 pub(crate) async fn create(
     connections: &[Connection],
     kind: Kind,
@@ -234,7 +235,7 @@ pub(crate) async fn create(
     Ok(revisions)
 }
 
-/// Sends a txn that may be applied twice, again and again while the servers have too much to do.
+/// Sends an idempotent txn, and retries it while the servers are overloaded.
 async fn insist(connection: &Connection, request: TxnRequest) -> Result<TxnResponse, Status> {
     let is_busy =
         |status: &Status| status.code() == Code::Unavailable || status.message().contains("too many requests");

@@ -1,4 +1,4 @@
-//! When a control plane does what.
+//! Schedules the actions of a control plane.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ const LEASE_RENEWAL: Duration = Duration::from_secs(10);
 const NODE_STATUS: Duration = Duration::from_secs(300);
 /// The size of cluster for which churn is given. (Kubernetes: scalability thresholds)
 const CHURN_NODES: u64 = 5000;
-/// Its creation, deletion, updates and events.
+/// The number of writes for one pod: its creation, deletion, updates and events.
 const WRITES_PER_POD: f64 = 12.0;
 
-/// What is done for a cluster of some size.
+/// The load of a cluster of a given size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) nodes: u32,
     /// Pods created and deleted per second for every 5,000 nodes.
     pub(crate) churn: u32,
-    /// How long it lasts.
+    /// The duration of the load.
     pub(crate) time: Duration,
     /// How often everything is listed.
     pub(crate) list_interval: Duration,
@@ -28,7 +28,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// How many writes it will be, about.
+    /// Returns the approximate number of writes.
     pub(crate) fn writes(&self) -> u64 {
         let per_second = |count: u64, span: Duration| count as f64 / span.as_secs_f64();
         let nodes = u64::from(self.nodes);
@@ -36,13 +36,13 @@ impl Load {
         ((updates + per_second(self.pods().0, self.pods().1) * WRITES_PER_POD) * self.time.as_secs_f64()) as u64
     }
 
-    /// How many pods are created in what time. As many are deleted.
+    /// Returns how many pods are created in what time. The same number is deleted.
     fn pods(&self) -> (u64, Duration) {
         (u64::from(self.nodes) * u64::from(self.churn), Duration::from_secs(2 * CHURN_NODES))
     }
 }
 
-/// One thing to do. Numbers count from 0 for each kind.
+/// An action of the control plane. Numbers count from 0 for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// A kubelet renews the lease of its node.
@@ -51,17 +51,17 @@ pub(crate) enum Action {
     UpdateNode(u32),
     CreatePod,
     DeletePod,
-    /// Somebody lists everything of one kind.
+    /// A client lists all objects of one kind.
     List(u64),
-    /// Somebody reads what must not be older than the request.
+    /// A client makes a consistent read.
     Read(u64),
     Compact,
 }
 
-/// The actions of one kind: `count` of them in each `span`, evenly.
+/// The actions of one kind: `count` of them in each `span`, evenly spaced.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
-    /// Makes one of its number and the number of nodes.
+    /// Builds an action from its number and the number of nodes.
     action: fn(u64, u32) -> Action,
     count: u64,
     span: Duration,
@@ -69,7 +69,7 @@ struct Timer {
 }
 
 impl Timer {
-    /// When the next action is due, after the beginning. The first one comes after half a pause.
+    /// Returns when the next action is due, relative to the start. The first action comes after half an interval.
     fn due(&self) -> Duration {
         let nanos = u128::from(2 * self.done + 1) * self.span.as_nanos() / u128::from(2 * self.count);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -84,7 +84,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// `kinds`: how many kinds of objects are listed.
+    /// Returns the schedule for a load that lists `kinds` kinds of objects.
     pub(crate) fn new(load: &Load, kinds: u64) -> Self {
         let (pods, nodes) = (load.pods(), u64::from(load.nodes));
         let timer = |action, count, span| Timer { action, count, span, done: 0 };
@@ -101,7 +101,7 @@ impl Schedule {
         Self { timers, nodes: load.nodes }
     }
 
-    /// When the next action is due.
+    /// Returns when the next action is due.
     pub(crate) fn next_due(&self) -> Option<Duration> {
         self.timers.iter().map(Timer::due).min()
     }
@@ -118,7 +118,7 @@ impl Schedule {
     }
 }
 
-/// The node whose turn it is: one after the other, again and again.
+/// Returns the node for this action, in round-robin order.
 fn node(number: u64, nodes: u32) -> u32 {
     u32::try_from(number % u64::from(nodes)).expect("it is less than a u32")
 }

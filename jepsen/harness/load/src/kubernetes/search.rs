@@ -1,13 +1,13 @@
-//! Finds the greatest number of nodes that a server carries.
+//! Searches for the maximum number of nodes that a server supports.
 
-/// Doubles until a number is not carried, then halves what is left in between.
+/// Doubles the number of nodes until a trial fails, and then bisects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Search {
     /// The first number to try.
     first: u32,
-    /// The greatest number that was carried.
+    /// The greatest number that passed.
     carried: Option<u32>,
-    /// The smallest number that was not.
+    /// The smallest number that failed.
     refused: Option<u32>,
 }
 
@@ -17,7 +17,7 @@ impl Search {
         Self { first: first.max(1), carried: None, refused: None }
     }
 
-    /// The number to try next; `None` once the greatest one is known to a tenth.
+    /// Returns the number to try next, or `None` once the maximum is known to within 10%.
     pub(crate) fn next(&self) -> Option<u32> {
         let (carried, refused) = match (self.carried, self.refused) {
             (None, None) => return Some(self.first),
@@ -28,7 +28,7 @@ impl Search {
         (between > (carried / 10).max(1)).then(|| round(carried + between / 2, between))
     }
 
-    /// Notes whether `nodes` were carried.
+    /// Records whether the trial with `nodes` passed.
     pub(crate) fn tell(&mut self, nodes: u32, is_carried: bool) {
         match is_carried {
             true => self.carried = self.carried.max(Some(nodes)),
@@ -36,13 +36,13 @@ impl Search {
         }
     }
 
-    /// The greatest number that was carried; 0 if none was.
+    /// Returns the greatest number that passed, or 0 if none did.
     pub(crate) fn greatest(&self) -> u32 {
         self.carried.unwrap_or(0)
     }
 }
 
-/// `nodes` with as many zeros as a gap of `between` allows, since nobody reads the others.
+/// Rounds `nodes` as much as a gap of `between` allows, because more digits would not be significant.
 fn round(nodes: u32, between: u32) -> u32 {
     let unit = 10u32.pow(between.ilog10().saturating_sub(1));
     nodes / unit * unit
@@ -52,7 +52,7 @@ fn round(nodes: u32, between: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// All steps for a server that carries `limit` nodes.
+    /// Returns all steps of the search for a server that supports `limit` nodes.
     fn steps(first: u32, limit: u32) -> (Vec<u32>, u32) {
         let (mut search, mut tried) = (Search::new(first), Vec::new());
         while let Some(nodes) = search.next() {
