@@ -6,6 +6,7 @@
 //! - [`witness`]: whether the history is linearizable, decided by the revisions in its answers: a million operations a
 //!   second.
 //! - [`watch`]: whether watchers received every event, in order and once.
+//! - [`failover`] checks how quickly a cluster accepts writes again after a member is killed.
 //! - [`model`]: the sequential store itself, also for other tests.
 //! - [`auth`]: a reference monitor, with which a store's authorization is compared.
 //! - `wire`, with the cargo feature of that name: operations as a client of the protobuf API sends them.
@@ -47,6 +48,7 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod auth;
+pub mod failover;
 pub mod history;
 #[cfg(not(feature = "mutants"))]
 pub mod linearize;

@@ -60,11 +60,13 @@ pub(crate) struct Flags {
     keep_going: bool,
 }
 
-fn range(text: &str) -> Result<(u64, u64), String> {
-    let (from, to) = text.split_once("..").ok_or("write it as A..B")?;
-    let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text}: {error}"));
+/// Parses `A..B`.
+fn range(text: &str) -> anyhow::Result<(u64, u64)> {
+    let (from, to) = text.split_once("..").ok_or_else(|| anyhow::anyhow!("expected a range such as 0..10"))?;
+    let number = |text: &str| text.parse::<u64>().map_err(|error| anyhow::anyhow!("{text}: {error}"));
     let (from, to) = (number(from)?, number(to)?);
-    if from < to { Ok((from, to)) } else { Err(format!("{from}..{to} is empty")) }
+    anyhow::ensure!(from < to, "{from}..{to} is empty");
+    Ok((from, to))
 }
 
 /// Runs the scripts of all seeds, several in parallel. Returns whether Quorate matched etcd in all of them.

@@ -1,4 +1,4 @@
-//! `quorate-jepsen run`: clients and faults on a cluster of real servers, and a verdict on everything they were answered.
+//! `quorate-jepsen run`: runs clients against a cluster of real servers, injects faults, and checks every response.
 
 mod auth;
 mod certificates;
@@ -42,8 +42,8 @@ use self::workload::Workload;
 /// The flags of `quorate-jepsen run`.
 #[derive(Debug, Args)]
 pub(crate) struct Flags {
-    /// The server to test: quorate, etcd, or any other with etcd's flags and API. If given several times, the members run
-    /// these programs in turn, and a new member runs the program of the one that it replaces
+    /// The server to test: quorate, etcd, or any other program with etcd's flags and API. If you repeat the flag, the members
+    /// run these programs in turn, and a new member runs the program of the member that it replaces
     #[arg(long, env = "QUORATE_BIN", value_name = "PROGRAM", required = true)]
     server: Vec<PathBuf>,
     /// How clients reach the cluster
@@ -52,46 +52,46 @@ pub(crate) struct Flags {
     /// Enable authentication. Clients log in, and the run fails if a client without permission is ever served
     #[arg(long)]
     auth: bool,
-    /// Members of the cluster
+    /// Number of members in the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: u8,
-    /// What clients do; several share the clients. All of it unless some are named
+    /// The workloads to run, among which the clients are divided. By default, all of them
     #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// Which faults there are, one at a time. All that the cluster can have unless some are named
+    /// The faults to inject, one at a time. By default, all that are possible for this cluster except kill9
     #[arg(long, value_enum, value_delimiter = ',')]
     nemesis: Vec<Fault>,
-    /// No faults
+    /// Inject no faults
     #[arg(long, conflicts_with = "nemesis")]
     calm: bool,
-    /// How long, such as 30s, 5m or 4h
+    /// Duration of the run, such as 30s, 5m or 4h
     #[arg(long, default_value = "60s", value_parser = duration)]
     time: Duration,
     /// How members are connected
     #[arg(long, value_enum, default_value = "proxies")]
     network: Kind,
-    /// Time between two faults, so that clients get something done
+    /// Time between two faults, in which the clients can make progress
     #[arg(long, default_value = "2s", value_parser = duration)]
     pause: Duration,
-    /// End after so many faults, if the time is not over before
+    /// Stop after this many faults, or when --time is over, whichever comes first
     #[arg(long, value_name = "N", conflicts_with = "calm")]
     faults: Option<usize>,
-    /// Clients, each with one call at a time
+    /// Number of clients. Each makes one call at a time
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
-    /// Calls a second of all clients, at most. Without it they do not pause
+    /// Maximum calls per second, for all clients together. By default, there is no limit
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Draws what clients and faults do; the servers' part in it is chance
+    /// Seed for the choices of clients and faults. The servers' timing still varies between runs
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Fail if a member does not serve so soon after a fault
+    /// Fail if a member takes longer than this to serve again after a fault
     #[arg(long, value_name = "TIME", value_parser = duration)]
     recovery_max: Option<Duration>,
-    /// Where the report, the history, the logs and the data go
+    /// Directory for the report, the history, the logs and the data. It must not exist
     #[arg(long, default_value = "jepsen-run")]
     dir: PathBuf,
-    /// More flags for every server
+    /// Additional flags for every server
     #[arg(last = true)]
     server_flags: Vec<String>,
 }
@@ -107,8 +107,9 @@ enum Via {
     JsonGateway,
 }
 
-/// A number of milliseconds, seconds, minutes or hours.
-fn duration(text: &str) -> Result<Duration, String> {
+/// Parses a number of milliseconds, seconds, minutes or hours.
+fn duration(text: &str) -> anyhow::Result<Duration> {
+    const HINT: &str = "expected a duration such as 30s, 5m or 4h";
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let millis = match unit {
@@ -116,13 +117,13 @@ fn duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1000,
         "m" => 60_000,
         "h" => 3_600_000,
-        _ => return Err("write it as 30s, 5m or 4h".to_owned()),
+        _ => anyhow::bail!(HINT),
     };
-    let number = number.parse::<u64>().map_err(|_| "write it as 30s, 5m or 4h".to_owned())?;
+    let number = number.parse::<u64>().context(HINT)?;
     Ok(Duration::from_millis(number.saturating_mul(millis)))
 }
 
-/// Runs the test and writes its report. Whether everything was as it should be.
+/// Runs the test and writes its report. Returns whether the test passed.
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let nodes = usize::from(flags.nodes);
     let workloads = all_unless_named(&flags.workload, |_| true);
@@ -137,9 +138,16 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             && (*fault != Fault::Slow || flags.network == Kind::Proxies)
             && (*fault != Fault::KillProxy || flags.via == Via::GrpcProxy)
     };
-    let faults = if flags.calm { Vec::new() } else { all_unless_named(&flags.nemesis, is_possible) };
+    let faults = if flags.calm {
+        Vec::new()
+    } else {
+        all_unless_named(&flags.nemesis, |fault| fault.is_default() && is_possible(fault))
+    };
     if let Some(fault) = faults.iter().find(|fault| !is_possible(fault)) {
-        anyhow::bail!("{nodes} members of this server cannot have the fault {}: see --help", name_of(fault));
+        anyhow::bail!(
+            "the fault {} is not possible with this server, these flags and {nodes} members: see --help",
+            name_of(fault)
+        );
     }
     let tools = Tools {
         network: flags.network,
@@ -150,7 +158,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         certificates: faults.contains(&Fault::Certificates),
         server_flags: flags.server_flags.clone(),
     };
-    anyhow::ensure!(!flags.dir.exists(), "{} exists: remove it or name another --dir", flags.dir.display());
+    anyhow::ensure!(!flags.dir.exists(), "{} exists: remove it or choose another --dir", flags.dir.display());
     let (mut interrupted, servers) = (std::pin::pin!(interrupted()?), flags.dir.join("servers"));
     let mut cluster = tokio::select! {
         cluster = Cluster::start(programs, nodes, &servers, tools) => cluster?,
@@ -185,7 +193,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         writers.shutdown().await;
         conclude(&cluster, &mut operator, &mut watchers).await
     };
-    // Only a run that came to its end can tell what watchers should have received.
+    // Missing watch events can be detected only if the run completes.
     let ended = tokio::select! {
         ended = test => ended.map(|()| true),
         breach = outsider, if flags.auth => Err(breach),
@@ -207,11 +215,19 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         judgement,
         trouble: ended.err().map(|error| format!("{error:#}")),
         recovery_max: flags.recovery_max,
+        election_timeout: election_timeout(&flags.server_flags),
     };
     std::fs::write(flags.dir.join("report.html"), report.page())?;
     print!("{report}");
     println!("{}", flags.dir.join("report.html").display());
     Ok(report.is_good())
+}
+
+/// Returns the last `--election-timeout` in the servers' flags, or the default of both etcd and Quorate.
+fn election_timeout(server_flags: &[String]) -> Duration {
+    let words: Vec<&str> = server_flags.iter().flat_map(|flag| flag.splitn(2, '=')).collect();
+    let flag = words.windows(2).rfind(|pair| matches!(pair[0], "--election-timeout" | "-election-timeout"));
+    Duration::from_millis(flag.and_then(|pair| pair[1].parse().ok()).unwrap_or(1000))
 }
 
 fn title(flags: &Flags) -> String {
@@ -238,7 +254,8 @@ fn progress(time: Duration) -> ProgressBar {
     ProgressBar::new(time.as_secs()).with_style(style)
 }
 
-/// Ends when the program is told to end. From this call on no such signal kills it, which would leave servers and mounts.
+/// Returns a future that completes on SIGINT, SIGTERM or SIGHUP. After this call those signals no longer kill the program,
+/// because that would leave servers and mounts behind.
 fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
     let [interrupt, terminate, hangup] =
         [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(signal);
@@ -252,16 +269,16 @@ fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Shows how far the run is, until it is dropped.
+/// Updates the progress bar until the future is dropped.
 async fn show(progress: &ProgressBar, recorder: &Recorder) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         progress.set_position(progress.elapsed().as_secs());
-        progress.set_message(format!("{} answers a second", recorder.rate()));
+        progress.set_message(format!("{} responses per second", recorder.rate()));
     }
 }
 
-/// One fault after the other, until it is time to end. Fails if the service does not come back.
+/// Injects one fault at a time until the run is over. Fails if the cluster does not recover.
 async fn inflict(
     flags: &Flags,
     faults: &[Fault],
@@ -274,7 +291,7 @@ async fn inflict(
     while began.elapsed() < flags.time && flags.faults != Some(episodes.len()) {
         tokio::time::sleep(flags.pause.min(flags.time.saturating_sub(began.elapsed()))).await;
         cluster.check_running()?;
-        // Each round has every kind once, in another order.
+        // Each round injects every kind of fault once, in random order.
         if round.is_empty() {
             round = faults.to_vec();
         }
@@ -288,10 +305,10 @@ async fn inflict(
     Ok(())
 }
 
-/// When nobody else writes any more: writes [`workload::LAST_KEY`], reads everything from every member, which shows a
-/// write that was lost, and waits until all watchers have seen the last key.
+/// Finishes the run after the writers have stopped. Writes [`workload::LAST_KEY`], reads all keys from every member to reveal
+/// lost writes, and waits until all watchers have seen the last key.
 async fn conclude(cluster: &Cluster, operator: &mut Client, watchers: &mut JoinSet<()>) -> anyhow::Result<()> {
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
     let calls = async {
         while operator.put(workload::LAST_KEY, String::new(), None).await.is_err() {}
         for number in cluster.numbers() {
@@ -300,7 +317,21 @@ async fn conclude(cluster: &Cluster, operator: &mut Client, watchers: &mut JoinS
             while operator.execute(Op::Range(RangeRequest::new(KeyRange::From("\0".into())))).await.is_err() {}
         }
     };
-    tokio::time::timeout(PATIENCE, calls).await.context("the last write and reads")?;
+    tokio::time::timeout(TIMEOUT, calls).await.context("the final write and reads timed out")?;
     let watched = async { while watchers.join_next().await.is_some() {} };
-    tokio::time::timeout(PATIENCE, watched).await.context("a watcher waits for the last write")
+    tokio::time::timeout(TIMEOUT, watched).await.context("a watcher did not receive the final write")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bound_of_kill9_follows_the_election_timeout_of_the_servers() {
+        let millis =
+            |flags: &str| election_timeout(&flags.split(' ').map(str::to_owned).collect::<Vec<_>>()).as_millis();
+        assert_eq!(millis("--snapshot-count 200"), 1000);
+        assert_eq!(millis("--election-timeout 500 --snapshot-count=200"), 500);
+        assert_eq!(millis("--election-timeout 500 --election-timeout=2000"), 2000);
+    }
 }

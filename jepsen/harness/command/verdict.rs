@@ -231,18 +231,19 @@ impl Verdict {
             Err(Failure::Undecided(_)) if !is_end => return None, // Later answers decide it.
             Err(failure) => return Some(self.anomaly(failure.to_string(), &failure.violation().operations)),
         };
-        if let Err(text) = self.check_watchers(&witness, is_end) {
-            return Some(self.anomaly(text, &[]));
+        if let Err((watcher, violation)) = self.check_watchers(&witness, is_end) {
+            return Some(self.anomaly(format!("watcher {watcher}: {violation}"), &[]));
         }
         self.checkpoint(witness);
         None
     }
 
-    fn check_watchers(&mut self, witness: &Witness, is_end: bool) -> Result<(), String> {
+    /// Checks the pending watch responses. An error has the number of the watcher and its violation.
+    fn check_watchers(&mut self, witness: &Witness, is_end: bool) -> Result<(), (u64, watch::Violation)> {
         let truth = Truth { kv: &witness.kv, compacted: self.compacted };
         let known = witness.kv.revision();
         for (number, state) in &mut self.watchers {
-            let violation = |violation: watch::Violation| format!("watcher {number}: {violation}");
+            let violation = |violation| (*number, violation);
             while state.waiting.front().is_some_and(|response| response.revision <= known || is_end) {
                 let response = state.waiting.pop_front().expect("just seen");
                 state.watcher.receive(truth, &response).map_err(violation)?;

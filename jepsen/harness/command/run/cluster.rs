@@ -23,7 +23,7 @@ use crate::run::network::{Kind, Network};
 use crate::run::proxy::Proxy;
 
 /// The timeout of a single call to a member.
-const ASK: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the servers of a new cluster may take to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
 /// The number of gRPC proxies. With two, each one sees writes that did not pass through it.
@@ -241,7 +241,7 @@ impl Cluster {
         let name = authority.issue(number, address)?;
         while let Err(error) = tokio::task::block_in_place(|| authority.verify(address, &name)) {
             anyhow::ensure!(began.elapsed() < limit, "m{number} does not use its new certificate: {error:#}");
-            tokio::time::sleep(ASK).await;
+            tokio::time::sleep(CALL_TIMEOUT).await;
         }
         Ok(())
     }
@@ -297,6 +297,11 @@ impl Cluster {
         probe(&self.connection(number)).await
     }
 
+    /// Fails unless a member acknowledges a write. The timeout is short, so that a failover is measured precisely.
+    pub(crate) async fn probe_write(&self, number: usize) -> anyhow::Result<()> {
+        write(&self.connection(number), Duration::from_millis(300)).await
+    }
+
     /// Waits until a member answers [`Cluster::probe`].
     pub(crate) async fn wait_until_serving(&mut self, number: usize, limit: Duration) -> anyhow::Result<()> {
         self.wait_for(&format!("m{number}"), self.connection(number), limit).await
@@ -346,7 +351,7 @@ impl Cluster {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let (mut ids, mut leader) = (BTreeMap::new(), (0, 0));
         for number in self.numbers() {
-            let Ok(status) = self.status(number, ASK).await else { continue };
+            let Ok(status) = self.status(number, CALL_TIMEOUT).await else { continue };
             ids.insert(status.header.as_ref().map_or(0, |header| header.member_id), number);
             leader = leader.max((status.raft_term, status.leader));
         }
@@ -355,7 +360,7 @@ impl Cluster {
 
     /// Returns a member's ID in the cluster.
     pub(crate) async fn id(&self, number: usize) -> anyhow::Result<u64> {
-        Ok(self.status(number, 10 * ASK).await?.header.unwrap_or_default().member_id)
+        Ok(self.status(number, 10 * CALL_TIMEOUT).await?.header.unwrap_or_default().member_id)
     }
 
     async fn status(&self, number: usize, timeout: Duration) -> anyhow::Result<pb::StatusResponse> {
@@ -404,7 +409,7 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         let mut last = None;
         for number in members.iter().cycle().take(10 * members.len()) {
-            let asked = self.connection(*number).ask::<()>(path, request.clone(), 10 * ASK).await;
+            let asked = self.connection(*number).ask::<()>(path, request.clone(), 10 * CALL_TIMEOUT).await;
             let Err(error) = asked else { return Ok(()) };
             // An earlier request, whose answer was lost, has taken effect.
             let done = ["etcdserver: Peer URLs already exists", "etcdserver: member not found"];
@@ -412,19 +417,23 @@ impl Cluster {
                 return Ok(());
             }
             last = Some(error);
-            tokio::time::sleep(ASK).await;
+            tokio::time::sleep(CALL_TIMEOUT).await;
         }
         Err(last.map_or_else(|| anyhow::anyhow!("there is no member to ask"), |error| error.context(path)))
     }
 }
 
-/// Fails unless `server` answers a write and a linearizable read. The write deletes a key that does not exist, so it goes
-/// through the log and creates no revision.
+/// Deletes a key that does not exist. This write goes through the log but creates no revision, so the checker need not see it.
+async fn write(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
+    let delete = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
+    server.ask("/etcdserverpb.KV/DeleteRange", delete, timeout).await
+}
+
+/// Fails unless `server` answers a write and a linearizable read.
 async fn probe(server: &Connection) -> anyhow::Result<()> {
-    let write = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
-    server.ask::<()>("/etcdserverpb.KV/DeleteRange", write, ASK).await?;
+    write(server, CALL_TIMEOUT).await?;
     let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
-    server.ask("/etcdserverpb.KV/Range", read, ASK).await
+    server.ask("/etcdserverpb.KV/Range", read, CALL_TIMEOUT).await
 }
 
 /// Returns the path of libfaketime, if it is installed and can change the clock of `binary`. A statically linked program

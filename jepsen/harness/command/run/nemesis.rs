@@ -1,4 +1,4 @@
-//! Faults: each is inflicted for a while, ends, and the time until every member serves again is measured.
+//! Injects faults. Each fault lasts for a while, and then the time until every member serves again is measured.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -25,87 +25,96 @@ pub(crate) enum Fault {
     Kill,
     /// Kill all members at once
     KillAll,
-    /// Stop a member's process for a while, and let it continue
+    /// Pause a member with SIGSTOP, and resume it later
     Pause,
-    /// Cut a minority off from the others
+    /// Partition a minority from the other members
     Partition,
-    /// One member is heard by the others, but hears none, or the other way round
+    /// Block either all messages to one member, or all messages from it
     OneWay,
-    /// Cut the leader off, again and again, for less than an election takes
+    /// Partition the leader repeatedly, each time for less than an election timeout
     Flapping,
-    /// Everything that a member sends arrives late. Needs --network proxies
+    /// Delay everything that one member sends. Needs --network proxies
     Slow,
-    /// Restart the members one after the other, as an upgrade does
+    /// Restart the members one at a time, as in an upgrade
     RollingRestart,
-    /// Hand the leadership over, again and again
+    /// Transfer the leadership repeatedly
     Transfer,
-    /// Compact all history, whoever still reads it
+    /// Compact all history, even if clients are still reading it
     Compact,
     /// Defragment all members
     Defragment,
-    /// Read a snapshot of a member
+    /// Download a snapshot from a member
     Snapshot,
-    /// Replace a member by a new one with an empty disk
+    /// Replace a member with a new one that has an empty disk
     Replace,
     /// Add a member, and remove one a while later
     Resize,
-    /// Renew the certificates of all members, and restart one, which must connect with them
+    /// Renew the certificates of all members, and restart one member so that it must reconnect
     Certificates,
-    /// Flip a bit in a member's files. It may recover or refuse to serve, but not answer wrongly; then it is replaced
+    /// Flip a bit in a member's files. The member may recover or refuse to serve, but must not return wrong data. It is then replaced
     Rot,
-    /// A member's wall clock jumps, or runs too fast or too slowly. Needs libfaketime and a server that is linked
-    /// dynamically
+    /// Make a member's wall clock jump, or run too fast or too slowly. Needs libfaketime and a dynamically linked server
     Clock,
-    /// A member loses power, and with it what it had not synced. This and the following need root and FUSE
+    /// Cut a member's power, so that it loses unsynced writes. Needs root and FUSE
     PowerCut,
-    /// All members lose power at once
+    /// Cut the power of all members at once. Needs root and FUSE
     PowerCutAll,
-    /// A member's disk is full for a while
+    /// Fill a member's disk for a while. Needs root and FUSE
     DiskFull,
-    /// A member's disk fails to sync
+    /// Make fsync fail on a member's disk. Needs root and FUSE
     SyncFails,
     /// Kill a gRPC proxy with SIGKILL and start it again. Needs --via grpc-proxy
     KillProxy,
+    /// Kill a member with SIGKILL, usually the leader, and measure how soon the others accept a write. The run fails unless 96%
+    /// of these failovers take at most 3 election timeouts, and all at most 6. Needs three members, and is used only if named
+    Kill9,
 }
 
 /// A fault that has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Episode {
     pub(crate) fault: Fault,
-    /// Which members, and what happened to them.
+    /// A description of the affected members and what happened to them.
     pub(crate) text: String,
-    /// Since the run began.
+    /// When the fault began and ended, measured from the start of the run.
     pub(crate) from: Duration,
     pub(crate) to: Duration,
-    /// From the fault's end until every member served.
+    /// The time from the fault's end until every member served.
     pub(crate) recovery: Duration,
+    /// For [`Fault::Kill9`], the time from the kill until another member acknowledged a write.
+    pub(crate) failover: Option<Duration>,
 }
 
-/// Longer than that, and the run ends: the service does not come back.
+/// The run fails if the cluster takes longer than this to recover.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 impl Fault {
-    /// Whether it needs disks that can fail.
+    /// Returns whether the fault needs disks that can fail.
     pub(crate) fn needs_disk(self) -> bool {
         matches!(self, Self::PowerCut | Self::PowerCutAll | Self::DiskFull | Self::SyncFails)
     }
 
-    /// How many members it takes.
+    /// Returns whether a run without `--nemesis` includes the fault. An overloaded machine can miss the bound of `kill9`.
+    pub(crate) fn is_default(self) -> bool {
+        self != Self::Kill9
+    }
+
+    /// Returns the size of the smallest cluster that can have the fault.
     fn members_min(self) -> usize {
         match self {
             Self::Partition | Self::OneWay | Self::Flapping | Self::Slow | Self::Transfer | Self::Replace => 3,
-            Self::Resize | Self::Certificates | Self::Rot => 3,
+            Self::Resize | Self::Certificates | Self::Rot | Self::Kill9 => 3,
             _ => 1,
         }
     }
 
-    /// Whether a cluster of this size can have it.
+    /// Returns whether a cluster of this size can have the fault.
     pub(crate) fn is_possible(self, members: usize) -> bool {
         members >= self.members_min()
     }
 
-    /// Inflicts the fault and ends it. Returns what happened and how long it took to recover. `operator` draws the
-    /// details, and makes the calls that belong into the history.
+    /// Injects the fault, ends it, and waits for the cluster to recover. `operator` supplies the random choices, and makes the
+    /// calls that must be recorded in the history.
     pub(crate) async fn inflict(
         self,
         cluster: &mut Cluster,
@@ -113,16 +122,23 @@ impl Fault {
         began: Instant,
     ) -> anyhow::Result<Episode> {
         let from = began.elapsed();
-        let text = self.happen(cluster, operator).await?;
+        let mut failover = None;
+        let text = self.happen(cluster, operator, &mut failover).await?;
         let (to, ended) = (began.elapsed(), Instant::now());
         for number in cluster.numbers() {
             cluster.wait_until_serving(number, RECOVERY_MAX).await?;
         }
         cluster.wait_for_proxies(RECOVERY_MAX).await?;
-        Ok(Episode { fault: self, text, from, to, recovery: ended.elapsed() })
+        Ok(Episode { fault: self, text, from, to, recovery: ended.elapsed(), failover })
     }
 
-    async fn happen(self, cluster: &mut Cluster, operator: &mut Client) -> anyhow::Result<String> {
+    /// Injects and ends the fault, and returns its description. Sets `failover` if the fault measures one.
+    async fn happen(
+        self,
+        cluster: &mut Cluster,
+        operator: &mut Client,
+        failover: &mut Option<Duration>,
+    ) -> anyhow::Result<String> {
         let (members, rng) = (cluster.numbers(), &mut operator.rng);
         let victim = victim(cluster, rng).await;
         let a_while = Duration::from_millis(500 + rng.below(4_500));
@@ -132,6 +148,13 @@ impl Fault {
                 sleep(a_while).await;
                 cluster.spawn(victim)?;
                 Ok(format!("m{victim} killed"))
+            }
+            Self::Kill9 => {
+                cluster.kill(victim);
+                let time = failover.insert(wait_for_failover(cluster, victim).await?);
+                sleep(Duration::from_millis(rng.below(500))).await;
+                cluster.spawn(victim)?;
+                Ok(format!("m{victim} killed, a leader answered after {} ms", time.as_millis()))
             }
             Self::KillAll => {
                 members.iter().for_each(|&number| cluster.kill(number));
@@ -246,7 +269,7 @@ impl Fault {
                 cluster.disk(victim)?.set_full(true);
                 sleep(a_while).await;
                 cluster.disk(victim)?.set_full(false);
-                // It may be about to end, at its next write if a flush has failed.
+                // If a flush has failed, the member may exit at its next write.
                 let _ = cluster.probe(victim).await;
                 sleep(Duration::from_millis(500)).await;
                 cluster.restart_if_ended(victim)?;
@@ -255,7 +278,7 @@ impl Fault {
             Self::SyncFails => {
                 cluster.disk(victim)?.fail_sync();
                 sleep(a_while).await;
-                // What it has not written by then, it never will.
+                // Data that the member has not synced by now is lost.
                 cluster.kill(victim);
                 cluster.disk(victim)?.cut_power(rng);
                 cluster.spawn(victim)?;
@@ -288,7 +311,20 @@ impl Fault {
     }
 }
 
-/// [`Fault::Rot`]. Damage may show much later, so the member does not stay: two damaged ones are more than three can bear.
+/// Waits until a member other than `victim` acknowledges a write, and returns how long that took.
+async fn wait_for_failover(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    for number in cluster.numbers().into_iter().filter(|&number| number != victim).cycle() {
+        let Err(error) = cluster.probe_write(number).await else { break };
+        cluster.check_running()?;
+        anyhow::ensure!(began.elapsed() < RECOVERY_MAX, "no leader answered within {RECOVERY_MAX:?}: {error:#}");
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(began.elapsed())
+}
+
+/// Injects [`Fault::Rot`]. The member is replaced afterwards, because the damage may show much later and a cluster of three
+/// cannot tolerate two damaged members.
 async fn rot(cluster: &mut Cluster, victim: usize, rng: &mut Rng) -> anyhow::Result<String> {
     let (id, program) = (cluster.id(victim).await?, cluster.program(victim));
     cluster.terminate(victim).await?;
@@ -304,7 +340,7 @@ async fn rot(cluster: &mut Cluster, victim: usize, rng: &mut Rng) -> anyhow::Res
     Ok(format!("m{victim} {outcome} with a flipped bit in {}, replaced by m{new}", file.display()))
 }
 
-/// The leader in two of three cases, else any member.
+/// Chooses the leader in two of three cases, and otherwise a random member.
 async fn victim(cluster: &Cluster, rng: &mut Rng) -> usize {
     let members = cluster.numbers();
     let any = members[usize::try_from(rng.below(members.len() as u64)).expect("few members")];
@@ -322,7 +358,7 @@ fn names(members: &BTreeSet<usize>) -> String {
     members.iter().map(|number| format!("m{number}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Hands the leadership to any other member. The leader may refuse that, or change meanwhile.
+/// Transfers the leadership to a random member. Errors are ignored, because the leader may refuse or change meanwhile.
 async fn transfer(cluster: &Cluster, rng: &mut Rng) {
     let Some(leader) = cluster.leader().await else { return };
     let others: Vec<usize> = cluster.numbers().into_iter().filter(|&number| number != leader).collect();
@@ -333,7 +369,7 @@ async fn transfer(cluster: &Cluster, rng: &mut Rng) {
     let _ = cluster.connection(leader).ask::<()>(path, request, Duration::from_secs(5)).await;
 }
 
-/// Reads a snapshot to its end; its size.
+/// Downloads a snapshot and returns its size in bytes.
 async fn snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<usize> {
     cluster.id(number).await?; // This renews an expired token.
     let mut parts =

@@ -1,9 +1,11 @@
-//! What a run came to, as text and as an HTML page.
+//! Formats the result of a run as text and as an HTML page.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fmt::Write as _;
 use std::time::Duration;
+
+use quorate_jepsen::failover::Failovers;
 
 use crate::page::{self, Span, escaped};
 use crate::run::measure::{Measurements, Second};
@@ -24,6 +26,8 @@ pub(crate) struct Report {
     /// Why the run ended early, if a server was the reason.
     pub(crate) trouble: Option<String>,
     pub(crate) recovery_max: Option<Duration>,
+    /// The servers' election timeout, on which the bound for failovers depends.
+    pub(crate) election_timeout: Duration,
 }
 
 impl fmt::Display for Episode {
@@ -42,24 +46,32 @@ impl Report {
         self.recovery_max.is_some_and(|max| episode.recovery > max)
     }
 
-    /// The findings, worst first.
+    /// Returns the statistics of the failovers, if any were measured.
+    fn failovers(&self) -> Option<Failovers> {
+        let times: Vec<Duration> = self.episodes.iter().filter_map(|episode| episode.failover).collect();
+        (!times.is_empty()).then(|| Failovers::new(&times, self.election_timeout))
+    }
+
+    /// Returns the findings, worst first.
     fn findings(&self) -> Vec<String> {
         let anomaly = self.judgement.anomaly.as_ref();
         let anomaly = anomaly.map(|it| format!("ANOMALY, noticed at {:.1} s: {}", it.at as f64 / 1e9, it.text));
         let trouble = self.trouble.as_ref().map(|text| format!("FAILED: {text}"));
         let slow =
             self.episodes.iter().filter(|episode| self.is_too_slow(episode)).map(|episode| format!("SLOW: {episode}"));
-        anomaly.into_iter().chain(trouble).chain(slow).collect()
+        let slow_failovers = self.failovers().filter(|failovers| !failovers.are_within_bound());
+        let slow_failovers = slow_failovers.map(|failovers| format!("SLOW: kill9: {failovers}"));
+        anomaly.into_iter().chain(trouble).chain(slow).chain(slow_failovers).collect()
     }
 
-    /// One file for any browser, which needs no network.
+    /// Returns the report as a self-contained HTML page.
     pub(crate) fn page(&self) -> String {
         let findings = self.findings();
         let mut body = format!("<p>{}</p>\n", escaped(&self.summary()));
         body.extend(findings.is_empty().then(|| page::good("No anomaly.")));
         body.extend(findings.iter().map(|text| page::bad(text)));
         body.extend(self.judgement.anomaly.iter().map(|anomaly| page::timeline(&anomaly.calls)));
-        body += &page::heading("Calls a second");
+        body += &page::heading("Calls per second");
         body += &self.plot(&[("answered", &|it| Some(it.answered.into())), ("failed", &|it| Some(it.failed.into()))]);
         body += &page::heading("Latency in ms");
         body += &self.plot(&[("median", &|it| it.latency(0.5)), ("99 %", &|it| it.latency(0.99))]);
@@ -81,7 +93,7 @@ impl Report {
         if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to judge: {too_old}") }
     }
 
-    /// Curves over time, with the faults as bands.
+    /// Plots curves over time as SVG, with the faults as shaded bands.
     fn plot(&self, curves: &[Curve<'_>]) -> String {
         const WIDTH: f64 = 1000.0;
         const HEIGHT: f64 = 200.0;
@@ -136,6 +148,9 @@ impl fmt::Display for Report {
                 "  {count:4} {fault:16} all members served again after {:.1} s at most",
                 slowest.as_secs_f64()
             )?;
+        }
+        if let Some(failovers) = self.failovers() {
+            writeln!(f, "kill9: {failovers}")?;
         }
         for finding in self.findings() {
             writeln!(f, "{finding}")?;

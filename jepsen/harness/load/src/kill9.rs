@@ -1,4 +1,7 @@
-//! Kills members with SIGKILL under load: no acknowledged write may be lost.
+//! Kills members with SIGKILL under a load of puts, and checks that no acknowledged write is lost and that failover is fast.
+//!
+//! `quorate-jepsen run --nemesis kill9` applies the same fault and the same bound to all workloads. This command can also wipe
+//! the victim's disk.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,12 +13,12 @@ use quorate_api::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_cli::client::Client;
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
+use quorate_jepsen::failover::Failovers;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::Setup;
 use crate::cluster::Cluster;
-use crate::report::percentile;
 
 const WRITERS: usize = 8;
 
@@ -33,15 +36,15 @@ pub(crate) struct Flags {
     /// How many members to kill in each cluster
     #[arg(long, default_value_t = 50)]
     rounds: usize,
-    /// Draws the victims and the pauses
+    /// Seed for the choice of victims and pauses
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Delete the victim's data before it comes back under its old name
+    /// Delete the victim's data before it restarts under its old name
     #[arg(long)]
     wipe: bool,
 }
 
-/// `quorate-load kill9`.
+/// Runs `quorate-load kill9`.
 pub(crate) async fn kill9(flags: &Flags) -> Result<(), Failure> {
     let (mut passed, mut failed) = (0, 0);
     for &members in &flags.setup.members {
@@ -122,11 +125,11 @@ async fn trial(flags: &Flags, members: usize, dir: &Path) -> Result<String, Fail
             return Err(Failure::error(format!("m{member} lost {lost} of {all} acknowledged writes, {first:?} first")));
         }
     }
-    let line = judge(members, &mut waits, leaders_killed, expected.len(), flags.setup.election_ms)?;
+    let line = judge(members, &waits, leaders_killed, expected.len(), flags.setup.election_ms)?;
     Ok(if flags.wipe { format!("{line}; each victim's disk was wiped") } else { line })
 }
 
-/// Writes one key after the other, and records the acknowledged ones.
+/// Writes new keys one at a time, and records the acknowledged ones.
 async fn write(client: Client, writer: usize, acknowledged: Acknowledged) {
     for number in 0u64.. {
         let key = format!("w{writer}/{number:010}");
@@ -159,7 +162,7 @@ async fn wait_for_write(cluster: &Cluster, members: &[usize], key: &str, since: 
     Err(Failure::error("no leader answered within a minute"))
 }
 
-/// Those of `expected` that a linearizable read does not find, or finds with another value.
+/// Returns the keys in `expected` that a linearizable read does not find, or finds with another value.
 async fn missing(client: &Client, expected: &BTreeSet<String>) -> Result<Vec<String>, Failure> {
     let mut found = BTreeSet::new();
     let mut key = b"w".to_vec();
@@ -176,26 +179,22 @@ async fn missing(client: &Client, expected: &BTreeSet<String>) -> Result<Vec<Str
     Ok(expected.difference(&found).cloned().collect())
 }
 
-/// Fails if a leader answered too late too often.
+/// Returns the summary line, or fails if the failovers were too slow. `waits` are in milliseconds.
 fn judge(
     members: usize,
-    waits: &mut [u32],
+    waits: &[u32],
     leaders_killed: usize,
     writes: usize,
     election_ms: u32,
 ) -> Result<String, Failure> {
-    waits.sort_unstable();
-    let within = |timeouts: u32| waits.iter().filter(|&&wait| wait <= timeouts * election_ms).count();
-    let (three, six) = (within(3), within(6));
+    let millis = |millis: u32| Duration::from_millis(millis.into());
+    let failovers = Failovers::new(&waits.iter().copied().map(millis).collect::<Vec<_>>(), millis(election_ms));
     let line = format!(
-        "{members} members, {} killed ({leaders_killed} leaders): {writes} acknowledged writes, none lost; \
-         a leader answered after p50 {} ms, max {} ms; {three} within 3 election timeouts, {six} within 6",
+        "{members} members, {} killed ({leaders_killed} leaders): {writes} acknowledged writes, none lost; {failovers}",
         waits.len(),
-        percentile(waits, 50),
-        waits.last().copied().unwrap_or(0),
     );
-    // A single member holds no election: only lost writes count.
-    let late = members > 1 && (six < waits.len() || three * 50 < waits.len() * 48);
+    // A single member holds no election, so only lost writes count.
+    let late = members > 1 && !failovers.are_within_bound();
     if late { Err(Failure::error(format!("too slow: {line}"))) } else { Ok(line) }
 }
 
@@ -207,13 +206,13 @@ mod tests {
     fn two_slow_elections_of_fifty_are_tolerated_and_three_are_not() {
         let mut waits = vec![900; 48];
         waits.extend([5_900, 5_900]);
-        assert!(judge(3, &mut waits, 30, 1, 1000).is_ok());
+        assert!(judge(3, &waits, 30, 1, 1000).is_ok());
         waits.sort_unstable();
         waits[0] = 5_900;
-        assert!(judge(3, &mut waits.clone(), 30, 1, 1000).is_err());
-        assert!(judge(1, &mut waits.clone(), 30, 1, 1000).is_ok());
+        assert!(judge(3, &waits, 30, 1, 1000).is_err());
+        assert!(judge(1, &waits, 30, 1, 1000).is_ok());
         waits[0] = 900;
         *waits.last_mut().unwrap() = 6_100;
-        assert!(judge(5, &mut waits, 30, 1, 1000).is_err());
+        assert!(judge(5, &waits, 30, 1, 1000).is_err());
     }
 }
