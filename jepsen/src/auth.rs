@@ -1,7 +1,8 @@
-//! The reference monitor: who may do what, too simple to be wrong. (etcd: auth)
+//! A reference monitor: a deliberately simple model of etcd's authorization rules. (etcd: auth)
 //!
-//! Nothing is merged, indexed or cached. A range is allowed if each of its *critical* keys is: its first key, and each
-//! key in it at which some permission begins or ends. What is allowed cannot change between two of them.
+//! The monitor does not merge, index or cache permissions. It allows a range if it allows each *critical* key of the
+//! range. The critical keys are the first key, and every key in the range at which a permission begins or ends. This is
+//! sufficient because the permissions cannot change between two critical keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +17,15 @@ use quorate_core::{Blob, LeaseId};
 pub struct Monitor {
     /// Whether authentication is enabled.
     pub enabled: bool,
-    /// How many changes were made; the store's auth revision is one more.
+    /// The number of changes so far. The store's auth revision is this number plus one.
     pub changes: u64,
-    /// Roles of each user, and whether it has a password.
+    /// The roles of each user, and whether the user has a password.
     pub users: BTreeMap<String, (BTreeSet<String>, bool)>,
-    /// What was granted to each role, in no order.
+    /// The permissions of each role, in no particular order.
     pub roles: BTreeMap<String, Vec<Permission>>,
 }
 
-/// What a permission must allow for an access to keys.
+/// The right that an access to keys requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Right {
     Read,
@@ -34,7 +35,7 @@ enum Right {
 /// An access to the store that is not a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access<'a> {
-    /// Allowed to everybody, also without a user.
+    /// Allowed to every client, even without a user.
     Open,
     /// Allowed to every user.
     AnyUser,
@@ -55,10 +56,10 @@ pub enum Access<'a> {
 }
 
 impl Monitor {
-    /// Whether `user` may do `access`; `None` is a client that does not say who it is.
+    /// Checks whether `user` may perform `access`. `None` is a client without credentials.
     ///
     /// # Errors
-    /// The error with which the store refuses it.
+    /// Returns the error with which the store must refuse the access.
     pub fn authorize(&self, user: Option<&str>, access: Access<'_>) -> Result<(), Error> {
         let is_open = match access {
             Access::Open => true,
@@ -91,10 +92,10 @@ impl Monitor {
         if allowed || is_root { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Whether `author` may do `command`. `attached` returns the keys of a lease.
+    /// Checks whether `author` may execute `command`. `attached` returns the keys of a lease.
     ///
     /// # Errors
-    /// The error with which the store refuses it.
+    /// Returns the error with which the store must refuse the command.
     pub fn check(
         &self,
         author: &Author,
@@ -125,13 +126,13 @@ impl Monitor {
         if allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// The store's auth revision.
+    /// Returns the auth revision that the store must have.
     #[must_use]
     pub fn revision(&self) -> quorate_core::auth::AuthRevision {
         quorate_core::auth::AuthRevision(self.changes + 1)
     }
 
-    /// Whether `user` may read all of `range`.
+    /// Returns whether `user` may read all of `range`.
     #[must_use]
     pub fn reads(&self, user: &str, range: &KeyRange) -> bool {
         let Some((roles, _)) = self.users.get(user) else { return false };
@@ -205,7 +206,7 @@ impl Monitor {
     /// Applies an authorized `command` to users and roles.
     ///
     /// # Errors
-    /// The store's; nothing has changed then.
+    /// Returns the error that the store must return. The monitor is then unchanged.
     pub fn change(&mut self, command: &AuthCommand) -> Result<(), Error> {
         let before = self.clone();
         let result = self.try_change(command);

@@ -1,4 +1,4 @@
-//! What clients asked, when, and what they were answered.
+//! Records the requests of clients, their responses, and the times of both.
 
 use std::collections::BTreeSet;
 
@@ -14,64 +14,64 @@ mod show;
 
 pub(crate) use show::{show_kv, text};
 
-/// Identifies an operation within its [`History`]; ascending in the order of invocation.
+/// Identifies an operation within its [`History`]. IDs ascend in the order of invocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u32);
 
 /// When an event was recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp {
-    /// Nanoseconds on the one clock of the whole history: for people, and for [`crate::witness::Watermarks`].
+    /// Nanoseconds on the history's single clock. Reports and [`crate::witness::Watermarks`] use this time.
     pub time: u64,
-    /// The position among all events of the history: what the checkers order by.
+    /// The position among all events of the history. The checkers order events by this index.
     pub index: u32,
 }
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// (etcd: Put)
+    /// Writes a key. (etcd: Put)
     Put(PutRequest),
-    /// (etcd: DeleteRange)
+    /// Deletes a range of keys. (etcd: DeleteRange)
     DeleteRange(DeleteRangeRequest),
-    /// (etcd: Txn) Read-only ones too.
+    /// Executes a transaction, which may be read-only. (etcd: Txn)
     Txn(TxnRequest),
-    /// (etcd: Range)
+    /// Reads a range of keys. (etcd: Range)
     Range(RangeRequest),
-    /// (etcd: Compact)
+    /// Discards the history before a revision. (etcd: Compact)
     Compact(Revision),
-    /// (etcd: LeaseGrant)
+    /// Creates a lease. (etcd: LeaseGrant)
     LeaseGrant {
-        /// `None`: the server picks one.
+        /// The ID of the lease, or `None` if the server chooses it.
         id: Option<LeaseId>,
-        /// As asked for; the server may raise it.
+        /// The requested TTL, which the server may raise.
         ttl: Ttl,
     },
-    /// (etcd: LeaseRevoke)
+    /// Deletes a lease and its keys. (etcd: LeaseRevoke)
     LeaseRevoke(LeaseId),
 }
 
-/// What a client was answered.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To [`Op::Put`].
+    /// The response to [`Op::Put`].
     Put(PutResult),
-    /// To [`Op::DeleteRange`].
+    /// The response to [`Op::DeleteRange`].
     DeleteRange(DeleteRangeResult),
-    /// To [`Op::Txn`]. The revisions of nested txns are not compared, since they are not on the wire.
+    /// The response to [`Op::Txn`]. The revisions of nested txns are not compared, because they are not on the wire.
     Txn(TxnResult),
-    /// To [`Op::Range`].
+    /// The response to [`Op::Range`].
     Range(RangeResult),
-    /// To [`Op::Compact`]: the store's revision.
+    /// The response to [`Op::Compact`], with the store's revision.
     Compact(Revision),
-    /// To [`Op::LeaseGrant`]: the lease as granted, and the store's revision.
+    /// The response to [`Op::LeaseGrant`], with the granted lease and the store's revision.
     LeaseGrant(Lease, Revision),
-    /// To [`Op::LeaseRevoke`]: the store's revision after it.
+    /// The response to [`Op::LeaseRevoke`], with the store's revision after the revocation.
     LeaseRevoke(Revision),
 }
 
 impl Response {
-    /// The store's revision when the operation was executed, of the response's header.
+    /// Returns the revision in the response's header, which is the store's revision when it executed the operation.
     #[must_use]
     pub fn revision(&self) -> Revision {
         match self {
@@ -83,7 +83,7 @@ impl Response {
         }
     }
 
-    /// The response of a command's outcome; `None` for commands that no client sends.
+    /// Converts the outcome of a command to a response. Returns `None` for commands that no client sends.
     #[must_use]
     pub fn of(outcome: Outcome) -> Option<Self> {
         Some(match outcome {
@@ -98,36 +98,36 @@ impl Response {
     }
 }
 
-/// What is known of an operation's outcome.
+/// The outcome of an operation, as far as it is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Not answered, and perhaps never: it may take effect at any time from its invocation on, or never.
+    /// There is no response yet. The operation may take effect at any time after its invocation, or never.
     Pending,
-    /// Answered.
+    /// The operation succeeded.
     Returned(Response),
-    /// The store evaluated it and refused it. The checkers verify the reason.
+    /// The store evaluated the operation and refused it. The checkers verify the reason.
     Refused(Error),
-    /// It did not take effect and never will.
+    /// The operation did not take effect and never will.
     Failed,
 }
 
 /// One request of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who sent it.
+    /// The client that sent the request.
     pub client: u64,
     /// The request.
     pub op: Op,
-    /// When it was sent.
+    /// When the request was sent.
     pub invoked: Timestamp,
-    /// When the answer arrived; `None` while [`Status::Pending`].
+    /// When the response arrived, or `None` while the status is [`Status::Pending`].
     pub completed: Option<Timestamp>,
-    /// The answer.
+    /// The outcome.
     pub status: Status,
 }
 
 impl Operation {
-    /// The response of an operation that was answered.
+    /// Returns the response if the operation succeeded.
     #[must_use]
     pub fn response(&self) -> Option<&Response> {
         match &self.status {
@@ -137,12 +137,12 @@ impl Operation {
     }
 }
 
-/// What a client learned about the store other than by an operation's response, for example from a watch event.
+/// A fact about the store that a client learned without a response to an operation, for example from a watch event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observation {
     /// The store has reached this revision.
     Revision(Revision),
-    /// `kv.mod_revision` put exactly this.
+    /// The revision `kv.mod_revision` wrote exactly this key-value pair.
     Put(KeyValue),
     /// `revision` removed `key`.
     Delete {
@@ -151,24 +151,24 @@ pub enum Observation {
         /// The revision that removed it.
         revision: Revision,
     },
-    /// All changes of a revision were seen: there were exactly so many.
+    /// A client saw all changes of a revision, and there were exactly this many.
     ChangeCount {
         /// The revision.
         revision: Revision,
-        /// How many puts and deletes it made.
+        /// The number of puts and deletes in the revision.
         changes: u32,
     },
-    /// All changes of a revision were seen: they were of these keys, in this order.
+    /// A client saw all changes of a revision, and they affected these keys in this order.
     ChangeOrder {
         /// The revision.
         revision: Revision,
-        /// The keys that it put or deleted.
+        /// The keys that the revision put or deleted.
         keys: Vec<Blob>,
     },
 }
 
 impl Observation {
-    /// The revision that the store had reached by then.
+    /// Returns a revision that the store had reached at the time of the observation.
     #[must_use]
     pub fn revision(&self) -> Revision {
         match self {
@@ -192,16 +192,17 @@ pub enum Event {
     Observe(u32),
 }
 
-/// All operations of all clients on one store that began empty.
+/// The operations of all clients on one store that was initially empty.
 ///
-/// Record events in the order of time: of two events at the same nanosecond, the one recorded first counts as earlier.
-/// When merging logs whose clocks are coarser than that, put invocations before answers.
+/// Record events in chronological order. If two events have the same time, the one recorded first counts as earlier. If
+/// you merge logs with coarse clocks, put invocations before responses that have the same time.
 ///
-/// An endless history is checked piece by piece: [`crate::witness::Checker::checkpoint`] truncates what it has
-/// explained. The remaining operations keep their IDs, the remaining observations their numbers.
+/// A long history can be checked incrementally, because [`crate::witness::Checker::checkpoint`] truncates the part that
+/// has been checked. Truncation does not change the IDs of the remaining operations or the numbers of the remaining
+/// observations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// Operations that were kept when everything else of their time was truncated; ascending.
+    /// Operations that were kept when the history around them was truncated, in ascending order.
     retained: Vec<(OpId, Operation)>,
     /// How many entries of the following lists were truncated.
     truncated: Truncated,
@@ -223,7 +224,7 @@ struct Truncated {
     events: u32,
 }
 
-/// Where a history can be truncated: every operation from before has been answered, or was given up.
+/// A point at which a history can be truncated, because every earlier operation has been answered or abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TruncationPoint {
     /// The first operation that stays.
@@ -233,16 +234,17 @@ pub(crate) struct TruncationPoint {
 }
 
 impl History {
-    /// A history without operations.
+    /// Returns an empty history.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// `client` sends `op` at `now`, in nanoseconds.
+    /// Records that `client` sends `op` at `now`, in nanoseconds.
     ///
     /// # Panics
-    /// If time runs backwards (so do the methods below), or if there are more than 2^32 operations.
+    /// Panics if there are more than 2^32 operations. Every method that records an event panics if `now` is earlier
+    /// than the previous event.
     pub fn invoke(&mut self, client: u64, now: u64, op: Op) -> OpId {
         let id = self.next_id();
         let invoked = self.record(now, Event::Invoke(id));
@@ -251,34 +253,33 @@ impl History {
         id
     }
 
-    /// The answer to `id` arrived.
+    /// Records the successful response to `id`.
     pub fn complete(&mut self, id: OpId, now: u64, response: Response) {
         self.set_status(id, now, Status::Returned(response));
     }
 
-    /// The operation did not take effect and never will.
+    /// Records that the operation did not take effect and never will.
     pub fn fail(&mut self, id: OpId, now: u64) {
         self.set_status(id, now, Status::Failed);
     }
 
-    /// The store refused the operation with `error`. The checkers verify that some state it may have met is a reason
-    /// for that.
+    /// Records that the store refused the operation with `error`. The checkers verify that a state which the operation
+    /// may have seen justifies the error.
     pub fn refuse(&mut self, id: OpId, now: u64, error: Error) {
         self.set_status(id, now, Status::Refused(error));
     }
 
-    /// The outcome of the operation will stay unknown: it may still take effect at any later time, but no answer will
-    /// come.
+    /// Records that no response will arrive. The operation may still take effect at any later time.
     ///
     /// # Panics
-    /// If it has been answered.
+    /// Panics if the operation has been answered.
     pub fn unknown(&mut self, id: OpId) {
         assert_eq!(self.get(id).status, Status::Pending, "{id:?} has been answered");
         self.awaited.remove(&id);
     }
 
-    /// The answer to `id` as a client of the API gets it. After an error that leaves the outcome unknown, the operation
-    /// stays pending.
+    /// Records the result of `id` as a client of the API receives it. The operation stays pending after an error that
+    /// leaves its outcome unknown.
     pub fn answer(&mut self, id: OpId, now: u64, answer: Result<Response, Error>) {
         match answer {
             Ok(response) => self.complete(id, now, response),
@@ -311,23 +312,23 @@ impl History {
         }
     }
 
-    /// A client learned something other than by an answer, for example from a watch.
+    /// Records an observation, for example from a watch event.
     pub fn observe(&mut self, now: u64, observation: Observation) {
         let number = self.truncated.observations.checked_add(self.observations.len() as u32);
         self.record(now, Event::Observe(number.expect("more than 2^32 observations")));
         self.observations.push(observation);
     }
 
-    /// The operation `id`.
+    /// Returns the operation `id`.
     ///
     /// # Panics
-    /// If it belongs to another history or was truncated.
+    /// Panics if the operation belongs to another history or was truncated.
     #[must_use]
     pub fn get(&self, id: OpId) -> &Operation {
         self.find(id).unwrap_or_else(|| panic!("{id:?} belongs to another history or was truncated"))
     }
 
-    /// The operation `id`, unless it was truncated.
+    /// Returns the operation `id`, unless it was truncated.
     #[must_use]
     pub fn find(&self, id: OpId) -> Option<&Operation> {
         match id.0.checked_sub(self.truncated.operations) {
@@ -339,13 +340,13 @@ impl History {
         }
     }
 
-    /// All operations that were not truncated, in the order of invocation.
+    /// Returns all operations that were not truncated, in the order of invocation.
     pub fn operations(&self) -> impl Iterator<Item = (OpId, &Operation)> {
         let retained = self.retained.iter().map(|(id, operation)| (*id, operation));
         retained.chain((self.truncated.operations..).map(OpId).zip(&self.operations))
     }
 
-    /// All observations that were not truncated, in the order of time.
+    /// Returns all observations that were not truncated, in chronological order.
     #[must_use]
     pub fn observations(&self) -> &[Observation] {
         &self.observations
@@ -356,7 +357,7 @@ impl History {
         &self.observations[(number - self.truncated.observations) as usize]
     }
 
-    /// All events that were not truncated, in the order of time.
+    /// Returns all events that were not truncated, in chronological order.
     #[must_use]
     pub fn events(&self) -> &[Event] {
         &self.events
@@ -423,7 +424,7 @@ impl History {
         timestamp
     }
 
-    /// A copy of the history in which one operation has another status, for tests of the checkers.
+    /// Returns a copy of the history in which one operation has another status. Tests of the checkers use this.
     #[must_use]
     pub fn with_status(&self, id: OpId, status: Status) -> Self {
         let mut changed = self.clone();

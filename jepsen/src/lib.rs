@@ -1,18 +1,18 @@
-//! Histories of a key-value store's clients, a sequential model of etcd's API, and checkers of linearizability.
+//! Client histories, a sequential model of etcd's API, and linearizability checkers.
 //!
-//! Everything here is pure: values in, verdict out. There are no clocks, threads, files or randomness.
+//! The library is pure: it uses no clocks, threads, files or randomness. The programs that run it against real servers
+//! are in `jepsen/harness`.
 //!
-//! - [`history`]: what clients asked, when, and what they were answered.
-//! - [`witness`]: whether the history is linearizable, decided by the revisions in its answers: a million operations a
-//!   second.
-//! - [`watch`]: whether watchers received every event, in order and once.
+//! - [`history`] records the requests of clients, their responses, and the times of both.
+//! - [`witness`] checks linearizability by using the revisions in the responses.
+//! - [`watch`] checks that watchers received every event once and in order.
 //! - [`failover`] checks how quickly a cluster accepts writes again after a member is killed.
-//! - [`model`]: the sequential store itself, also for other tests.
-//! - [`auth`]: a reference monitor, with which a store's authorization is compared.
-//! - `wire`, with the cargo feature of that name: operations as a client of the protobuf API sends them.
-//! - [`linearize`]: linearizability of objects whose answers carry no revisions, such as locks and registers.
+//! - [`model`] is a sequential model of the store, which other tests also use.
+//! - [`auth`] is a reference monitor against which a store's authorization decisions are compared.
+//! - `wire` converts operations to and from protobuf messages. It needs the cargo feature `wire`.
+//! - [`linearize`] checks linearizability of objects whose responses have no revisions, such as locks and registers.
 //!
-//! Here one client's put is acknowledged and another one, asking later, is told that there is nothing:
+//! In this example, one client's put is acknowledged, but a later read by another client does not find the key:
 //!
 //! ```
 //! use quorate_core::request::{KeyRange, PutRequest, PutResult, RangeRequest, RangeResult};

@@ -1,16 +1,19 @@
-//! Linearizability of histories whose answers carry no revisions: the search of Wing and Gong as sped up by Lowe.
+//! Checks linearizability of histories whose responses have no revisions.
 //!
-//! (Wing & Gong 1993: "Testing and verifying concurrent objects"; Lowe 2017: "Testing for linearizability".) Calls are
-//! first split into partitions. In each partition a depth-first search looks for a linearization and remembers every
-//! configuration (the calls linearized so far, and the state) that it has reached. A read is linearized as soon as
-//! it can be, and the search never backtracks over it: linearizing it later gains nothing.
+//! The algorithm is the search of Wing and Gong with Lowe's optimisations. (Wing & Gong 1993: "Testing and verifying
+//! concurrent objects"; Lowe 2017: "Testing for linearizability".) Calls are first split into partitions. In each
+//! partition, a depth-first search looks for a linearization and caches every configuration that it has reached. A
+//! configuration consists of the calls linearized so far and the resulting state. A read is linearized as early as
+//! possible, and the search never backtracks over it, because linearizing it later gains nothing.
 //!
-//! A call that overlaps no remaining call is *forced*: it has to be next. The search neither remembers the configuration
-//! after a forced call nor keeps the state before it, so a sequential history needs memory linear in its length.
+//! A call that overlaps no remaining call is *forced*, which means that it has to be next. The search neither caches
+//! the configuration after a forced call nor keeps the state before it, so a sequential history needs memory linear in
+//! its length.
 //!
-//! Unanswered calls make the search exponential, since each may take effect at any later time. But none has to, so a
-//! configuration that has used fewer of them can do all that another one can. They are therefore tried last, never right before
-//! a call that overwrites them, and a configuration is not new if it was reached with a subset of them.
+//! Unanswered calls make the search exponential, because each may take effect at any later time. However, none of them
+//! has to take effect, so a configuration that has used fewer of them has all the options of one that has used more.
+//! The search therefore tries unanswered calls last, and never directly before a call that overwrites them. It also
+//! skips a configuration that it has already reached with a subset of the unanswered calls.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
@@ -25,15 +28,15 @@ mod shorten;
 
 pub use shorten::shorten;
 
-/// What a call does to a state, given its answer.
+/// The effect of a call on a state, given the call's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<S> {
-    /// The answer is wrong in this state.
+    /// The response is impossible in this state.
     Wrong,
-    /// The answer is right, and a call with this answer changes no state. A write of what is there already is
-    /// [`Effect::To`]: it may take effect later, when something else is there.
+    /// The response is correct, and a call with this response never changes the state. Use [`Effect::To`] for a write
+    /// of the current value, because that write may instead take effect later, when the value is different.
     Same,
-    /// The answer is right and this is the new state.
+    /// The response is correct, and this is the new state.
     To(S),
 }
 
@@ -49,32 +52,33 @@ impl<S> Effect<S> {
     }
 }
 
-/// A sequential object.
+/// The sequential specification of an object.
 pub trait Spec {
-    /// A call together with its answer, as far as it is known.
+    /// A call and its response, if that is known.
     type Op;
-    /// The object between two calls.
+    /// The state of the object between two calls.
     type State: Clone + Eq + Hash;
-    /// Calls of different partitions are independent of each other. (Herlihy & Wing: linearizability is local)
+    /// Identifies a part of the object. Calls in different partitions are checked independently, because
+    /// linearizability is a local property. (Herlihy & Wing)
     type Partition: Ord + Debug;
 
-    /// The object before the first call.
+    /// Returns the state before the first call.
     fn initial(&self) -> Self::State;
 
-    /// The independent part of the object that `op` is about.
+    /// Returns the partition that `op` belongs to.
     fn partition(&self, op: &Self::Op) -> Self::Partition;
 
-    /// What `op` does to `state`. If it was not answered: what it does if it takes effect.
+    /// Returns the effect of `op` on `state`. For an unanswered call, this is its effect if it is executed.
     fn step(&self, state: &Self::State, op: &Self::Op) -> Effect<Self::State>;
 
-    /// Does a [step](Spec::step) in place. Returns false, and leaves `state` as it was, if the answer is wrong. An object
-    /// with a large state overrides this method to avoid copying the state.
+    /// Performs a [step](Spec::step) in place. Returns false, and leaves `state` unchanged, if the response is
+    /// impossible. An object with a large state overrides this method to avoid copying the state.
     fn apply(&self, state: &mut Self::State, op: &Self::Op) -> bool {
         self.step(state, op).apply(state)
     }
 }
 
-/// Objects of one kind, each with a number.
+/// A collection of independent objects of one kind, identified by number.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Independent<S>(pub S);
 
@@ -103,27 +107,28 @@ impl<S: Spec> Spec for Independent<S> {
 /// A call in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call<O> {
-    /// What was called and answered.
+    /// The call and its response.
     pub op: O,
-    /// When it was called, on one clock for all calls.
+    /// The time of the invocation. All calls use the same clock.
     pub invoked: u64,
-    /// When it was answered; `None` if it may take effect at any later time, or never.
+    /// The time of the response, or `None` if the call may take effect at any later time, or never.
     pub returned: Option<u64>,
 }
 
-/// How far the search came in the partition that is not linearizable.
+/// The furthest point that the search reached in the partition that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
-    /// The longest partial linearization that has all calls which returned before `stuck`: indices of calls.
+    /// The indices of the calls in the longest partial linearization that includes all calls which returned before
+    /// `stuck`.
     pub longest: Vec<usize>,
-    /// The call that had returned by then and cannot be linearized.
+    /// The index of the call that had returned by then and cannot be linearized.
     pub stuck: usize,
 }
 
 /// Why no linearization was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// There is none.
+    /// No linearization exists.
     NotLinearizable(Counterexample),
     /// The search reached its limit of steps.
     Undecided,
@@ -142,14 +147,14 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Whether `calls` are linearizable: whether some order of them satisfies `spec`, each call taking effect between its
-/// invocation and its return.
+/// Checks that `calls` are linearizable, which means that some order of them satisfies `spec` and each call takes
+/// effect between its invocation and its return.
 ///
-/// At most `steps_max` calls are tried, in all partitions together. A return at the same time as an invocation counts
-/// as later.
+/// The search tries at most `steps_max` calls in all partitions together. If a return and an invocation have the same
+/// time, the return counts as later.
 ///
 /// # Errors
-/// [`Failure`] with the longest partial linearization.
+/// Returns the longest partial linearization, or [`Failure::Undecided`] if the search reached `steps_max`.
 pub fn check<S: Spec>(spec: &S, calls: &[Call<S::Op>], steps_max: u64) -> Result<(), Failure> {
     let mut partitions: BTreeMap<S::Partition, Vec<usize>> = BTreeMap::new();
     for (i, call) in calls.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! A sequential model of etcd's KV, txn and lease API. It is naive, and predicts every field of every answer.
+//! A sequential model of etcd's KV, txn and lease API. It is deliberately naive, and predicts every field of every
+//! response.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +17,17 @@ pub use kv::{Change, Kv};
 /// The longest time to live of a lease in seconds. (etcd: MaxLeaseTTL)
 pub const TTL_MAX: Ttl = Ttl(9_000_000_000);
 
-/// The whole store, one request after the other.
+/// A store that executes one request at a time.
 ///
-/// Requests are well-formed: the model does not refuse what validation refuses before consensus, and knows no quotas or
-/// alarms.
+/// Requests must be well-formed, because the model does not repeat the validation that a server performs before
+/// consensus. It also has no quotas or alarms.
 #[derive(Clone, Debug)]
 pub struct Model {
     kv: Kv,
-    /// Earlier revisions cannot be read; -1 before the first compaction.
+    /// The oldest readable revision, or -1 before the first compaction.
     compacted: Revision,
     leases: BTreeMap<LeaseId, Ttl>,
-    /// A lease asked for with a shorter time to live gets this one.
+    /// The minimum TTL. A shorter requested TTL is raised to this value.
     ttl_min: Ttl,
 }
 
@@ -37,31 +38,31 @@ impl Default for Model {
 }
 
 impl Model {
-    /// An empty store, at revision 1, whose leases live for at least `ttl_min`.
+    /// Returns an empty store at revision 1, whose leases live for at least `ttl_min`.
     #[must_use]
     pub fn new(ttl_min: Ttl) -> Self {
         Self { kv: Kv::default(), compacted: Revision(-1), leases: BTreeMap::new(), ttl_min }
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.kv.revision()
     }
 
-    /// The oldest readable revision; -1 before the first compaction.
+    /// Returns the oldest readable revision, or -1 before the first compaction.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// The keys and their history.
+    /// Returns the keys and their history.
     #[must_use]
     pub fn kv(&self) -> &Kv {
         &self.kv
     }
 
-    /// All leases with their granted time to live.
+    /// Returns all leases with their granted TTL.
     #[must_use]
     pub fn leases(&self) -> &BTreeMap<LeaseId, Ttl> {
         &self.leases
@@ -70,7 +71,7 @@ impl Model {
     /// Applies `command`.
     ///
     /// # Errors
-    /// Those of the request; nothing has changed then.
+    /// Returns the error with which etcd refuses the request. The model is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, Error> {
         Ok(match command {
             Command::Put(request) => {
@@ -112,22 +113,22 @@ impl Model {
     /// Reads a range.
     ///
     /// # Errors
-    /// [`Error::FutureRevision`] and [`Error::Compacted`].
+    /// Returns [`Error::FutureRevision`] or [`Error::Compacted`] if the revision cannot be read.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResult, Error> {
         self.kv.check_range(request, self.revision(), self.compacted)?;
         Ok(self.kv.range(request, self.revision()))
     }
 
-    /// Answers a txn that has only ranges, as members do from their own state.
+    /// Executes a read-only txn, as members do from their own state.
     ///
     /// # Errors
-    /// Those of its ranges.
+    /// Returns the error of a range in the txn.
     pub fn read(&self, request: &TxnRequest) -> Result<TxnResult, Error> {
         self.check_txn(request)?;
         Ok(self.kv.read(request, self.revision()))
     }
 
-    /// Discards what revisions before `oldest` changed: [`Kv::changes`] is empty for them from now on.
+    /// Discards the changes of the revisions before `oldest`, so that [`Kv::changes`] is empty for them.
     pub fn discard_before(&mut self, oldest: Revision) {
         self.kv.discard_before(oldest);
     }

@@ -1,8 +1,8 @@
-//! Checks what a watcher received against what the store did: events are ordered, unique, atomic, complete, resumable
-//! and true. (etcd: Watch)
+//! Checks a watcher's responses against the store's history. Events must be ordered, unique, atomic, complete and
+//! resumable, and must match the writes. (etcd: Watch)
 //!
-//! What the store did comes from a [`Kv`] with every revision, such as the [`crate::witness::Witness`] of the writers'
-//! history.
+//! The store's history comes from a [`Kv`] with every revision, such as the one in the [`crate::witness::Witness`] of
+//! the writers' history.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use quorate_core::{Blob, Revision};
 use crate::history::show_kv;
 use crate::model::{Change, Kv};
 
-/// What a client asked for when it created a watcher.
+/// The request that created a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// The watched keys.
     pub range: KeyRange,
-    /// The first revision to deliver; `None`: the next one after the creation.
+    /// The first revision to deliver, or `None` to start after the revision at which the watcher is created.
     pub start: Option<Revision>,
     /// Deliver each event with the previous key-value.
     pub prev_kv: bool,
@@ -30,37 +30,37 @@ pub struct Request {
 /// One event as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// For a delete only key and mod_revision; all else is zero or empty.
+    /// The key-value pair. A delete sets only the key and `mod_revision`.
     pub kv: KeyValue,
-    /// The key was removed.
+    /// Whether the key was deleted.
     pub delete: bool,
-    /// As it was before.
+    /// The previous key-value pair.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// One response to the watcher, or one to the whole stream that also applies to it.
+/// A response to the watcher, or a response to the whole stream that also applies to the watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
-    /// `header.revision`; 0 if absent.
+    /// The value of `header.revision`, or 0 if there is no header.
     pub revision: Revision,
     /// Confirms that the watcher was created.
     pub created: bool,
-    /// Ends the watcher.
+    /// Whether the response cancels the watcher.
     pub canceled: bool,
-    /// Why it ends: earlier revisions were compacted.
+    /// The compacted revision, if the watcher is cancelled because of a compaction.
     pub compact_revision: Option<Revision>,
-    /// A response without events that is neither created nor canceled reports progress.
+    /// The events. A response without events is a progress notification, unless `created` or `canceled` is set.
     pub events: Vec<Event>,
     /// More fragments of this response follow.
     pub fragment: bool,
 }
 
-/// A broken promise.
+/// A violation of the watch guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The index of the response that broke it; one past the last if something was never delivered.
+    /// The index of the offending response, or the number of responses if an event was never delivered.
     pub response: usize,
-    /// What was wrong.
+    /// A description of the violation.
     pub text: String,
 }
 
@@ -72,12 +72,12 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// What the store did, as far as it is known.
+/// The store's history, as far as it is known.
 #[derive(Clone, Copy, Debug)]
 pub struct Truth<'k> {
     /// Every revision that a watcher can receive.
     pub kv: &'k Kv,
-    /// The newest revision that may have been compacted by now: previous key-values from before it may be missing.
+    /// The newest revision that may have been compacted by now. Previous key-values from before it may be missing.
     pub compacted: Revision,
 }
 
@@ -94,13 +94,13 @@ pub struct Watcher {
     received: usize,
 }
 
-/// Checks all responses to a watcher. Returns the revision at which another one would resume without loss.
+/// Checks all responses to a watcher. Returns the revision at which a new watcher could resume without losing events.
 ///
-/// `compacted` is the newest revision that may ever have been compacted, -1 if none. Unless the watcher was canceled,
-/// everything up to revision `through`, if given, must have been delivered by the end.
+/// `compacted` is the newest revision that may ever have been compacted, or -1 if there is none. If `through` is given
+/// and the watcher was not canceled, the responses must include all events up to that revision.
 ///
 /// # Errors
-/// The first broken promise.
+/// Returns the first violation.
 pub fn check(
     truth: &Kv,
     compacted: Revision,
@@ -120,22 +120,23 @@ pub fn check(
 }
 
 impl Watcher {
-    /// A watcher that was requested and has received nothing yet.
+    /// Returns the checker for a watcher that has received nothing yet.
     #[must_use]
     pub fn new(request: Request) -> Self {
         Self { request, next: None, canceled: false, fragments: Vec::new(), received: 0 }
     }
 
-    /// The first revision that was not delivered yet: where to resume. `None` before the watcher is created.
+    /// Returns the first revision that has not been delivered, which is where to resume, or `None` before the watcher
+    /// is created.
     #[must_use]
     pub fn next(&self) -> Option<Revision> {
         self.next
     }
 
-    /// Checks the next response. `truth` must have every revision that it can mention.
+    /// Checks the next response. `truth` must contain every revision that the response can refer to.
     ///
     /// # Errors
-    /// The promise it breaks.
+    /// Returns the violation in the response.
     pub fn receive(&mut self, truth: Truth<'_>, response: &Response) -> Result<(), Violation> {
         if self.canceled {
             return self.violation("a response after the last one");
@@ -156,10 +157,10 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that everything up to revision `through` was delivered.
+    /// Checks that all events up to revision `through` were delivered.
     ///
     /// # Errors
-    /// What is missing.
+    /// Returns a violation that describes what is missing.
     pub fn must_have(&self, truth: Truth<'_>, through: Revision) -> Result<(), Violation> {
         if self.canceled {
             return Ok(());
@@ -292,7 +293,7 @@ impl Watcher {
 }
 
 impl Event {
-    /// The event of `change`, with the previous key-value if `prev_kv`.
+    /// Returns the event for `change`, with the previous key-value if `prev_kv` is set.
     #[must_use]
     pub fn of(change: &Change, prev_kv: bool) -> Self {
         let (kv, delete, prev) = match change {

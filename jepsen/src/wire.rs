@@ -1,5 +1,5 @@
-//! The client's side of the protobuf API: operations as requests, replies as responses. It shares no code with the
-//! server's side, so that a mistake there is noticed here.
+//! The client side of the protobuf API: encodes operations as requests and decodes responses. It shares no code with
+//! the server's conversions, so that it can detect bugs in them.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,7 +18,7 @@ mod requests;
 
 pub use requests::{keys_of, operation};
 
-/// The path of the method that executes `op`.
+/// Returns the gRPC path of the method that executes `op`.
 #[must_use]
 pub fn path(op: &Op) -> &'static str {
     match op {
@@ -32,7 +32,7 @@ pub fn path(op: &Op) -> &'static str {
     }
 }
 
-/// The encoded request for `op`.
+/// Encodes the request for `op`.
 #[must_use]
 pub fn encode(op: &Op) -> Bytes {
     let bytes = match op {
@@ -50,7 +50,7 @@ pub fn encode(op: &Op) -> Bytes {
 /// Decodes the response to `op`.
 ///
 /// # Panics
-/// If the bytes are no such response: the server broke the protocol.
+/// Panics if the bytes are not a valid response, which means that the server violated the protocol.
 #[must_use]
 pub fn decode(op: &Op, bytes: Bytes) -> Response {
     match op {
@@ -72,13 +72,13 @@ pub fn decode(op: &Op, bytes: Bytes) -> Response {
 /// Decodes a message.
 ///
 /// # Panics
-/// If the bytes are no such message.
+/// Panics if the bytes are not a valid message of this type.
 #[must_use]
 pub fn message<M: prost::Message + Default>(bytes: Bytes) -> M {
     M::decode(bytes).expect("a member sends well-formed protobuf")
 }
 
-/// The error behind a status, found by its text as etcd's clients do.
+/// Returns the error for a status message. Like etcd's clients, it identifies errors by their text.
 #[must_use]
 pub fn error(message: &str) -> Option<Error> {
     let known = [
@@ -107,7 +107,7 @@ pub fn error(message: &str) -> Option<Error> {
     known.into_iter().find(|error| error.to_string() == message)
 }
 
-/// The fields `key` and `range_end` for a range of keys.
+/// Returns the fields `key` and `range_end` for a range of keys.
 #[must_use]
 pub fn key_range(range: &KeyRange) -> (Bytes, Bytes) {
     match range {

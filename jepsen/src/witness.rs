@@ -1,13 +1,13 @@
-//! Checks linearizability by revisions: every answer names its revision, so the order of all writes is known and only
-//! has to be verified.
+//! Checks linearizability by using revisions. Every response contains its revision, so the order of the writes is known
+//! and only has to be verified.
 //!
-//! There are three steps. No answer may contradict the real-time order. Replaying the writes in the order of their
-//! revisions must predict every field of every answer. What has no revision of its own (leases, compaction, refusals)
-//! must fit into that order.
+//! The check has three steps. First, no response may contradict the real-time order. Second, replaying the writes in
+//! revision order must predict every field of every response. Third, leases, compactions and refusals, which have no
+//! revisions of their own, must be consistent with that order.
 //!
-//! A revision that no answer claims was made by an operation of unknown outcome or by a lease that expired. There the
-//! replay searches, guided by what other answers and observations say about that revision. The more watch events are
-//! recorded as observations, the less there is to search.
+//! If no response claims a revision, it was created by an operation with an unknown outcome or by a lease that expired.
+//! The replay then searches for the cause, guided by what other responses and observations show about that revision.
+//! Recording watch events as observations makes this search smaller.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,7 +28,7 @@ mod replay;
 
 use checkpoint::Checkpoint;
 
-/// Who made a revision.
+/// The cause of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
     /// A client's operation.
@@ -57,14 +57,14 @@ impl Author {
     }
 }
 
-/// How a correct history came about.
+/// The sequence of writes that explains a linearizable history.
 #[derive(Clone, Debug)]
 pub struct Witness {
-    /// Every key's history, and what each revision changed, as far as it was not truncated.
+    /// The history of every key and the changes of each revision, except for those that were truncated.
     pub kv: Kv,
-    /// The revision of the checkpoint after which it begins; 1 for a whole history.
+    /// The revision of the checkpoint after which the witness begins, or 1 for a complete history.
     pub after: Revision,
-    /// Who made revision `after` + 1 + i.
+    /// The cause of each revision. Index `i` belongs to revision `after + 1 + i`.
     pub authors: Vec<Author>,
     unclaimed: replay::Unclaimed,
     /// Refusals for which only a revision that nobody has seen yet can be the reason.
@@ -99,51 +99,51 @@ impl Witness {
     }
 }
 
-/// Which promise was broken.
+/// A guarantee that a history can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// An answer has the shape that its request asks for.
+    /// A response has the shape that its request asks for.
     Shape,
-    /// An operation that is invoked after an answer arrived sees at least the revision of that answer.
+    /// An operation that is invoked after a response arrived sees at least the revision of that response.
     RealTime,
-    /// Each revision is made by one write only.
+    /// Each revision is created by only one write.
     Duplicate,
-    /// Each revision is made by an operation that may have taken effect, or by a lease that expired.
+    /// Each revision is created by an operation that may have taken effect, or by a lease that expired.
     Unexplained,
-    /// An answer is what the sequence of writes predicts.
+    /// Each response matches the prediction from the sequence of writes.
     Answer,
-    /// A revision did what was observed of it.
+    /// Each observation matches the changes of its revision.
     Observation,
     /// Keys are attached only to leases that exist.
     Lease,
-    /// Compacted revisions cannot be read; others can.
+    /// Compacted revisions cannot be read, and all others can.
     Compaction,
-    /// Some state that a refused request may have met is a reason to refuse it.
+    /// Each refusal is justified by a state that the request may have seen.
     Refusal,
 }
 
-/// A broken promise with the operations that show it.
+/// A violated guarantee, with the operations that show the violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The promise.
+    /// The guarantee that was violated.
     pub rule: Rule,
     /// The offending operations.
     pub operations: Vec<OpId>,
-    /// What happened and what should have, one fact a line.
+    /// The actual and the expected behaviour, with one fact per line.
     pub text: String,
 }
 
-/// Why a history was not found correct.
+/// Why a history did not pass the check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// It is not: no order of the operations explains it.
+    /// No order of the operations explains the history.
     Violated(Violation),
-    /// The search was given up. The violation is the one at the highest revision that it reached.
+    /// The search reached its limit. The violation is the one at the highest revision that it reached.
     Undecided(Violation),
 }
 
 impl Failure {
-    /// The broken promise, or the one at which the search was given up.
+    /// Returns the violation, or the conflict at which the search stopped.
     #[must_use]
     pub fn violation(&self) -> &Violation {
         match self {
@@ -169,26 +169,27 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Whether `history` is linearizable: one store could have given its answers by executing one operation after the
-/// other, each between its invocation and its answer. Serializable reads may see an older state.
+/// Checks that `history` is linearizable. This means that a single store could have produced its responses by executing
+/// one operation at a time, each between its invocation and its response. Serializable reads may see an older state.
 ///
 /// # Errors
-/// The broken promise. [`Failure::Undecided`] if too many operations of unknown outcome fit too many revisions.
+/// Returns the violation, or [`Failure::Undecided`] if too many operations with an unknown outcome could explain too
+/// many revisions.
 pub fn check(history: &History) -> Result<Witness, Failure> {
     Checker::default().check(history)
 }
 
-/// Checks a history while it grows, and truncates what is explained, so that memory stays flat.
+/// Checks a history while it grows, and truncates the checked part so that memory usage stays bounded.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     checkpoint: Checkpoint,
 }
 
 impl Checker {
-    /// As [`check`], for the part of the history that was not truncated.
+    /// Runs [`check`] on the part of the history that was not truncated.
     ///
     /// # Errors
-    /// As [`check`].
+    /// Returns the same failures as [`check`].
     pub fn check(&self, history: &History) -> Result<Witness, Failure> {
         let order = real_time::check(history, &self.checkpoint).map_err(Failure::Violated)?;
         let mut replay = replay::Replay::new(history, &self.checkpoint, &order).map_err(Failure::Violated)?;
@@ -202,11 +203,11 @@ impl Checker {
         }
     }
 
-    /// Truncates the history up to the oldest operation whose answer may still arrive. `witness` must be what
-    /// [`Checker::check`] has just returned for it. Whether there was anything to truncate.
+    /// Truncates the history up to the oldest operation whose response may still arrive. Returns whether there was
+    /// anything to truncate. `witness` must be the result of the latest [`Checker::check`] of this history.
     ///
-    /// From before that point remain: operations of unknown outcome that may still take effect, each key's newest
-    /// version, and leases that may be alive.
+    /// From the truncated part, the checker keeps the newest version of each key, the leases that may be alive, and the
+    /// operations with an unknown outcome that may still take effect.
     pub fn checkpoint(&mut self, history: &mut History, witness: Witness, watermarks: &Watermarks<'_>) -> bool {
         let point = history.truncation_point();
         let Ok(order) = real_time::check(history, &self.checkpoint) else { return false };
@@ -214,18 +215,19 @@ impl Checker {
     }
 }
 
-/// What later answers and observations cannot mention any more, and may be discarded.
+/// Bounds on what later responses and observations can refer to. The checker may discard everything older.
 pub struct Watermarks<'a> {
-    /// The oldest revision that can still be mentioned.
+    /// The oldest revision that can still be referred to.
     pub oldest_revision: Revision,
-    /// An operation of unknown outcome that was invoked before this time and has not taken effect by now never will.
+    /// An operation with an unknown outcome that was invoked before this time will never take effect, unless it already
+    /// has.
     pub lost_before: u64,
-    /// Whether the lease had ended before the given time and is never granted again.
+    /// Returns whether the lease had ended before the given time and will never be granted again.
     pub is_lease_over: &'a dyn Fn(LeaseId, u64) -> bool,
 }
 
 impl Watermarks<'_> {
-    /// Everything can still be mentioned.
+    /// Watermarks that allow nothing to be discarded.
     pub const NONE: Self = Self { oldest_revision: Revision(1), lost_before: 0, is_lease_over: &|_, _| false };
 }
 

@@ -1,4 +1,4 @@
-//! Operations as one line each, for counterexamples.
+//! Formats each operation as one line, for counterexamples.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -87,7 +87,7 @@ impl Display for Observation {
 }
 
 impl History {
-    /// The operation on one line, with its ID.
+    /// Formats the operation and its ID as one line.
     #[must_use]
     pub fn line(&self, id: OpId) -> String {
         match self.find(id) {

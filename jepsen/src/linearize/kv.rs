@@ -1,31 +1,31 @@
-//! Keys with strings that are read, written and appended to, and a parser of logs about them.
+//! A key-value store whose strings can be read, written and appended to, and a parser for its logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Call, Effect, Spec};
 
-/// Independent keys, initially empty strings.
+/// The specification of independent keys whose values are initially empty strings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Strings;
 
-/// A call about one key.
+/// A call on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op {
     /// The key.
     pub key: String,
-    /// What it did.
+    /// The action on the key.
     pub action: Action,
 }
 
-/// What a call did to a key.
+/// An action on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Found this; `None` if that is not known.
+    /// Read this value, or `None` if the result is unknown.
     Get(Option<String>),
     /// Replaced the string.
     Put(String),
-    /// Added to its end.
+    /// Appended to the string.
     Append(String),
 }
 
@@ -53,10 +53,10 @@ impl Spec for Strings {
     }
 }
 
-/// Reads a log of lines such as `{:process 9, :type :ok, :f :get, :key "0", :value "x"}`. The line number is the time.
+/// Parses a log of lines such as `{:process 9, :type :ok, :f :get, :key "0", :value "x"}`. The line number is the time.
 ///
 /// # Errors
-/// The first line that is not understood.
+/// Returns a message with the first line that cannot be parsed.
 pub fn parse(log: &str) -> Result<Vec<Call<Op>>, String> {
     let mut calls: Vec<Call<Op>> = Vec::new();
     let mut pending: BTreeMap<&str, usize> = BTreeMap::new();

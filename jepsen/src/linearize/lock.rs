@@ -1,22 +1,22 @@
-//! A lock with fencing tokens: each holder gets a greater one than all before.
+//! A lock with fencing tokens. Each holder gets a greater token than all earlier holders.
 
 use super::{Effect, Spec};
 
-/// The lock, initially free.
+/// The specification of a lock that is initially free.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lock;
 
-/// A call of the lock.
+/// A call on the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// A client got the lock.
+    /// A client acquired the lock.
     Acquire {
-        /// Who.
+        /// The client.
         client: u64,
-        /// The fencing token; `None` if the lock gives out none.
+        /// The fencing token, or `None` if the lock issues no tokens.
         token: Option<i64>,
     },
-    /// The client gave it back.
+    /// This client released the lock.
     Release(u64),
 }
 

@@ -1,21 +1,21 @@
-//! Queues: one that keeps the order of its items, and one that does not.
+//! A FIFO queue and an unordered queue.
 
 use std::collections::VecDeque;
 
 use super::{Effect, Spec};
 
-/// A call of a queue.
+/// A call on a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Put an item in. No item is put in twice.
+    /// Enqueued an item. No item is enqueued twice.
     Enqueue(i64),
-    /// Took this item out; `None`: found nothing.
+    /// Dequeued this item, or `None` if the queue was empty.
     Dequeue(Option<i64>),
-    /// May have taken an item out; nobody knows which.
+    /// A dequeue without a response, which may have removed any item.
     DequeueUnanswered,
 }
 
-/// A queue that gives out its items in the order in which they were put in.
+/// The specification of a FIFO queue.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ordered;
 
@@ -52,8 +52,8 @@ impl Spec for Ordered {
     }
 }
 
-/// A queue that gives out its items in any order. Whether it was empty when a call found nothing is not checked. So
-/// each item is independent of the others.
+/// The specification of a queue that returns its items in any order. It does not check that the queue was empty when a
+/// dequeue returned nothing, so each item can be checked independently.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unordered;
 

@@ -1,27 +1,27 @@
-//! A register with read, write and compare-and-set, and a parser of the logs that Jepsen writes about one.
+//! A register with read, write and compare-and-set, and a parser for Jepsen's logs of one.
 
 use std::collections::BTreeMap;
 
 use super::{Call, Effect, Spec};
 
-/// The register, initially nil.
+/// The specification of a register that is initially nil.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Register;
 
-/// A call of the register.
+/// A call on the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Found this value; `None` is nil.
+    /// Read this value. `None` is nil.
     Read(Option<i64>),
     /// Wrote a value.
     Write(i64),
-    /// Set the register to the second value if it held the first.
+    /// Set the register to `to` if it held `from`.
     Cas {
-        /// The value wanted.
+        /// The expected value.
         from: i64,
         /// The value to set.
         to: i64,
-        /// Whether the register held it; `None` if that is not known.
+        /// Whether the register held `from`, or `None` if the result is unknown.
         held: Option<bool>,
     },
 }
@@ -52,13 +52,13 @@ impl Spec for Register {
     }
 }
 
-/// Reads a log of lines such as `INFO  jepsen.util - 3 :ok :cas [2 4]`, with tabs before the words. The line number is
+/// Parses a log of lines such as `INFO  jepsen.util - 3 :ok :cas [2 4]`, with tabs before the words. The line number is
 /// the time.
 ///
-/// Reads that failed say nothing and are left out. So are writes that failed: they did not take effect.
+/// Failed reads are omitted because they carry no information, and failed writes because they did not take effect.
 ///
 /// # Errors
-/// The first line that is not understood.
+/// Returns a message with the first line that cannot be parsed.
 pub fn parse(log: &str) -> Result<Vec<Call<Op>>, String> {
     const PREFIX: &str = "INFO  jepsen.util - ";
     let mut calls: Vec<Option<Call<Op>>> = Vec::new();

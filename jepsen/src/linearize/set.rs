@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use super::{Effect, Spec};
 
-/// The set, initially empty.
+/// The specification of a set that is initially empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Set;
 
-/// A call of the set.
+/// A call on the set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Added an element.
     Add(i64),
-    /// Found exactly these elements.
+    /// Read exactly these elements.
     Read(BTreeSet<i64>),
 }
 

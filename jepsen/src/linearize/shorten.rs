@@ -1,12 +1,13 @@
-//! Shortens a history that is not linearizable to what shows it.
+//! Reduces a history that is not linearizable to a short counterexample.
 
 use super::{Call, Counterexample, Effect, Failure, Spec, check};
 
-/// The indices of calls that are not linearizable by themselves, in the order of `calls` but with the stuck one last.
+/// Returns the indices of a subset of `calls` that is not linearizable. They are in the order of `calls`, except that
+/// the stuck call comes last.
 ///
-/// They are the shortest such beginning of one partition, without every read that it can do without. Writes stay: a
-/// read of a write that was left out would be wrong for another reason. All searches together take about `steps_max`
-/// steps at most.
+/// The subset is the shortest failing prefix of one partition, without the reads that are not needed for the failure.
+/// Writes are kept, because a read of an omitted write would be wrong for another reason. All searches together take at
+/// most about `steps_max` steps.
 pub fn shorten<S: Spec<Op: Clone>>(
     spec: &S,
     calls: &[Call<S::Op>],

@@ -1,4 +1,4 @@
-//! Keys with their whole history. Which leases exist and what is compacted is known to `Model` alone.
+//! Stores every version of every key. Only `Model` tracks which leases exist and which revisions are compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -6,27 +6,27 @@ use std::ops::Bound;
 use quorate_core::request::{DeleteRangeRequest, DeleteRangeResult, KeyRange, KeyValue, PutRequest, PutResult};
 use quorate_core::{Blob, LeaseId, Revision};
 
-/// What one revision did to one key.
+/// The change of one key in one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// The key was written.
     Put {
-        /// As it is now.
+        /// The new key-value pair.
         kv: KeyValue,
-        /// As it was before; `None` if it did not exist.
+        /// The previous key-value pair, or `None` if the key did not exist.
         prev: Option<KeyValue>,
     },
     /// The key was removed.
     Delete {
-        /// When.
+        /// The revision of the deletion.
         revision: Revision,
-        /// As it was before.
+        /// The key-value pair that was deleted.
         prev: KeyValue,
     },
 }
 
 impl Change {
-    /// The key that changed.
+    /// Returns the key that changed.
     #[must_use]
     pub fn key(&self) -> &Blob {
         match self {
@@ -50,7 +50,7 @@ struct Version {
     kv: Option<KeyValue>,
 }
 
-/// Every version of every key, and what each revision changed.
+/// Every version of every key, and the changes of each revision.
 #[derive(Clone, Debug)]
 pub struct Kv {
     /// The newest complete revision.
@@ -81,13 +81,13 @@ impl Default for Kv {
 }
 
 impl Kv {
-    /// The newest revision.
+    /// Returns the current revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// `key` as of revision `at`.
+    /// Returns `key` as of revision `at`.
     #[must_use]
     pub fn get(&self, key: &[u8], at: Revision) -> Option<&KeyValue> {
         as_of(self.keys.get(key)?, at)
@@ -113,7 +113,7 @@ impl Kv {
         }
     }
 
-    /// What `revision` changed, in the order of sub revisions; empty if it does not exist or was discarded.
+    /// Returns the changes of `revision` in the order of sub revisions, or none if it does not exist or was discarded.
     #[must_use]
     pub fn changes(&self, revision: Revision) -> &[Change] {
         let Some(i) = usize::try_from(revision.0 - self.discarded.0 - 1).ok().filter(|i| *i < self.ends.len()) else {
@@ -123,17 +123,18 @@ impl Kv {
         &self.changes[start..self.ends[i]]
     }
 
-    /// The keys attached to `lease` now, in key order.
+    /// Returns the keys that are currently attached to `lease`, in key order.
     pub fn attached(&self, lease: LeaseId) -> impl Iterator<Item = &Blob> {
         self.attached.get(&lease).into_iter().flatten()
     }
 
-    /// The leases that have keys now.
+    /// Returns the leases that currently have keys.
     pub fn leases_with_keys(&self) -> impl Iterator<Item = LeaseId> {
         self.attached.keys().copied()
     }
 
-    /// Writes a key at a new revision. `ignore_value` and `ignore_lease` keep nothing of a key that does not exist.
+    /// Writes a key at a new revision. If the key does not exist, `ignore_value` and `ignore_lease` have nothing to
+    /// preserve.
     pub fn put(&mut self, request: &PutRequest) -> PutResult {
         let result = self.put_in_txn(request);
         self.finish();
@@ -147,7 +148,7 @@ impl Kv {
         result
     }
 
-    /// Removes the keys of `lease`; whether that made a revision.
+    /// Removes the keys of `lease`. Returns whether that created a revision.
     pub fn delete_attached(&mut self, lease: LeaseId) -> bool {
         for key in self.attached.remove(&lease).unwrap_or_default() {
             self.delete_key(&key);
@@ -167,7 +168,7 @@ impl Kv {
         }
     }
 
-    /// Discards the versions that no read at revision `floor` or later sees.
+    /// Discards the versions that are not visible at revision `floor` or later.
     pub fn compact(&mut self, floor: Revision) {
         self.keys.retain(|_, versions| {
             let newer = versions.partition_point(|v| v.since <= floor);
@@ -179,7 +180,8 @@ impl Kv {
         });
     }
 
-    /// Discards what revisions before `oldest` changed, and the versions that no read at `oldest` or later sees.
+    /// Discards the changes of the revisions before `oldest`, and the versions that are not visible at `oldest` or
+    /// later.
     pub fn discard_before(&mut self, oldest: Revision) {
         let last = Revision(oldest.0 - 1).min(self.revision);
         let Ok(count @ 1..) = usize::try_from(last.0 - self.discarded.0) else { return };

@@ -1,4 +1,4 @@
-//! Reading ranges: limits, filters and sorting in etcd's order.
+//! Executes range requests, applying limits, filters and sorting in the same order as etcd.
 
 use quorate_core::error::Error;
 use quorate_core::request::{KeyValue, RangeRequest, RangeResult, SortOrder, SortTarget};
@@ -7,10 +7,10 @@ use quorate_core::{Blob, Revision};
 use super::kv::Kv;
 
 impl Kv {
-    /// Whether a store at revision `now`, compacted at `compacted`, can answer.
+    /// Checks whether a store at revision `now` that is compacted at `compacted` can answer `request`.
     ///
     /// # Errors
-    /// [`Error::FutureRevision`] and [`Error::Compacted`].
+    /// Returns [`Error::FutureRevision`] or [`Error::Compacted`] if the revision cannot be read.
     pub fn check_range(&self, request: &RangeRequest, now: Revision, compacted: Revision) -> Result<(), Error> {
         match request.revision {
             Some(revision) if revision > now => Err(Error::FutureRevision),
@@ -21,7 +21,7 @@ impl Kv {
         }
     }
 
-    /// The answer of a store at revision `now`. Keys that sort as equals stay in key order.
+    /// Returns the response of a store at revision `now`. Keys that sort as equal stay in key order.
     #[must_use]
     pub fn range(&self, request: &RangeRequest, now: Revision) -> RangeResult {
         let at = request.revision.filter(|r| r.0 != 0).unwrap_or(now);

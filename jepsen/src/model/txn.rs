@@ -1,4 +1,4 @@
-//! Transactions: every compare first, then every check, then the operations in order.
+//! Executes transactions in three phases: evaluate all compares, check all operations, and then execute them in order.
 
 use std::cmp::Ordering;
 
@@ -23,19 +23,19 @@ impl Path {
 }
 
 impl Kv {
-    /// Whether a put outside of txns finds what it is told to keep, as of revision `at`.
+    /// Checks that the key exists at revision `at` if a put outside a txn is to keep its value or lease.
     ///
     /// # Errors
-    /// [`Error::KeyNotFound`]
+    /// Returns [`Error::KeyNotFound`] if the key does not exist.
     pub fn check_put(&self, put: &PutRequest, at: Revision) -> Result<(), Error> {
         let keeps = put.ignore_value || put.ignore_lease;
         if keeps && self.get(&put.key, at).is_none() { Err(Error::KeyNotFound) } else { Ok(()) }
     }
 
-    /// Whether the branches that `txn` takes at revision `now` can be executed.
+    /// Checks whether the branches that `txn` takes at revision `now` can be executed.
     ///
     /// # Errors
-    /// That of the first operation, in their order, that cannot. (etcd: checkPut, checkRange)
+    /// Returns the error of the first operation that cannot be executed. (etcd: checkPut, checkRange)
     pub fn check_txn(
         &self,
         txn: &TxnRequest,
@@ -57,7 +57,7 @@ impl Kv {
         })
     }
 
-    /// Executes a checked txn.
+    /// Executes a txn that has passed [`Kv::check_txn`].
     pub fn txn(&mut self, txn: &TxnRequest) -> TxnResult {
         let path = self.path(txn, self.revision());
         let responses = self.execute(txn, &path);
@@ -65,10 +65,10 @@ impl Kv {
         TxnResult { revision: self.revision(), succeeded: path.succeeded, responses }
     }
 
-    /// Answers a txn without writes as of revision `now`.
+    /// Executes a read-only txn as of revision `now`.
     ///
     /// # Panics
-    /// If it would write.
+    /// Panics if the txn would write.
     #[must_use]
     pub fn read(&self, txn: &TxnRequest, now: Revision) -> TxnResult {
         self.read_path(txn, &self.path(txn, now), now, now)

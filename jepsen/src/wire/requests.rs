@@ -1,4 +1,4 @@
-//! Decodes requests: a recorded history or script names operations by what was sent.
+//! Decodes requests, because recorded histories and scripts store operations as the messages that were sent.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,8 +11,7 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 
 use crate::history::Op;
 
-/// The operation that [`super::encode`] encoded as these bytes for this [path](super::path); `None` if it is no request
-/// that `encode` makes.
+/// Decodes a request for this [path](super::path). Returns `None` unless [`super::encode`] could have produced it.
 #[must_use]
 pub fn operation(path: &str, bytes: &Bytes) -> Option<Op> {
     Some(match path {
@@ -30,7 +29,7 @@ pub fn operation(path: &str, bytes: &Bytes) -> Option<Op> {
     })
 }
 
-/// The range of keys that the fields `key` and `range_end` stand for.
+/// Returns the range of keys that the fields `key` and `range_end` describe.
 #[must_use]
 pub fn keys_of(key: Bytes, range_end: Bytes) -> KeyRange {
     match &range_end[..] {

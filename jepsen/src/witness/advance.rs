@@ -1,4 +1,4 @@
-//! Moves the checkpoint on to the latest point at which the history can be truncated.
+//! Advances the checkpoint to the latest point at which the history can be truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 

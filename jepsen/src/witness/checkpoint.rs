@@ -1,4 +1,4 @@
-//! The state that remains of the part of a history that was explained and truncated.
+//! The state that is kept from the checked and truncated part of a history.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};

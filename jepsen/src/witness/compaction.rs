@@ -1,4 +1,5 @@
-//! What may have been compacted when. The replay leaves compaction out: only real time orders it.
+//! Tracks which revisions may have been compacted at each time. The replay ignores compactions, because only real time
+//! orders them.
 
 use quorate_core::Revision;
 

@@ -1,4 +1,4 @@
-//! Which keys an operation may touch, and what its answer says about them.
+//! Determines which keys an operation may touch, and what its response reveals about them.
 
 use quorate_core::request::{KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResult};
 

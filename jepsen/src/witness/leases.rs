@@ -1,4 +1,5 @@
-//! Leases have no revisions of their own: each use of a lease must lie between a grant and the next end.
+//! Checks leases, which have no revisions of their own. Each use of a lease must lie between a grant and the next
+//! revocation or expiry.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The real-time order: an operation that is invoked after an answer has arrived must not see an older store.
+//! Checks the real-time order: an operation that is invoked after a response has arrived must not see an older state.
 
 use quorate_core::Revision;
 

@@ -1,4 +1,4 @@
-//! Refusals: a request may only be refused for a reason that some state it may have met gives.
+//! Checks that each refusal is justified by a state that the request may have seen.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -1,9 +1,9 @@
-//! Replays the writes in the order of their revisions and predicts every answer on the way.
+//! Replays the writes in revision order, and predicts every response.
 //!
-//! A revision that no answer claims was made by a pending operation or by the expiry of a lease. The replay *chooses*
-//! the first candidate that satisfies all constraints on the revision. If it runs into a contradiction later, it
-//! returns to the latest choice that can affect the keys in question and takes the next candidate there.
-//! (Conflict-directed backjumping.)
+//! If no response claims a revision, it was created by a pending operation or by the expiry of a lease. The replay
+//! *chooses* the first candidate that satisfies all constraints on the revision. If this leads to a contradiction, the
+//! replay returns to the latest choice that can affect the keys involved, and tries the next candidate there. This
+//! technique is called conflict-directed backjumping.
 
 use std::collections::{BTreeMap, BTreeSet};
 

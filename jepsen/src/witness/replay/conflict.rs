@@ -1,4 +1,4 @@
-//! Contradictions, and the keys on which they depend.
+//! Describes a contradiction in the replay, and the keys on which it depends.
 
 use quorate_core::request::KeyRange;
 

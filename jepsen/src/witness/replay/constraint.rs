@@ -1,4 +1,4 @@
-//! What answers and observations say about revisions that no answer claims.
+//! Collects the constraints that responses and observations place on revisions that no response claims.
 
 use std::collections::BTreeMap;
 use std::fmt;

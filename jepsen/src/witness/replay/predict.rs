@@ -1,4 +1,4 @@
-//! Executes single operations on the replayed store and compares the predicted answers with the given ones.
+//! Executes single operations on the replayed store, and compares the predicted responses with the recorded ones.
 
 use quorate_core::request::{KeyRange, RangeRequest, TxnResult};
 use quorate_core::{LeaseId, Revision};
