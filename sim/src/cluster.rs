@@ -34,7 +34,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::request::{KeyRange, KeyValue, PutRequest, RangeRequest, TxnRequest, TxnResult};
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::Quality;

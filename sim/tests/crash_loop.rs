@@ -3,8 +3,8 @@
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
 use quorate_core::rng::Rng;
 use quorate_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
-use quorate_node::disk::Disk as _;
-use quorate_node::wal::{Options, Wal};
+use quorate_member::disk::Disk as _;
+use quorate_member::wal::{Options, Wal};
 use quorate_sim::disk::SimDisk;
 
 const OPTIONS: Options = Options { segment_bytes: 64 << 10 };

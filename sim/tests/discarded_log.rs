@@ -4,9 +4,9 @@ use quorate_core::entry::{Configuration, Entry, HardState, Payload, Record, Reco
 use quorate_core::format::wal::Damage;
 use quorate_core::rng::Rng;
 use quorate_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
-use quorate_node::boot::{BootError, BootOptions, BootResult, OpenedLog, discard_log, open_log};
-use quorate_node::disk::Disk as _;
-use quorate_node::wal::{Options, Wal};
+use quorate_member::boot::{BootError, BootOptions, BootResult, OpenedLog, discard_log, open_log};
+use quorate_member::disk::Disk as _;
+use quorate_member::wal::{Options, Wal};
 use quorate_sim::disk::SimDisk;
 
 /// Segments with few records.

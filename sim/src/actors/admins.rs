@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{LogIndex, NodeId};
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::Actor;
 use super::provisioning::set_up_machines;

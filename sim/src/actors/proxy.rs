@@ -1,5 +1,5 @@
 //! A gRPC proxy between some clients and the members. It runs the server's own state machines
-//! ([`quorate_node::proxy`]), and intercepts the events of those clients, which are unaware of it.
+//! ([`quorate_member::proxy`]), and intercepts the events of those clients, which are unaware of it.
 //!
 //! The proxy has its own faults until the final phase: its connections to members break, and it restarts.
 
@@ -9,9 +9,9 @@ use std::ops::Range;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, Revision};
-use quorate_node::proxy::cache::Cache;
-use quorate_node::proxy::namespace::Namespace;
-use quorate_node::proxy::watch::{ClientId, Config, Input, UpstreamId, Watches};
+use quorate_member::proxy::cache::Cache;
+use quorate_member::proxy::namespace::Namespace;
+use quorate_member::proxy::watch::{ClientId, Config, Input, UpstreamId, Watches};
 
 use self::calls::{PendingCall, break_call};
 use self::streams::{ClientStream, MemberStream, accepts_streams, broken, close_upstream};

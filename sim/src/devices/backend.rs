@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
-use quorate_node::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
-use quorate_node::boot::{Inventory, Stamp};
+use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use quorate_member::boot::{Inventory, Stamp};
 
 use crate::reseed::reseeded;
 use crate::trace::Digest;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use quorate_core::format::wal;
 use quorate_core::rng::Rng;
-use quorate_node::disk::Disk;
+use quorate_member::disk::Disk;
 
 use crate::trace::Digest;
 

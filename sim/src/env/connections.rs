@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_node::lifecycle::Phase;
+use quorate_member::lifecycle::Phase;
 
 use super::event::Event;
 use crate::plan::call::Rpc;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{LeaseId, NodeId};
-use quorate_node::applier;
+use quorate_member::applier;
 
 use super::member::{CallId, ResumedCall, Subscription};
 use crate::plan::call::{Answer, Rpc};

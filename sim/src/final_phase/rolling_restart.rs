@@ -4,8 +4,8 @@
 //! because clients would end their watches.
 
 use quorate_core::error::Error;
-use quorate_node::lifecycle::{Admission, Gate};
-use quorate_node::status::{Code, Status};
+use quorate_member::lifecycle::{Admission, Gate};
+use quorate_member::status::{Code, Status};
 
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::LeaseId;
 use quorate_core::error::Error;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::Host;
 use crate::env::event::{Event, queue};

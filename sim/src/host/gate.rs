@@ -9,8 +9,8 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
-use quorate_node::lifecycle::{Admission, Phase, StreamKind, admission_timeout, handover_timeout};
-use quorate_node::status::Status;
+use quorate_member::lifecycle::{Admission, Phase, StreamKind, admission_timeout, handover_timeout};
+use quorate_member::status::Status;
 
 use super::Host;
 use crate::env::connections::InFlight;

@@ -5,8 +5,8 @@ use std::io;
 use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
-use quorate_node::boot::{BootError, BootResult};
-use quorate_node::wal;
+use quorate_member::boot::{BootError, BootResult};
+use quorate_member::wal;
 
 use super::Host;
 use crate::env::event::{Event, queue};

@@ -1,6 +1,6 @@
 //! Runs the turns of a member's three threads: the driver, the log writer and the applier.
 
-use quorate_node::applier::OpenError;
+use quorate_member::applier::OpenError;
 
 use super::Host;
 use crate::oracles::lost_state::check_single_exclusion;

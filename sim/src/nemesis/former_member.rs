@@ -17,7 +17,7 @@ use quorate_core::format::codec;
 use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
-use quorate_node::{boot, wal};
+use quorate_member::{boot, wal};
 
 use super::late_frames::LateFrames;
 use super::traffic::send_frame;

@@ -1,6 +1,6 @@
 //! Sends frames between members through the faulty network.
 
-use quorate_node::driver::Frame;
+use quorate_member::driver::Frame;
 
 use super::late_frames::LateFrames;
 use crate::devices::network::Lane;

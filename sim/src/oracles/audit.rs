@@ -19,7 +19,7 @@ use quorate_core::request::{AlarmKind, RequestOp};
 use quorate_core::{Instant, LogIndex};
 use quorate_jepsen::auth::Access;
 use quorate_jepsen::history::Op;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 use window::Window;
 
 use super::reference::Reference;

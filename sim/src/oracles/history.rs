@@ -7,7 +7,7 @@ use quorate_core::error::Error;
 use quorate_core::request::KeyValue;
 use quorate_core::store::RevisionEvents;
 use quorate_jepsen::history::{History, Observation, Op, OpId};
-use quorate_node::applier;
+use quorate_member::applier;
 
 use super::lock::Locks;
 use super::{Oracle, Verdict, Violation, validation};

@@ -3,7 +3,7 @@
 use quorate_core::NodeId;
 use quorate_core::entry::RecoveryState;
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_node::lifecycle::Phase;
+use quorate_member::lifecycle::Phase;
 
 use super::consensus::Consensus;
 use super::restart::is_listed;

@@ -6,7 +6,7 @@
 use quorate_core::entry::RecoveryState;
 use quorate_core::request::Alarm;
 use quorate_core::{Incarnation, LogIndex, NodeId};
-use quorate_node::boot::BootResult;
+use quorate_member::boot::BootResult;
 
 use super::consensus::Consensus;
 use super::liveness::catch_up_time_max;

@@ -14,9 +14,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Revision;
 use quorate_core::error::Error;
-use quorate_node::proxy::watch::{ClientId, Connect};
-use quorate_node::service::watch::WatchReply;
-use quorate_node::status::Status;
+use quorate_member::proxy::watch::{ClientId, Connect};
+use quorate_member::service::watch::WatchReply;
+use quorate_member::status::Status;
 
 pub use self::cache::CacheChecker;
 use super::{Oracle, Verdict};

@@ -5,7 +5,7 @@ use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_jepsen::history::Op;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::audit::Arrival;
 use super::lease::is_reused;

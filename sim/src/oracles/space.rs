@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use quorate_core::error::Error;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LogIndex, NodeId};
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::reference::Reference;
 use super::{Oracle, Verdict};

@@ -2,7 +2,7 @@
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::{Generation, LogIndex};
-use quorate_node::boot::BootResult;
+use quorate_member::boot::BootResult;
 
 use super::{Oracle, Verdict};
 use crate::env::Env;

@@ -5,10 +5,10 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
-use quorate_node::service::authenticate::AuthenticateCall;
-use quorate_node::service::call::{Call, Event, MethodCall, Step};
-use quorate_node::service::{Method, ServerState};
-use quorate_node::status::{Code, Status};
+use quorate_member::service::authenticate::AuthenticateCall;
+use quorate_member::service::call::{Call, Event, MethodCall, Step};
+use quorate_member::service::{Method, ServerState};
+use quorate_member::status::{Code, Status};
 
 mod streamed_range;
 

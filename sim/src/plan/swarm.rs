@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use quorate_core::rng::Rng;
-use quorate_node::applier::Slices;
+use quorate_member::applier::Slices;
 
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};

@@ -7,7 +7,7 @@ use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use crate::plan::call::Rpc;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
-use quorate_node::proxy::cache::{Change, Lookup, Read, revision_of_reply};
+use quorate_member::proxy::cache::{Change, Lookup, Read, revision_of_reply};
 
 use super::Proxy;
 use crate::env::Env;

@@ -7,8 +7,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
 use quorate_core::error::Error;
-use quorate_node::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId, cost};
-use quorate_node::status::{Code, Status};
+use quorate_member::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId, cost};
+use quorate_member::status::{Code, Status};
 
 use super::{LINKS, Proxy};
 use crate::env::Env;

@@ -129,7 +129,7 @@ impl Entries {
 mod tests {
     use quorate_core::entry::{Entry, HardState, Identity, Payload, RecoveryState};
     use quorate_core::{ClusterId, Incarnation, NodeId};
-    use quorate_node::wal::{Options, Wal};
+    use quorate_member::wal::{Options, Wal};
 
     use super::*;
     use crate::devices::disk::SimDisk;

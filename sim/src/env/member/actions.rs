@@ -5,9 +5,9 @@ use quorate_core::error::Error;
 use quorate_core::replica;
 use quorate_core::store::RevisionEvents;
 use quorate_core::{LogIndex, NodeId, Term, raft};
-use quorate_node::applier::HistoryRead;
-use quorate_node::driver;
-use quorate_node::status::Status;
+use quorate_member::applier::HistoryRead;
+use quorate_member::driver;
+use quorate_member::status::Status;
 
 use super::{CallId, ResumedCall, Subscription, WatchDecision};
 use crate::devices::backend::SimSnapshot;

@@ -1,13 +1,13 @@
-//! Clients' unary calls inside a member, driven as `quorate_node::server::grpc` drives them.
+//! Clients' unary calls inside a member, driven as `quorate_server::grpc` drives them.
 
 use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::{Instant, RequestId, Revision};
-use quorate_node::service::authorization::session_author;
-use quorate_node::service::call::{self, Event, Step};
-use quorate_node::status::Status;
+use quorate_member::service::authorization::session_author;
+use quorate_member::service::call::{self, Event, Step};
+use quorate_member::status::Status;
 
 use super::{Actions, CallId, Process};
 use crate::plan::call::{AnyCall, Rpc, decode_call};
@@ -187,7 +187,7 @@ impl Process {
     }
 }
 
-/// Stands for bcrypt, which is slow on purpose. `quorate_node::server::auth` has tests of that.
+/// Stands for bcrypt, which is slow on purpose. `quorate_server::auth` has tests of that.
 #[must_use]
 pub(crate) fn hash_password(password: &str) -> String {
     let mut digest = Digest::default();

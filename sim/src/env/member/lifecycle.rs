@@ -1,10 +1,10 @@
-//! The start and the stop of a simulated process. The server's own `quorate_node::lifecycle` decides on both.
+//! The start and the stop of a simulated process. The server's own `quorate_member::lifecycle` decides on both.
 
 use quorate_core::request::Member;
 use quorate_core::rng::Rng;
 use quorate_core::{NodeId, replica};
-use quorate_node::driver::Event;
-use quorate_node::lifecycle::{Admission, Gate, handover_timeout};
+use quorate_member::driver::Event;
+use quorate_member::lifecycle::{Admission, Gate, handover_timeout};
 
 use super::Process;
 

@@ -1,8 +1,8 @@
 //! Carries out the applier's outputs in the order that the server does, and checks that order.
 
 use quorate_core::replica;
-use quorate_node::applier::Output;
-use quorate_node::driver;
+use quorate_member::applier::Output;
+use quorate_member::driver;
 
 use super::{Actions, Process};
 

@@ -13,10 +13,10 @@ use quorate_core::request::KeyRange;
 use quorate_core::store::Need;
 use quorate_core::watch::Response;
 use quorate_core::{Instant, LogIndex, RequestId, StreamId};
-use quorate_node::applier;
-use quorate_node::service::authorization::{Authorization, Authorizer, Next};
-use quorate_node::service::{Access, watch};
-use quorate_node::status::Status;
+use quorate_member::applier;
+use quorate_member::service::authorization::{Authorization, Authorizer, Next};
+use quorate_member::service::{Access, watch};
+use quorate_member::status::Status;
 
 use super::{Actions, Process, Subscription};
 use crate::plan::wire;

@@ -14,7 +14,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
 use quorate_core::{NodeId, Revision};
 use quorate_jepsen::history::Op;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
 use super::{KEY, Next, SHORT_LOG_ENTRIES, drill_interval};

@@ -9,8 +9,8 @@ use quorate_core::error::Error;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, RequestOp, TxnRequest};
 use quorate_core::{Blob, LeaseId, NodeId};
 use quorate_jepsen::history::Op;
-use quorate_node::service::DOWNGRADE_VERSION;
-use quorate_node::status::{Code, Status};
+use quorate_member::service::DOWNGRADE_VERSION;
+use quorate_member::status::{Code, Status};
 
 use super::{KEY, put};
 use crate::plan::call::Rpc;

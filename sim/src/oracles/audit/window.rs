@@ -9,7 +9,7 @@ use quorate_core::request::{Alarm, AlarmKind, Lease, RequestOp, TxnRequest};
 use quorate_core::{LeaseId, LogIndex};
 use quorate_jepsen::auth::{Access, Monitor};
 use quorate_jepsen::history::Op;
-use quorate_node::status::Status;
+use quorate_member::status::Status;
 
 use super::super::reference::Reference;
 use super::{Arrival, Call};

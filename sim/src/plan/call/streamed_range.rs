@@ -1,13 +1,13 @@
-//! `KV.RangeStream`, driven as `quorate_node::server::grpc` drives it. The client sees the chunks joined, as one range.
+//! `KV.RangeStream`, driven as `quorate_server::grpc` drives it. The client sees the chunks joined, as one range.
 
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_node::service::ServerState;
-use quorate_node::service::call::{Event, Step};
-use quorate_node::service::kv::RangeStream;
-use quorate_node::status::{Code, Status};
+use quorate_member::service::ServerState;
+use quorate_member::service::call::{Event, Step};
+use quorate_member::service::kv::RangeStream;
+use quorate_member::status::{Code, Status};
 
 use super::{AnyCall, AuthorLookup};
 

@@ -1,7 +1,7 @@
 //! Draws the parts of a [`Setup`], each value with its probability.
 
 use quorate_core::rng::Rng;
-use quorate_node::applier::Slices;
+use quorate_member::applier::Slices;
 
 use super::policies::Policies;
 use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, stream};
