@@ -43,7 +43,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     (
         "P17",
         "a log after a snapshot begins with the next entry: core/src/format/wal.rs::Checkpoint refuses a gap, \
-         node/src/boot/tests.rs::entries_missing_between_log_and_state_are_noticed",
+         node/member/src/boot/tests.rs::entries_missing_between_log_and_state_are_noticed",
     ),
     (
         "A03",
@@ -57,7 +57,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     (
         "A13",
-        "readers hold no lock, but an immutable node/src/applier.rs::Published: \
+        "readers hold no lock, but an immutable node/member/src/applier.rs::Published: \
          core/tests/store_model.rs::store_agrees_with_the_model, node/tests/backend_crash.rs::a_snapshot_keeps_what_it_saw",
     ),
     (
@@ -77,7 +77,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     (
         "K09",
-        "a server cannot be built with mutants (node/src/lib.rs), and is not simulated: node/src/server/grpc/lock.rs::lock has the \
+        "a server cannot be built with mutants (node/server/src/lib.rs), and is not simulated: node/server/src/grpc/lock.rs::lock has the \
          check, and node/tests/single.rs::locks_and_elections_queue_up fails without it",
     ),
     (
@@ -88,7 +88,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     (
         "P20",
         "this is inside the real backend, which is not simulated: \
-         node/src/server/fjall/tests.rs::all_snapshots_have_the_rows_of_their_moment",
+         node/server/src/fjall/tests.rs::all_snapshots_have_the_rows_of_their_moment",
     ),
     (
         "P21",
