@@ -21,6 +21,8 @@ mod member;
 mod mirror;
 mod offline;
 mod program;
+#[cfg(test)]
+mod reference;
 mod role;
 mod snapshot;
 mod txn;
