@@ -118,27 +118,44 @@ pub async fn version() -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
+/// Why a health check failed.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("{0}")]
+    AwaitingMembers(String),
+    #[error("the member is starting")]
+    Starting,
+    #[error("the member is stopping")]
+    Stopping,
+    #[error("{}", .0.message)]
+    Read(quorate_member::status::Status),
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+}
+
 impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Reads one key, from a quorum or only from this member. An error is its text.
-    async fn test_read(&self, serializable: bool) -> Result<(), String> {
+    async fn test_read(&self, serializable: bool) -> Result<(), Unhealthy> {
         if !serializable {
             if let Some(reason) = self.awaited_members() {
-                return Err(reason);
+                return Err(Unhealthy::AwaitingMembers(reason));
             }
             match self.catch_up.gate().phase() {
-                Phase::Starting => return Err("the member is starting".to_owned()),
+                Phase::Starting => return Err(Unhealthy::Starting),
                 Phase::Serving => {}
-                _ => return Err("the member is stopping".to_owned()),
+                _ => return Err(Unhealthy::Stopping),
             }
             // Not part of the read below: a learner is healthy too, although it serves no linearizable reads. (etcd)
-            self.request(ReadIndex).await.map_err(|status| status.message)?;
+            self.request(ReadIndex).await.map_err(Unhealthy::Read)?;
         }
         let range = pb::RangeRequest { key: "health".into(), limit: 1, serializable: true, ..Default::default() };
         match self.call(&Caller::default(), range).await {
             Ok(_) => Ok(()),
             // Authentication is on, and nothing else is wrong. (etcd)
             Err(status) if status == Error::UserEmpty.into() => Ok(()),
-            Err(status) => Err(status.message),
+            Err(status) => Err(Unhealthy::Read(status)),
         }
     }
 }
@@ -193,16 +210,16 @@ impl Check {
         }
     }
 
-    async fn run<S: Rows + Send + Sync + 'static>(self, server: &Server<S>) -> Result<(), String> {
+    async fn run<S: Rows + Send + Sync + 'static>(self, server: &Server<S>) -> Result<(), Unhealthy> {
         match self {
             Self::DataCorruption => {
                 let snapshot = server.snapshot();
                 let corrupt = own_alarms(&snapshot.state()).any(|it| it == pb::AlarmType::Corrupt);
-                if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
+                if corrupt { Err(Unhealthy::Corrupt) } else { Ok(()) }
             }
             Self::SerializableRead => server.test_read(true).await,
             Self::LinearizableRead => server.test_read(false).await,
-            Self::NonLearner if server.snapshot().state().is_learner() => Err("not supported for learner".to_owned()),
+            Self::NonLearner if server.snapshot().state().is_learner() => Err(Unhealthy::Learner),
             Self::NonLearner => Ok(()),
         }
     }

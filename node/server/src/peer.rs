@@ -81,6 +81,15 @@ pub enum HelloError {
     },
 }
 
+/// Why this member refuses an incoming stream.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("{REMOVED}")]
+    Removed,
+}
+
 impl Identity {
     /// The first message to member `to`. This one is reached at `urls`.
     fn hello(self, to: NodeId, urls: &[String]) -> pb::Message {

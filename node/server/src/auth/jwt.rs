@@ -122,7 +122,7 @@ impl Jwt {
     /// A key file cannot be read, or has no key for the method.
     pub fn new(options: JwtOptions) -> Result<Self, String> {
         let modified = modified(&options);
-        let keys = Arc::new(read(&options)?);
+        let keys = Arc::new(read(&options).map_err(|error| error.to_string())?);
         Ok(Self { options, loaded: Mutex::new(Loaded { keys, modified, next_check: Instant::now() + CHECK_INTERVAL }) })
     }
 
@@ -156,7 +156,10 @@ impl Jwt {
                 match read(&self.options) {
                     Ok(keys) => (loaded.keys, loaded.modified) = (Arc::new(keys), modified),
                     Err(error) => {
-                        tracing::warn!(error, "cannot reload the keys for auth tokens; keeping the old ones")
+                        tracing::warn!(
+                            error = error.to_string(),
+                            "cannot reload the keys for auth tokens; keeping the old ones"
+                        )
                     }
                 }
             }
@@ -170,11 +173,24 @@ fn modified(options: &JwtOptions) -> [Option<SystemTime>; 2] {
         .map(|path| std::fs::metadata(path.as_ref()?).and_then(|metadata| metadata.modified()).ok())
 }
 
-fn read(options: &JwtOptions) -> Result<Keys, String> {
+/// Why the keys cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error("{path}: {error}")]
+    Read { path: PathBuf, error: KeyError },
+    #[error("auth: missing key data")]
+    Missing,
+    #[error("auth: invalid key for {method:?} in {path}: {error}")]
+    Invalid { method: Algorithm, path: PathBuf, error: KeyError },
+    #[error("auth: public and private keys don't match ({public}, {private})")]
+    Mismatch { public: PathBuf, private: PathBuf },
+}
+
+fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
     let bytes = |path: &Option<PathBuf>| match path {
-        Some(path) => {
-            pem::read_file(path, KEY_FILE_BYTES_MAX).map(Some).map_err(|error| format!("{}: {error}", path.display()))
-        }
+        Some(path) => pem::read_file(path, KEY_FILE_BYTES_MAX)
+            .map(Some)
+            .map_err(|error| LoadError::Read { path: path.clone(), error: error.into() }),
         None => Ok(None),
     };
     let method = options.method;
@@ -182,11 +198,13 @@ fn read(options: &JwtOptions) -> Result<Keys, String> {
     if is_symmetric(method) {
         // One secret for both; etcd takes it from the private key's file.
         // Anybody could sign tokens with an empty secret.
-        let secret = private.or(public).filter(|secret| !secret.is_empty()).ok_or("auth: missing key data")?;
+        let secret = private.or(public).filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
         return Ok(Keys { sign: Some(EncodingKey::from_secret(&secret)), verify: DecodingKey::from_secret(&secret) });
     }
-    let wrong = |path: &Option<PathBuf>, error: KeyError| {
-        format!("auth: invalid key for {method:?} in {}: {error}", path.as_deref().unwrap_or("".as_ref()).display())
+    let wrong = |path: &Option<PathBuf>, error: KeyError| LoadError::Invalid {
+        method,
+        path: path.clone().unwrap_or_default(),
+        error,
     };
     let sign = private.map(|pem| signing_key(&pem, method)).transpose();
     let sign = sign.map_err(|error| wrong(&options.private_key, error))?;
@@ -195,17 +213,16 @@ fn read(options: &JwtOptions) -> Result<Keys, String> {
         (None, Some(sign)) => Jwk::from_encoding_key(sign, method)
             .and_then(|key| DecodingKey::from_jwk(&key))
             .map_err(|error| wrong(&options.private_key, error.into()))?,
-        (None, None) => return Err("auth: missing key data".to_owned()),
+        (None, None) => return Err(LoadError::Missing),
     };
     if let Some(sign) = &sign {
         // A key of the wrong kind or size fails only when it is used, and the two keys must belong together.
         let probe = json!({ "username": "", "revision": 0 });
         let token = jsonwebtoken::encode(&Header::new(method), &probe, sign);
         let token = token.map_err(|error| wrong(&options.private_key, error.into()))?;
-        decode(&token, &verify, method).ok_or_else(|| {
-            let paths = [&options.public_key, &options.private_key]
-                .map(|path| path.as_deref().unwrap_or("".as_ref()).display());
-            format!("auth: public and private keys don't match ({}, {})", paths[0], paths[1])
+        decode(&token, &verify, method).ok_or_else(|| LoadError::Mismatch {
+            public: options.public_key.clone().unwrap_or_default(),
+            private: options.private_key.clone().unwrap_or_default(),
         })?;
     }
     Ok(Keys { sign, verify })

@@ -10,11 +10,20 @@ use prost::Message as _;
 /// Samples a second, as Go takes.
 const FREQUENCY: i32 = 100;
 
+/// Why a CPU profile could not be taken.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CpuProfileError {
+    #[error("Could not enable CPU profiling: {0}")]
+    Profiler(#[from] pprof::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// Samples what the CPU does for `duration`, or until this future is dropped.
 ///
 /// # Errors
 /// A profile is being taken already.
-pub(super) async fn cpu(duration: Duration) -> Result<Vec<u8>, String> {
+pub(super) async fn cpu(duration: Duration) -> Result<Vec<u8>, CpuProfileError> {
     let (_asked, given_up) = mpsc::channel::<()>();
     let profile = tokio::task::spawn_blocking(move || {
         // A signal within these libraries may hold a lock that taking the stack needs.
@@ -24,8 +33,7 @@ pub(super) async fn cpu(duration: Duration) -> Result<Vec<u8>, String> {
         let _ = given_up.recv_timeout(duration);
         profiler.report().build_unresolved().map(|report| encode_cpu(&report, started))
     });
-    let profile = profile.await.map_err(|error| error.to_string())?;
-    profile.map_err(|error| format!("Could not enable CPU profiling: {error}"))
+    Ok(profile.await??)
 }
 
 fn encode_cpu(report: &UnresolvedReport, started: SystemTime) -> Vec<u8> {

@@ -42,11 +42,15 @@ impl Discovery {
     pub async fn find(&self, config: &Config) -> Result<Config, String> {
         let (members, token) = match self {
             Self::Srv { domain, suffix } => {
-                let members = srv::founders(domain, suffix, &config.name, &config.advertise_peer_urls).await?;
+                let members = srv::founders(domain, suffix, &config.name, &config.advertise_peer_urls).await;
+                let members = members.map_err(|error| error.to_string())?;
                 (members, config.initial_cluster_token.as_str())
             }
             Self::Token(registry) => (
-                registry.join(config.member, &config.name, &config.advertise_peer_urls).await?,
+                registry
+                    .join(config.member, &config.name, &config.advertise_peer_urls)
+                    .await
+                    .map_err(|error| error.to_string())?,
                 registry.token.as_str(),
             ),
         };

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::{Directory, HelloError, MESSAGE_BYTES_MAX};
+use super::{Directory, HelloError, MESSAGE_BYTES_MAX, Refusal};
 use crate::grpc::Server;
 use crate::http;
 use crate::listener::ConnectionInfo;
@@ -126,9 +126,10 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
                 "ignored streaming request; ID mismatch"
             );
         }
-        let hello = hello.map_err(|error| error.to_string());
+        let hello = hello.map_err(Refusal::from);
         let admitted = hello.and_then(|(from, urls)| Ok((from, self.directory.admit(from, &urls)?)));
-        let (from, received) = admitted.map_err(|reason| {
+        let (from, received) = admitted.map_err(|refusal| {
+            let reason = refusal.to_string();
             warn!(address, reason, "refused a peer's stream");
             Status::failed_precondition(reason)
         })?;

@@ -17,7 +17,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use super::{Identity, Lane, REMOVED, dial};
+use super::{Identity, Lane, REMOVED, Refusal, dial};
 use crate::telemetry::metrics::Metrics;
 
 /// The streams to a removed member stay open for so long: it may not know yet that it was removed, and the last entries
@@ -197,9 +197,9 @@ impl Directory {
     /// moved since the command line was written, or since the last entry that this member has applied. So it is dialled
     /// where it says, too: if answers did not reach a leader that has moved, this member would never apply anything
     /// again.
-    pub(super) fn admit(self: &Arc<Self>, from: NodeId, urls: &[String]) -> Result<IntCounter, String> {
+    pub(super) fn admit(self: &Arc<Self>, from: NodeId, urls: &[String]) -> Result<IntCounter, Refusal> {
         if self.is_removed(from) {
-            return Err(REMOVED.to_owned());
+            return Err(Refusal::Removed);
         }
         self.state().announced.insert(from, urls.to_vec());
         self.dial(from);
@@ -421,6 +421,6 @@ mod tests {
         assert!(directory.admit(NodeId(7), &["http://127.0.0.1:1".to_owned()]).is_ok());
         assert!(directory.state().peers.contains_key(&NodeId(7)));
         directory.remove(NodeId(7));
-        assert_eq!(directory.admit(NodeId(7), &[]).unwrap_err(), REMOVED);
+        assert_eq!(directory.admit(NodeId(7), &[]).unwrap_err().to_string(), REMOVED);
     }
 }

@@ -24,12 +24,31 @@ pub struct Joined {
     pub active_configs: Option<Vec<Vec<NodeId>>>,
 }
 
+/// Why the other members did not provide a usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JoinError {
+    #[error("{}", chain(.0))]
+    Connect(tonic::transport::Error),
+    #[error("{}", .0.message())]
+    Call(tonic::Status),
+    #[error("cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs")]
+    NoAnswer,
+    #[error("the peer belongs to another cluster, {theirs:x} instead of {ours:x}")]
+    OtherCluster { theirs: u64, ours: u64 },
+    #[error("the member that was asked does not know the active configurations, or is too old to say")]
+    NoActiveConfigs,
+    #[error("error validating peerURLs {cluster}: {why}")]
+    Mismatch { cluster: String, why: String },
+}
+
 /// Asks the other members of `--initial-cluster`, one after the other, until one knows of all of them.
 ///
 /// # Errors
 /// etcd's text: nobody could be asked, or what they say is not what `initial` says.
 pub async fn join(initial: &[InitialMember], name: &str, connector: &Connector) -> Result<Joined, String> {
-    ask_all(initial, name, connector, |cluster| match_up(cluster, initial, name)).await
+    ask_all(initial, name, connector, |cluster| match_up(cluster, initial, name))
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Asks them for the active configurations, until one knows, for a member that knows who it is.
@@ -44,15 +63,10 @@ pub async fn active_configs(
 ) -> Result<Joined, String> {
     ask_all(initial, name, connector, |theirs| {
         if theirs.cluster_id != cluster.0 {
-            return Err(format!(
-                "asked a member of another cluster, {:x} instead of {:x}",
-                theirs.cluster_id, cluster.0
-            ));
+            return Err(JoinError::OtherCluster { theirs: theirs.cluster_id, ours: cluster.0 });
         }
         if theirs.active_configs.is_empty() {
-            return Err(
-                "the member that was asked does not know the active configurations, or is too old to say".to_owned()
-            );
+            return Err(JoinError::NoActiveConfigs);
         }
         let others = theirs.members.iter().filter(|other| other.id != member.0);
         let others = others.map(|other| {
@@ -68,6 +82,7 @@ pub async fn active_configs(
         })
     })
     .await
+    .map_err(|error| error.to_string())
 }
 
 /// Whether a majority of each active configuration of `joined` answers with a log that counts, not including this member.
@@ -90,22 +105,21 @@ async fn ask_all(
     initial: &[InitialMember],
     name: &str,
     connector: &Connector,
-    judge: impl Fn(&pb::MembersResponse) -> Result<Joined, String>,
-) -> Result<Joined, String> {
+    check: impl Fn(&pb::MembersResponse) -> Result<Joined, JoinError>,
+) -> Result<Joined, JoinError> {
     let mut mismatch = None;
     for url in initial.iter().filter(|member| member.name != name).flat_map(|member| &member.peer_urls) {
         match ask(url, None, connector).await {
-            Ok(cluster) => match judge(&cluster) {
+            Ok(cluster) => match check(&cluster) {
                 Ok(joined) => return Ok(joined),
-                Err(error) => mismatch = Some(error), // This one may lag, and another know more.
+                Err(error) => mismatch = Some(error), // This member may lag behind the next one.
             },
-            Err(error) => tracing::warn!(url = url.to_string(), error, "failed to get cluster response"),
+            Err(error) => {
+                tracing::warn!(url = url.to_string(), error = error.to_string(), "failed to get cluster response")
+            }
         }
     }
-    Err(mismatch.unwrap_or_else(|| {
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
-            .to_owned()
-    }))
+    Err(mismatch.unwrap_or(JoinError::NoAnswer))
 }
 
 fn voters(cluster: &pb::MembersResponse) -> Vec<NodeId> {
@@ -125,10 +139,10 @@ pub(super) async fn is_excluded(
     url: &Url,
     incarnation: &pb::MemberIncarnation,
     connector: &Connector,
-) -> Result<bool, String> {
+) -> Result<bool, JoinError> {
     let answer = ask(url, Some(*incarnation), connector).await?;
     if answer.cluster_id != incarnation.cluster_id {
-        return Err(format!("a member of another cluster, {:x}", answer.cluster_id));
+        return Err(JoinError::OtherCluster { theirs: answer.cluster_id, ours: incarnation.cluster_id });
     }
     Ok(answer.is_excluded)
 }
@@ -137,16 +151,16 @@ async fn ask(
     url: &Url,
     incarnation: Option<pb::MemberIncarnation>,
     connector: &Connector,
-) -> Result<pb::MembersResponse, String> {
-    let channel = open_channel(url, connector).await.map_err(|error| chain(&error))?;
+) -> Result<pb::MembersResponse, JoinError> {
+    let channel = open_channel(url, connector).await.map_err(JoinError::Connect)?;
     let answer = PeerClient::new(channel).members(pb::MembersRequest { incarnation }).await;
-    answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+    answer.map(tonic::Response::into_inner).map_err(JoinError::Call)
 }
 
 /// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.
 /// (etcd: ValidateClusterAndAssignIDs)
-fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, String> {
-    let refused = |why: &str| format!("error validating peerURLs {}: {why}", describe(cluster));
+fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, JoinError> {
+    let refused = |why: &str| JoinError::Mismatch { cluster: describe(cluster), why: why.to_owned() };
     if cluster.members.len() != initial.len() {
         return Err(refused("member count is unequal"));
     }
@@ -237,12 +251,13 @@ mod tests {
             assert_eq!(match_up(&theirs, &ours, &ours[0].name).unwrap().member, NodeId(8));
         }
         let twice = match_up(&cluster(&["127.0.0.1", "localhost"]), &initial(&["127.0.0.1", "127.0.0.2"]), "127.0.0.1");
-        assert!(twice.unwrap_err().contains("no match found"), "one entry stands for one member");
+        assert!(twice.unwrap_err().to_string().contains("no match found"), "one entry stands for one member");
     }
 
     #[test]
     fn another_membership_than_told_is_refused() {
-        let of = |theirs: &[&str], ours: &[&str]| match_up(&cluster(theirs), &initial(ours), "b").unwrap_err();
+        let of =
+            |theirs: &[&str], ours: &[&str]| match_up(&cluster(theirs), &initial(ours), "b").unwrap_err().to_string();
         let unequal = of(&["a"], &["a", "b"]);
         assert_eq!(
             unequal,

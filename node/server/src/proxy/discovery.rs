@@ -52,18 +52,33 @@ pub(super) async fn discover(flags: &Args, ca: &str) -> Result<Vec<Discovered>, 
     for endpoint in found {
         match check(&connector, &endpoint.url).await {
             Ok(()) => secure.push(endpoint),
-            Err(error) => warn!(endpoint = endpoint.url, error, "failed to validate discovered endpoints"),
+            Err(error) => {
+                warn!(endpoint = endpoint.url, error = error.to_string(), "failed to validate discovered endpoints")
+            }
         }
     }
     Ok(secure)
 }
 
+/// Why a discovered endpoint is not trusted.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("is insecure")]
+    Insecure,
+    #[error("is no address: {0}")]
+    Address(axum::http::uri::InvalidUri),
+    #[error("does not answer")]
+    Timeout,
+    #[error(transparent)]
+    Connect(std::io::Error),
+}
+
 /// Opens a TLS connection.
-async fn check(connector: &Connector, url: &str) -> Result<(), String> {
+async fn check(connector: &Connector, url: &str) -> Result<(), CheckError> {
     if !url.starts_with("https://") {
-        return Err("is insecure".to_owned());
+        return Err(CheckError::Insecure);
     }
-    let uri = url.parse().map_err(|error| format!("is no address: {error}"))?;
+    let uri = url.parse().map_err(CheckError::Address)?;
     let connecting = timeout(CONNECT_TIMEOUT, connector.clone().call(uri)).await;
-    connecting.map_err(|_| "does not answer".to_owned())?.map(drop).map_err(|error| error.to_string())
+    connecting.map_err(|_| CheckError::Timeout)?.map(drop).map_err(CheckError::Connect)
 }

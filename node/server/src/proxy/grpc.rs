@@ -105,7 +105,8 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         None => None,
         Some((address, security)) => Some((bind(address).await?, security.clone())),
     };
-    let upstream = Upstream::new(options.dial.clone(), &options.endpoints).map_err(StartError::new)?;
+    let upstream = Upstream::new(options.dial.clone(), &options.endpoints);
+    let upstream = upstream.map_err(|error| StartError::new(error.to_string()))?;
     let proxy = Proxy::new(&options, upstream);
     task::spawn(Arc::clone(&proxy).run_watch_timers());
     if let Some(Advertised { url, registry: Some(registry) }) = options.advertised.clone() {
@@ -166,7 +167,7 @@ async fn sync_endpoints(upstream: Upstream, interval: Duration) {
                 let members = members.filter(|member| !member.name.is_empty() && !member.is_learner);
                 let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();
                 if let Err(error) = upstream.set_endpoints(&endpoints) {
-                    warn!(error, "a member has a client URL that cannot be used");
+                    warn!(error = error.to_string(), "a member has a client URL that cannot be used");
                 }
             }
             Err(status) => warn!(error = status.message(), "auto sync endpoints failed"),

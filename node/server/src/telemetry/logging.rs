@@ -45,7 +45,8 @@ pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(
         .with_target("quorate", level)
         .with_target("fjall", Level::ERROR)
         .with_target("lsm_tree", Level::ERROR);
-    let lines = tracing_subscriber::fmt::layer().event_format(Lines(format)).with_writer(Outputs::open(outputs)?);
+    let outputs = Outputs::open(outputs).map_err(|error| error.to_string())?;
+    let lines = tracing_subscriber::fmt::layer().event_format(Lines(format)).with_writer(outputs);
     tracing_subscriber::registry().with(lines).with(filter).init();
     Ok(())
 }

@@ -7,9 +7,20 @@ use quorate_system::dns::{Offer, ServiceRecord, offers};
 use tokio::net::lookup_host;
 use tracing::warn;
 
+/// Why the SRV records do not yield the initial cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SrvError {
+    #[error("{}", .0.join("; "))]
+    Lookups(Vec<String>),
+    #[error("no SRV record of {domain} leads to a member")]
+    NoMembers { domain: String },
+    #[error("cannot find local etcd member {name:?} in SRV records")]
+    NotListed { name: String },
+}
+
 /// The members as `--initial-cluster` would list them. The one that is reached where `advertised` leads to is `name`; the
 /// others have numbers until they tell their names.
-pub(crate) async fn founders(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, String> {
+pub(crate) async fn founders(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, SrvError> {
     let (mut members, mut errors, mut unnamed) = (Vec::new(), Vec::new(), 0);
     for Offer { scheme, service, records } in offers("etcd-server", suffix, domain).await {
         match records {
@@ -19,12 +30,12 @@ pub(crate) async fn founders(domain: &str, suffix: &str, name: &str, advertised:
     }
     if members.is_empty() {
         return Err(match errors.is_empty() {
-            true => format!("no SRV record of {domain} leads to a member"),
-            false => errors.join("; "),
+            true => SrvError::NoMembers { domain: domain.to_owned() },
+            false => SrvError::Lookups(errors),
         });
     }
     if !members.iter().any(|member| member.starts_with(&format!("{name}="))) {
-        return Err(format!("cannot find local etcd member {name:?} in SRV records"));
+        return Err(SrvError::NotListed { name: name.to_owned() });
     }
     Ok(members.join(","))
 }

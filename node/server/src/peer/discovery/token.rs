@@ -14,7 +14,7 @@ use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::NodeId;
 use quorate_member::url::Url;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -38,6 +38,21 @@ pub struct Registry {
     pub user: Option<(String, String)>,
 }
 
+/// Why discovery through a registry failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RegistryError {
+    #[error("discovery: size key not found")]
+    SizeMissing,
+    #[error("discovery: size key is bad")]
+    SizeInvalid,
+    #[error("discovery: cluster is full; do not use a token again, but a new one for each cluster")]
+    Full,
+    #[error("discovery: {endpoint}: {message}")]
+    Refused { endpoint: String, message: String },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
 /// Between two looks at who has come.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -46,21 +61,19 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 
 impl Registry {
     /// Registers a member, and waits for the others. Returns all of them as `--initial-cluster` would list them.
-    pub(crate) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, String> {
+    pub(crate) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, RegistryError> {
         let folder = format!("/_etcd/registry/{}", self.token);
         let members = format!("{folder}/members");
         let own_key = format!("{members}/{:x}", member.0);
         let size = self.get(&format!("{folder}/_config/size"), false).await?;
-        let size = size.first().ok_or("discovery: size key not found")?;
+        let size = size.first().ok_or(RegistryError::SizeMissing)?;
         let size = std::str::from_utf8(&size.value).ok().and_then(|size| size.trim().parse::<usize>().ok());
-        let size = size.filter(|size| *size > 0).ok_or("discovery: size key is bad")?;
+        let size = size.filter(|size| *size > 0).ok_or(RegistryError::SizeInvalid)?;
 
         let there = self.get(&members, true).await?;
         let place = there.iter().position(|kv| kv.key == own_key.as_bytes()).unwrap_or(there.len());
         if place >= size {
-            return Err(
-                "discovery: cluster is full; do not use a token again, but a new one for each cluster".to_owned()
-            );
+            return Err(RegistryError::Full);
         }
         let contents = urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",");
         self.put(&own_key, &contents).await?;
@@ -83,7 +96,7 @@ impl Registry {
     }
 
     /// The value of `key`, or of all keys that begin with it, the oldest first.
-    async fn get(&self, key: &str, is_prefix: bool) -> Result<Vec<KeyValue>, String> {
+    async fn get(&self, key: &str, is_prefix: bool) -> Result<Vec<KeyValue>, RegistryError> {
         let mut range_end = key.as_bytes().to_vec();
         *range_end.last_mut().expect("the key is not empty") += 1;
         let request = pb::RangeRequest {
@@ -101,7 +114,7 @@ impl Registry {
         Ok(kvs)
     }
 
-    async fn put(&self, key: &str, value: &str) -> Result<(), String> {
+    async fn put(&self, key: &str, value: &str) -> Result<(), RegistryError> {
         let (key, value) = (key.as_bytes().to_vec().into(), value.as_bytes().to_vec().into());
         let request = pb::PutRequest { key, value, ..Default::default() };
         self.ask(async |mut client, token| client.put(with_token(request.clone(), token)).await.map(drop)).await
@@ -111,10 +124,9 @@ impl Registry {
     async fn ask<T>(
         &self,
         call: impl AsyncFn(KvClient<Channel>, Option<String>) -> Result<T, Status>,
-    ) -> Result<T, String> {
+    ) -> Result<T, RegistryError> {
         let connector = match self.is_secure || self.endpoints.iter().any(|it| it.starts_with("https://")) {
-            true => Connector::new(&self.files, self.trust, TlsVersion::Tls12, TlsVersion::Tls13)
-                .map_err(|error| error.to_string())?,
+            true => Connector::new(&self.files, self.trust, TlsVersion::Tls12, TlsVersion::Tls13)?,
             false => Connector::plain(),
         };
         let mut pause = Duration::from_secs(1);
@@ -131,7 +143,10 @@ impl Registry {
                     Err(_) => Status::deadline_exceeded("no answer in time"),
                 };
                 if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated) {
-                    return Err(format!("discovery: {endpoint}: {}", status.message()));
+                    return Err(RegistryError::Refused {
+                        endpoint: endpoint.clone(),
+                        message: status.message().to_owned(),
+                    });
                 }
                 warn!(endpoint, error = status.message(), "retry connecting to discovery service");
             }

@@ -16,6 +16,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::Proxy;
+use super::upstream::GetError;
 use crate::listener::PLAIN;
 use crate::telemetry::metrics;
 
@@ -28,21 +29,34 @@ pub(super) fn routes() -> Router<Arc<Proxy>> {
         .route("/proxy/metrics", get(proxy_metrics))
 }
 
+/// Why a health check failed. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("GET ERROR:{}", .0.message())]
+    Read(Status),
+    #[error("GET ERROR:context deadline exceeded")]
+    ReadTimeout,
+    #[error("WATCH ERROR:{}", .0.message())]
+    Watch(Status),
+    #[error("WATCH TIMEOUT")]
+    WatchTimeout,
+}
+
 impl Proxy {
     /// Reads a key as clients do. An error is its text.
-    async fn test_read(&self) -> Result<(), String> {
+    async fn test_read(&self) -> Result<(), Unhealthy> {
         const PATIENCE: Duration = Duration::from_secs(1);
         let request = pb::RangeRequest { key: "a".into(), limit: 1, ..Default::default() };
         match timeout(PATIENCE, self.range(MetadataMap::new(), request)).await {
             Ok(Ok(_)) => Ok(()),
             // Authentication is on, and nothing else is wrong.
             Ok(Err(status)) if is_refused(&status) => Ok(()),
-            Ok(Err(status)) => Err(format!("GET ERROR:{}", status.message())),
-            Err(_) => Err("GET ERROR:context deadline exceeded".to_owned()),
+            Ok(Err(status)) => Err(Unhealthy::Read(status)),
+            Err(_) => Err(Unhealthy::ReadTimeout),
         }
     }
 
-    async fn test_watch(&self) -> Result<(), String> {
+    async fn test_watch(&self) -> Result<(), Unhealthy> {
         const PATIENCE: Duration = Duration::from_secs(3);
         let create = pb::WatchCreateRequest { key: "a".into(), start_revision: NEVER, ..Default::default() };
         let (_requests, more) = tokio::sync::mpsc::channel(1);
@@ -50,8 +64,8 @@ impl Proxy {
         let connect = Connect { turn: self.now().0 / 1_000, token: None, requires_leader: false, create };
         match timeout(PATIENCE, async { self.watch_member(connect, more).await?.message().await }).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(status)) => Err(format!("WATCH ERROR:{}", status.message())),
-            Err(_) => Err("WATCH TIMEOUT".to_owned()),
+            Ok(Err(status)) => Err(Unhealthy::Watch(status)),
+            Err(_) => Err(Unhealthy::WatchTimeout),
         }
     }
 }
@@ -70,12 +84,12 @@ async fn proxy_health(State(proxy): State<Arc<Proxy>>) -> Response {
 }
 
 /// (etcd's body and status)
-fn answer(health: Result<(), String>) -> Response {
+fn answer(health: Result<(), Unhealthy>) -> Response {
     let content_type = [(header::CONTENT_TYPE, PLAIN)];
     match health {
         Ok(()) => (content_type, r#"{"health":"true","reason":""}"#).into_response(),
         Err(reason) => {
-            let reason = serde_json::Value::from(reason);
+            let reason = serde_json::Value::from(reason.to_string());
             let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
             (StatusCode::SERVICE_UNAVAILABLE, content_type, body).into_response()
         }
@@ -90,9 +104,9 @@ async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
 
 /// The metrics of one of the members.
 async fn member_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
-    let body = async { proxy.upstream.get("/metrics").await?.collect().await.map_err(|error| error.to_string()) };
+    let body = async { proxy.upstream.get("/metrics").await?.collect().await.map_err(GetError::Http) };
     match body.await {
         Ok(body) => ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], body.to_bytes()).into_response(),
-        Err(error) => (StatusCode::BAD_GATEWAY, error).into_response(),
+        Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     }
 }

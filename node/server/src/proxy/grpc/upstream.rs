@@ -29,6 +29,30 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's clients repeat a write after this error alone: it was surely not sent.
 const UNREACHABLE: &str = "there is no connection available";
 
+/// Why an endpoint cannot be used. Each variant contains the endpoint.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EndpointError {
+    #[error("endpoint {0:?} is no address: {1}")]
+    Malformed(String, axum::http::uri::InvalidUri),
+    #[error("endpoint {0:?} has no port")]
+    NoPort(String),
+    #[error("endpoint {0:?} has a scheme that is not supported")]
+    Scheme(String),
+}
+
+/// Why a plain HTTP request to a member failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum GetError {
+    #[error("{}", .0.message())]
+    NoMember(Status),
+    #[error(transparent)]
+    Send(Status),
+    #[error(transparent)]
+    Connect(io::Error),
+    #[error(transparent)]
+    Http(hyper::Error),
+}
+
 /// How to connect to members.
 #[derive(Clone)]
 pub(super) struct Dial {
@@ -75,7 +99,7 @@ impl Upstream {
     ///
     /// # Errors
     /// A line for the user: an endpoint that is no address.
-    pub(super) fn new(dial: Dial, endpoints: &[String]) -> Result<Self, String> {
+    pub(super) fn new(dial: Dial, endpoints: &[String]) -> Result<Self, EndpointError> {
         let upstream = Self(Arc::new(Inner { dial, members: Mutex::default(), connected: watch::Sender::new(()) }));
         upstream.set_endpoints(endpoints)?;
         Ok(upstream)
@@ -85,7 +109,7 @@ impl Upstream {
     ///
     /// # Errors
     /// As [`Upstream::new`].
-    pub(super) fn set_endpoints(&self, endpoints: &[String]) -> Result<(), String> {
+    pub(super) fn set_endpoints(&self, endpoints: &[String]) -> Result<(), EndpointError> {
         let urls: Vec<Uri> = endpoints.iter().map(|it| url(it, self.0.dial.is_secure)).collect::<Result<_, _>>()?;
         let mut members = self.members();
         let is_same = members.list.len() == urls.len() && members.list.iter().all(|member| urls.contains(&member.url));
@@ -226,20 +250,20 @@ impl Upstream {
     }
 
     /// The body of a GET request to a member that is connected.
-    pub(super) async fn get(&self, path: &'static str) -> Result<Response<Incoming>, String> {
-        let (url, _) = self.connection(None).await.map_err(|status| status.message().to_owned())?;
+    pub(super) async fn get(&self, path: &'static str) -> Result<Response<Incoming>, GetError> {
+        let (url, _) = self.connection(None).await.map_err(GetError::NoMember)?;
         let request = Request::get(path).header("host", url.authority().expect("every URL has one").as_str());
         let request = request.body(Body::empty()).expect("the path is one");
-        let text = |error: &dyn std::error::Error| error.to_string();
+
         if url.scheme_str() == Some("https") {
-            return self.send(request).await.map_err(|error| text(&error));
+            return self.send(request).await.map_err(GetError::Send);
         }
         // Without TLS, etcd takes HTTP/2 for gRPC.
-        let stream: TokioIo<_> = self.0.dial.connector.clone().call(url).await.map_err(|error| text(&error))?;
+        let stream: TokioIo<_> = self.0.dial.connector.clone().call(url).await.map_err(GetError::Connect)?;
         let handshake = hyper::client::conn::http1::handshake(stream).await;
-        let (mut connection, driver) = handshake.map_err(|error| text(&error))?;
+        let (mut connection, driver) = handshake.map_err(GetError::Http)?;
         task::spawn(async move { drop(driver.await) });
-        connection.send_request(request).await.map_err(|error| text(&error))
+        connection.send_request(request).await.map_err(GetError::Http)
     }
 }
 
@@ -272,18 +296,18 @@ where
 }
 
 /// The URL of `endpoint`, which may lack the scheme.
-fn url(endpoint: &str, is_secure: bool) -> Result<Uri, String> {
+fn url(endpoint: &str, is_secure: bool) -> Result<Uri, EndpointError> {
     let endpoint = endpoint.trim_end_matches('/');
     let text = match endpoint.contains("://") {
         true => endpoint.to_owned(),
         false if is_secure => format!("https://{endpoint}"),
         false => format!("http://{endpoint}"),
     };
-    let uri: Uri = text.parse().map_err(|error| format!("endpoint {endpoint:?} is no address: {error}"))?;
+    let uri: Uri = text.parse().map_err(|error| EndpointError::Malformed(endpoint.to_owned(), error))?;
     match (uri.scheme_str(), uri.port_u16()) {
         (Some("http" | "https"), Some(_)) => Ok(uri),
-        (Some("http" | "https"), None) => Err(format!("endpoint {endpoint:?} has no port")),
-        _ => Err(format!("endpoint {endpoint:?} has a scheme that is not supported")),
+        (Some("http" | "https"), None) => Err(EndpointError::NoPort(endpoint.to_owned())),
+        _ => Err(EndpointError::Scheme(endpoint.to_owned())),
     }
 }
 

@@ -38,7 +38,7 @@ impl LogOutput {
         {
             return Err(format!("--log-outputs: {alone:?} cannot be combined with other outputs"));
         }
-        let rotation = rotation.map(Rotation::parse).transpose()?;
+        let rotation = rotation.map(Rotation::parse).transpose().map_err(|error| error.to_string())?;
         let mut parsed: Vec<Self> = Vec::new();
         for output in outputs {
             let output = match output.as_str() {
@@ -62,7 +62,7 @@ impl LogOutput {
         Ok(if parsed.contains(&nowhere) { vec![Self::File(NOWHERE.into(), None)] } else { parsed })
     }
 
-    fn open(&self) -> Result<Sink, String> {
+    fn open(&self) -> Result<Sink, OpenError> {
         Ok(match self {
             Self::Stderr => Sink::Stderr,
             Self::Stdout => Sink::Stdout,
@@ -72,10 +72,19 @@ impl LogOutput {
                     Some(rotation) => RotatingFile::open(path, *rotation).map(|file| Sink::Rotating(Mutex::new(file))),
                     None => File::options().append(true).create(true).open(path).map(Sink::File),
                 };
-                file.map_err(|error| format!("cannot open the log output {}: {error}", path.display()))?
+                file.map_err(|error| OpenError::File { path: path.clone(), error })?
             }
         })
     }
+}
+
+/// Why a log output cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error("cannot open the log output {path}: {error}")]
+    File { path: PathBuf, error: io::Error },
+    #[error("can't find journal ({path}: {0})", path = Journal::PATH)]
+    Journal(io::Error),
 }
 
 /// An open output.
@@ -107,7 +116,7 @@ impl Outputs {
     ///
     /// # Errors
     /// One line that names the output.
-    pub(super) fn open(outputs: &[LogOutput]) -> Result<Self, String> {
+    pub(super) fn open(outputs: &[LogOutput]) -> Result<Self, OpenError> {
         outputs.iter().map(LogOutput::open).collect::<Result<_, _>>().map(Self)
     }
 }
@@ -158,14 +167,14 @@ struct Journal {
 impl Journal {
     const PATH: &str = "/run/systemd/journal/socket";
 
-    fn connect() -> Result<Self, String> {
+    fn connect() -> Result<Self, OpenError> {
         let connect = || {
             let socket = UnixDatagram::unbound()?;
             socket.connect(Self::PATH)?;
             socket.set_nonblocking(true)?; // A busy journal must not hold up the server.
             Ok(socket)
         };
-        let socket = connect().map_err(|error: io::Error| format!("can't find journal ({}: {error})", Self::PATH))?;
+        let socket = connect().map_err(OpenError::Journal)?;
         let program = std::env::args_os().next().map(PathBuf::from);
         let name = program.as_deref().and_then(|path| path.file_name()).unwrap_or("quorate".as_ref());
         Ok(Self { socket, identifier: name.to_string_lossy().into_owned() })
@@ -225,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_opened_is_named() {
-        let error = Outputs::open(&[LogOutput::File("/nowhere/a.log".into(), None)]).err().unwrap();
+        let error = Outputs::open(&[LogOutput::File("/nowhere/a.log".into(), None)]).err().unwrap().to_string();
         assert_eq!(error, "cannot open the log output /nowhere/a.log: No such file or directory (os error 2)");
     }
 

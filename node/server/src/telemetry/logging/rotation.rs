@@ -31,19 +31,27 @@ pub struct Rotation {
     compress: bool,
 }
 
+/// Why `--log-rotation-config-json` is invalid. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RotationError {
+    #[error("improperly formatted log rotation config: {0}")]
+    Syntax(serde_json::Error),
+    #[error("invalid log rotation config: {0}")]
+    Fields(serde_json::Error),
+}
+
 impl Rotation {
     /// Reads a JSON object. Fields may have any case, as in Go.
     ///
     /// # Errors
     /// etcd's texts.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let value: Value =
-            serde_json::from_str(text).map_err(|why| format!("improperly formatted log rotation config: {why}"))?;
+    pub(super) fn parse(text: &str) -> Result<Self, RotationError> {
+        let value: Value = serde_json::from_str(text).map_err(RotationError::Syntax)?;
         let value = match value {
             Value::Object(fields) => fields.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect(),
             other => other,
         };
-        serde_json::from_value(value).map_err(|why| format!("invalid log rotation config: {why}"))
+        serde_json::from_value(value).map_err(RotationError::Fields)
     }
 
     fn bytes_max(self) -> u64 {
@@ -210,8 +218,15 @@ mod tests {
         let parsed = Rotation::parse(r#"{"maxsize": 1, "MaxBackups": 2, "compress": true, "filename": "x"}"#).unwrap();
         assert_eq!(parsed, Rotation { maxsize: 1, maxbackups: 2, compress: true, ..Rotation::default() });
         assert_eq!(Rotation::default().bytes_max(), 100 << 20);
-        assert!(Rotation::parse("{").unwrap_err().starts_with("improperly formatted log rotation config: "));
-        assert!(Rotation::parse(r#"{"maxsize": "1"}"#).unwrap_err().starts_with("invalid log rotation config: "));
+        assert!(
+            Rotation::parse("{").unwrap_err().to_string().starts_with("improperly formatted log rotation config: ")
+        );
+        assert!(
+            Rotation::parse(r#"{"maxsize": "1"}"#)
+                .unwrap_err()
+                .to_string()
+                .starts_with("invalid log rotation config: ")
+        );
     }
 
     #[test]
