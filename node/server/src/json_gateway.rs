@@ -40,13 +40,13 @@ const JSON_FACTOR_MAX: usize = 4;
 pub(crate) fn routes(grpc: Router, message_bytes_max: usize) -> Router {
     let gateway = Arc::new(Gateway { grpc, message_bytes_max });
     let serve = |State(gateway): State<Arc<Gateway>>, request: Request| async move { gateway.serve(request).await };
-    let folder = async |request: Request| fallback::redirect_to(request.method(), "/v3/");
+    let add_slash = async |request: Request| fallback::redirect_to(request.method(), "/v3/");
     Router::new()
         .route("/v3/", any(serve))
         .route("/v3/{*path}", any(serve))
         .route("/v3beta/{*path}", any(serve))
         .with_state(gateway)
-        .route("/v3", any(folder))
+        .route("/v3", any(add_slash))
 }
 
 /// Translates between JSON and gRPC.

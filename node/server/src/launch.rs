@@ -100,7 +100,7 @@ pub struct Running {
     client_servers: JoinSet<()>,
     /// The listeners for peers and metrics, and other tasks that run until the member has stopped.
     servers: JoinSet<()>,
-    helpers: Vec<tokio::task::AbortHandle>,
+    background_tasks: Vec<tokio::task::AbortHandle>,
     directory: Arc<Directory>,
     spans: Option<Spans>,
     /// Also keeps the data directory locked.
@@ -142,8 +142,8 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     let flags = takeover::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
     takeover::take_over_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
     let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
-    if let Some(folder) = &config.wal_dir {
-        data_dir.keep_log_in(folder)?;
+    if let Some(wal_dir) = &config.wal_dir {
+        data_dir.keep_log_in(wal_dir)?;
     }
     data_dir.sync_log(!config.is_unsafe_without_fsync);
     if data_dir.is_removed() {
@@ -191,18 +191,18 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
         catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
     let (mut servers, mut client_servers) = (JoinSet::new(), JoinSet::new());
-    let mut helpers = vec![
+    let mut background_tasks = vec![
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
-        helpers.push(task::spawn(defragment(Arc::clone(&server), threshold)).abort_handle());
+        background_tasks.push(task::spawn(defragment(Arc::clone(&server), threshold)).abort_handle());
     }
     if is_state_lost {
         let others = config.initial_cluster.iter().filter(|other| other.name != config.name);
         let urls = others.flat_map(|other| other.peer_urls.clone()).collect();
-        helpers.push(
+        background_tasks.push(
             task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),
         );
     }
@@ -233,7 +233,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
         info!(address = listener.address(), "serving metrics");
         servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
     }
-    Ok(Running { member, client_servers, servers, helpers, directory, data_dir, spans })
+    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans })
 }
 
 impl Running {
@@ -298,17 +298,17 @@ impl Running {
         self.data_dir.mark_removed()
     }
 
-    /// Hands leadership over, waiting at most `patience` for a successor. Then sends GOAWAY, finishes the calls in flight,
+    /// Hands leadership over, waiting at most `handover_timeout` for a successor. Then sends GOAWAY, finishes the calls in flight,
     /// and syncs what was written. [`quorate_member::lifecycle`] decides the order and the timeouts.
-    pub fn stop(mut self, patience: Duration) -> Boxed<'static, ()> {
+    pub fn stop(mut self, handover_timeout: Duration) -> Boxed<'static, ()> {
         Box::pin(async move {
-            self.helpers.iter().for_each(tokio::task::AbortHandle::abort);
-            self.member.begin_stop(patience);
+            self.background_tasks.iter().for_each(tokio::task::AbortHandle::abort);
+            self.member.begin_stop(handover_timeout);
             tokio::select! {
                 () = async { while self.client_servers.join_next().await.is_some() {} } => {}
                 () = self.member.reached(Phase::Leaving) => {}
             }
-            self.member.stop(patience).await;
+            self.member.stop(handover_timeout).await;
             let (incarnation, commit) =
                 self.member.with_raft(|raft| (raft.identity().incarnation, raft.status().commit.min(raft.durable())));
             self.data_dir.stamp_commit(incarnation, commit);

@@ -74,7 +74,7 @@ pub trait Observer: Send + Sync + 'static {
     /// The log was written in `write` and synced in `sync`. It has taken `written_bytes` since the start.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
     /// A turn of the applier has done so much, and tells the driver this.
-    fn applied(&self, took: Duration, figures: &applier::Figures, told: &[replica::Input]);
+    fn applied(&self, took: Duration, counts: &applier::Figures, reports: &[replica::Input]);
     /// Every row that the last compaction has made unneeded is gone from disk.
     fn compacted(&self);
     /// The driver's turn came so much later than it was due.
@@ -405,11 +405,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
-    /// Hands leadership over, waiting for it at most `patience`, and ends the threads once all that was written is
+    /// Hands leadership over, waiting for it at most `handover_timeout`, and ends the threads once all that was written is
     /// synced. Does not wait for clients: their requests are answered [`Error::Stopped`] from then on.
-    pub async fn stop(&self, patience: Duration) {
+    pub async fn stop(&self, handover_timeout: Duration) {
         self.shared.driver.with(|worker| worker.driver.clients_gone());
-        self.begin_stop(patience);
+        self.begin_stop(handover_timeout);
         self.reached(Phase::Stopped).await;
         self.shared.driver.with(DriverWorker::stop);
         self.shared.driver.close();

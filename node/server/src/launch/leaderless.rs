@@ -11,7 +11,7 @@ use crate::grpc::Server;
 use crate::peer::Directory;
 
 /// How long there may be no leader before that is logged: elections and starts take less.
-const PATIENCE: Duration = Duration::from_secs(3);
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Between two log lines.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -26,7 +26,7 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
             return std::future::pending().await; // The member stops.
         }
         let has_leader = status.wait_for(|status| status.leader.is_some());
-        if tokio::time::timeout(PATIENCE, has_leader).await.is_ok() {
+        if tokio::time::timeout(GRACE_PERIOD, has_leader).await.is_ok() {
             continue;
         }
         loop {

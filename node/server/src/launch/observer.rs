@@ -97,10 +97,10 @@ impl Observer for Reporter {
         }
     }
 
-    fn applied(&self, took: Duration, figures: &Figures, told: &[replica::Input]) {
+    fn applied(&self, took: Duration, counts: &Figures, reports: &[replica::Input]) {
         let is_leader = || self.is_leader();
-        self.applied.lock().expect("no holder panics").turn(&self.metrics, took, figures, told, is_leader);
-        self.transfers.lock().expect("no holder panics").turn(&self.metrics, Instant::now, told);
+        self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
+        self.transfers.lock().expect("no holder panics").turn(&self.metrics, Instant::now, reports);
     }
 
     fn compacted(&self) {

@@ -66,8 +66,8 @@ fn clean(path: &str) -> String {
             part => parts.push(part),
         }
     }
-    let is_folder = path.ends_with('/') && !parts.is_empty();
-    format!("/{}{}", parts.join("/"), if is_folder { "/" } else { "" })
+    let ends_with_slash = path.ends_with('/') && !parts.is_empty();
+    format!("/{}{}", parts.join("/"), if ends_with_slash { "/" } else { "" })
 }
 
 #[cfg(test)]

@@ -54,10 +54,10 @@ impl Dial {
     pub(super) async fn run(self, urls: Vec<Url>) {
         let mut pause = RETRY_MIN;
         // Reasons that were logged since the last stream.
-        let mut told = BTreeSet::new();
+        let mut logged = BTreeSet::new();
         for url in urls.iter().cycle() {
-            let end = self.connect(url, &mut pause, &mut told).await;
-            if self.kind == Kind::Urgent && told.insert(end.clone()) {
+            let end = self.connect(url, &mut pause, &mut logged).await;
+            if self.kind == Kind::Urgent && logged.insert(end.clone()) {
                 warn!(
                     peer = format!("{:x}", self.to.0),
                     url = url.to_string(),
@@ -82,7 +82,7 @@ impl Dial {
     }
 
     /// Opens the stream and waits until it ends; gives the reason.
-    async fn connect(&self, url: &Url, pause: &mut Duration, told: &mut BTreeSet<String>) -> String {
+    async fn connect(&self, url: &Url, pause: &mut Duration, logged: &mut BTreeSet<String>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
         let attempt = || {
@@ -112,7 +112,7 @@ impl Dial {
         let end = match incoming.message().await.map(|first| identity.check(first)) {
             Ok(Ok((peer, _))) if peer == to => {
                 *pause = RETRY_MIN;
-                told.clear();
+                logged.clear();
                 if *kind == Kind::Urgent {
                     directory.note_connected(to);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");

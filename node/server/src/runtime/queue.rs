@@ -91,9 +91,9 @@ impl<T> Queue<T> {
 
     /// Waits like [`Queue::wait`] and moves everything there to the empty `into`.
     pub(super) fn receive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        let goes_on = self.wait(deadline);
+        let is_open = self.wait(deadline);
         self.take(into);
-        goes_on
+        is_open
     }
 
     /// Moves what is there to the empty `into`.

@@ -15,7 +15,7 @@ use prometheus::{
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 
 pub use self::calls::{ClientVersions, MethodMetrics, RequestMetrics, StartedCall};
-pub(crate) use self::process::process_figures;
+pub(crate) use self::process::process_metrics;
 
 /// How much is measured. (etcd: `--metrics`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -343,7 +343,7 @@ impl Metrics {
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("memory takes everything");
         let text = String::from_utf8(text).expect("the format is text");
-        text + &process_figures()
+        text + &process_metrics()
     }
 
     /// The media type of [`Metrics::render`].

@@ -72,9 +72,9 @@ impl Spans {
 
     /// Sends what is left, if the collector takes it soon.
     pub async fn stop(self) {
-        const PATIENCE: Duration = Duration::from_millis(500);
+        const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
         // Waits for a thread of the library.
-        let _ = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(PATIENCE)).await;
+        let _ = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
     }
 }
 

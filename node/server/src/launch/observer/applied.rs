@@ -61,19 +61,19 @@ impl AppliedReporter {
         &mut self,
         metrics: &Metrics,
         took: Duration,
-        figures: &Figures,
-        told: &[Input],
+        counts: &Figures,
+        reports: &[Input],
         is_leader: impl Fn() -> bool,
     ) {
-        metrics.puts.inc_by(figures.puts);
-        metrics.put_bytes.add(i64::try_from(figures.put_bytes).unwrap_or(i64::MAX));
-        metrics.deletes.inc_by(figures.deletes);
-        metrics.txns.inc_by(figures.txns);
-        if figures.compacted_rows > 0 {
-            metrics.compacted_rows.inc_by(figures.compacted_rows);
+        metrics.puts.inc_by(counts.puts);
+        metrics.put_bytes.add(i64::try_from(counts.put_bytes).unwrap_or(i64::MAX));
+        metrics.deletes.inc_by(counts.deletes);
+        metrics.txns.inc_by(counts.txns);
+        if counts.compacted_rows > 0 {
+            metrics.compacted_rows.inc_by(counts.compacted_rows);
             metrics.compaction_pause.observe(took.as_secs_f64() * 1000.0);
         }
-        for input in told {
+        for input in reports {
             if let Input::Applied { applied, .. } = input {
                 self.batch(metrics, took, applied, &is_leader);
             }

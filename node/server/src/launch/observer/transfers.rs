@@ -18,8 +18,8 @@ pub(super) struct Transfers {
 
 impl Transfers {
     /// The applier tells the driver this. `now` is only asked if there is a transfer.
-    pub(super) fn turn(&mut self, metrics: &Metrics, now: impl Fn() -> Instant, told: &[Input]) {
-        for input in told {
+    pub(super) fn turn(&mut self, metrics: &Metrics, now: impl Fn() -> Instant, reports: &[Input]) {
+        for input in reports {
             match input {
                 Input::SnapshotRead { snapshot, to, last, .. } => self.read(metrics, now(), (*snapshot, *to), *last),
                 Input::SnapshotWritten { snapshot, .. } => self.written(metrics, now(), *snapshot),

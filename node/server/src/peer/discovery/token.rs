@@ -62,16 +62,16 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 impl Registry {
     /// Registers a member, and waits for the others. Returns all of them as `--initial-cluster` would list them.
     pub(crate) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, RegistryError> {
-        let folder = format!("/_etcd/registry/{}", self.token);
-        let members = format!("{folder}/members");
+        let prefix = format!("/_etcd/registry/{}", self.token);
+        let members = format!("{prefix}/members");
         let own_key = format!("{members}/{:x}", member.0);
-        let size = self.get(&format!("{folder}/_config/size"), false).await?;
+        let size = self.get(&format!("{prefix}/_config/size"), false).await?;
         let size = size.first().ok_or(RegistryError::SizeMissing)?;
         let size = std::str::from_utf8(&size.value).ok().and_then(|size| size.trim().parse::<usize>().ok());
         let size = size.filter(|size| *size > 0).ok_or(RegistryError::SizeInvalid)?;
 
-        let there = self.get(&members, true).await?;
-        let place = there.iter().position(|kv| kv.key == own_key.as_bytes()).unwrap_or(there.len());
+        let registered = self.get(&members, true).await?;
+        let place = registered.iter().position(|kv| kv.key == own_key.as_bytes()).unwrap_or(registered.len());
         if place >= size {
             return Err(RegistryError::Full);
         }
@@ -81,14 +81,14 @@ impl Registry {
 
         let mut found = 0;
         loop {
-            let there = self.get(&members, true).await?;
-            if there.len() >= size {
+            let registered = self.get(&members, true).await?;
+            if registered.len() >= size {
                 // If more have come at the same time, the first ones are the members.
-                let texts = there[..size].iter().map(|kv| String::from_utf8_lossy(&kv.value).trim().to_owned());
+                let texts = registered[..size].iter().map(|kv| String::from_utf8_lossy(&kv.value).trim().to_owned());
                 return Ok(texts.collect::<Vec<_>>().join(","));
             }
-            if there.len() != found {
-                found = there.len();
+            if registered.len() != found {
+                found = registered.len();
                 info!(cluster_size = size, found_peers = found, "waiting for peers from discovery service");
             }
             sleep(POLL_INTERVAL).await;

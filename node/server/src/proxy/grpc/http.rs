@@ -45,9 +45,9 @@ enum Unhealthy {
 impl Proxy {
     /// Reads a key as clients do. An error is its text.
     async fn test_read(&self) -> Result<(), Unhealthy> {
-        const PATIENCE: Duration = Duration::from_secs(1);
+        const TIMEOUT: Duration = Duration::from_secs(1);
         let request = pb::RangeRequest { key: "a".into(), limit: 1, ..Default::default() };
-        match timeout(PATIENCE, self.range(MetadataMap::new(), request)).await {
+        match timeout(TIMEOUT, self.range(MetadataMap::new(), request)).await {
             Ok(Ok(_)) => Ok(()),
             // Authentication is on, and nothing else is wrong.
             Ok(Err(status)) if is_refused(&status) => Ok(()),
@@ -57,12 +57,12 @@ impl Proxy {
     }
 
     async fn test_watch(&self) -> Result<(), Unhealthy> {
-        const PATIENCE: Duration = Duration::from_secs(3);
+        const TIMEOUT: Duration = Duration::from_secs(3);
         let create = pb::WatchCreateRequest { key: "a".into(), start_revision: NEVER, ..Default::default() };
         let (_requests, more) = tokio::sync::mpsc::channel(1);
         // Successive checks go to different members.
         let connect = Connect { turn: self.now().0 / 1_000, token: None, requires_leader: false, create };
-        match timeout(PATIENCE, async { self.watch_member(connect, more).await?.message().await }).await {
+        match timeout(TIMEOUT, async { self.watch_member(connect, more).await?.message().await }).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) => Err(Unhealthy::Watch(status)),
             Err(_) => Err(Unhealthy::WatchTimeout),

@@ -73,7 +73,7 @@ impl RotatingFile {
     /// Goes on with the file at `path`. Creates it and its folder if they are not there.
     pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let names = Names::new(path)?;
-        fs::create_dir_all(&names.folder)?;
+        fs::create_dir_all(&names.directory)?;
         let file = open(path)?;
         let bytes = file.metadata()?.len();
         // Known only while the process has a single thread. UTC is as good if it is not.
@@ -96,9 +96,9 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let path = self.names.folder.join(&self.names.file);
+        let path = self.names.directory.join(&self.names.file);
         let old = self.names.old(OffsetDateTime::now_utc().to_offset(self.offset));
-        fs::rename(&path, self.names.folder.join(old))?;
+        fs::rename(&path, self.names.directory.join(old))?;
         self.file = open(&path)?;
         self.bytes = 0;
         self.tidy();
@@ -129,7 +129,7 @@ fn open(path: &Path) -> io::Result<File> {
 /// compressed.
 #[derive(Clone, Debug)]
 struct Names {
-    folder: PathBuf,
+    directory: PathBuf,
     file: OsString,
     /// `etcd-`
     prefix: String,
@@ -147,8 +147,8 @@ impl Names {
         let file = path.file_name().ok_or_else(no_file)?.to_owned();
         let name = file.to_str().ok_or_else(no_file)?;
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
-        let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-        Ok(Self { folder: folder.to_owned(), prefix: format!("{stem}-"), extension: extension.to_owned(), file })
+        let directory = path.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));
+        Ok(Self { directory: directory.to_owned(), prefix: format!("{stem}-"), extension: extension.to_owned(), file })
     }
 
     fn old(&self, now: OffsetDateTime) -> String {
@@ -164,7 +164,7 @@ impl Names {
 
     fn tidy(&self, rotation: Rotation, now: OffsetDateTime) -> io::Result<()> {
         let mut old = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
+        for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
             if let Some(time) = path.file_name().and_then(|name| self.time(name.to_str()?)) {
                 old.push((time, path));
@@ -206,9 +206,9 @@ mod tests {
 
     use super::*;
 
-    fn files(folder: &Path) -> Vec<String> {
+    fn files(directory: &Path) -> Vec<String> {
         let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
-        let mut names: Vec<String> = fs::read_dir(folder).unwrap().map(name).collect();
+        let mut names: Vec<String> = fs::read_dir(directory).unwrap().map(name).collect();
         names.sort();
         names
     }
@@ -231,8 +231,8 @@ mod tests {
 
     #[test]
     fn a_full_file_is_replaced_and_no_line_is_lost() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("sub/etcd.log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("sub/etcd.log");
         let rotation = Rotation { maxsize: 1, ..Rotation::default() };
         let line = [&[b'x'; (1 << 19) - 1][..], b"\n"].concat();
         let mut file = RotatingFile::open(&path, rotation).unwrap();
@@ -251,28 +251,28 @@ mod tests {
 
     #[test]
     fn old_files_are_compressed_and_deleted_by_number_and_age() {
-        let folder = tempfile::tempdir().unwrap();
-        let names = Names::new(&folder.path().join("etcd.log")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let names = Names::new(&directory.path().join("etcd.log")).unwrap();
         let old = ["etcd-2026-01-01T00-00-00.000.log.gz", "etcd-2026-01-30T00-00-00.000.log"];
         let newest = names.old(datetime!(2026-01-31 00:00 UTC));
         assert_eq!(newest, "etcd-2026-01-31T00-00-00.000.log");
         let others = ["etcd.log", "etcd-other.log", "precious"];
         for name in old.iter().chain(&others).copied().chain([newest.as_str()]) {
-            fs::write(folder.path().join(name), name).unwrap();
+            fs::write(directory.path().join(name), name).unwrap();
         }
         let now = datetime!(2026-02-01 00:00 UTC);
         let of_a_week = Rotation { maxage: 7, compress: true, ..Rotation::default() };
         names.tidy(of_a_week, now).unwrap();
         let compressed = format!("{newest}.gz");
         assert_eq!(
-            files(folder.path()),
+            files(directory.path()),
             [&format!("{}.gz", old[1]), &compressed, "etcd-other.log", "etcd.log", "precious"]
         );
         let mut text = String::new();
-        let file = File::open(folder.path().join(&compressed)).unwrap();
+        let file = File::open(directory.path().join(&compressed)).unwrap();
         flate2::read::GzDecoder::new(file).read_to_string(&mut text).unwrap();
         assert_eq!(text, newest);
         names.tidy(Rotation { maxbackups: 1, ..Rotation::default() }, now).unwrap();
-        assert_eq!(files(folder.path()), [&compressed, "etcd-other.log", "etcd.log", "precious"]);
+        assert_eq!(files(directory.path()), [&compressed, "etcd-other.log", "etcd.log", "precious"]);
     }
 }

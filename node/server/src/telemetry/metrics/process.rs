@@ -34,7 +34,7 @@ fn number(file: &str, name: &str) -> u64 {
 }
 
 /// The figures in Prometheus' text format.
-pub(crate) fn process_figures() -> String {
+pub(crate) fn process_metrics() -> String {
     let mut text = String::new();
     let mut put = |name: &str, kind: &str, help: &str, value: &dyn std::fmt::Display| {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
