@@ -245,7 +245,7 @@ async fn eventually_put(node: &Node, key: &str) {
     .await;
 }
 
-const WAITS: &str = "this member has its log, but no applied state";
+const WAITS: &str = "this member has its log but no applied state";
 const ENDED: &str = "starting over as a recovering member";
 
 fn count(node: &Node, text: &str) -> usize {
@@ -278,7 +278,7 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     nodes[2].wait_ready(2);
     wait_for("it is not excluded", &nodes[1], async || count(&nodes[1], ENDED) == 1).await;
     assert!(
-        nodes[1].log().contains("another member says that the cluster has excluded this incarnation"),
+        nodes[1].log().contains("another member reports that the cluster has excluded this incarnation"),
         "{}",
         nodes[1].log()
     );

@@ -166,7 +166,7 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     tokio::time::sleep(Duration::from_millis(1500)).await;
     nodes[..2].iter().for_each(Node::pause);
     nodes[2].resume();
-    wait_for("it does not find out", &nodes[2], async || nodes[2].log().contains("is not served any more")).await;
+    wait_for("it does not find out", &nodes[2], async || nodes[2].log().contains("no longer serves clients")).await;
     streams.all_end().await;
     let mut all = range.clone();
     let serializable = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
@@ -180,7 +180,7 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     maintenance.status(pb::StatusRequest {}).await.unwrap();
     nodes[..2].iter().for_each(Node::resume);
     is_replaced(&mut nodes, 2).await;
-    assert!(nodes[2].log().contains("this member's state is wrong and is not served any more"));
+    assert!(nodes[2].log().contains("this member's state has diverged, so it no longer serves clients"));
 }
 
 fn is_silent<T>(what: &str, result: Result<T, Status>) {

@@ -207,7 +207,7 @@ fn bad_flags_end_a_proxy_with_their_names_and_values() {
         (&["grpc-proxy", "start", "--auto-tls", "--listen-cipher-suites=X"], "unexpected TLS cipher suite \"X\""),
         (&["grpc-proxy", "start", "--cert=no", "--key=no"], "open no: no such file or directory"),
         (&["grpc-proxy", "start", "--metrics-addr=here"], "--metrics-addr=here: is no http or https URL"),
-        (&["grpc-proxy", "start", "--endpoints=ftp://a:1"], "has a scheme that is not supported"),
+        (&["grpc-proxy", "start", "--endpoints=ftp://a:1"], "has an unsupported scheme"),
     ];
     for (args, text) in cases {
         let (code, _, stderr) = run(args, &[]);

@@ -197,7 +197,7 @@ async fn a_member_with_data_from_before_a_restore_stays_out() {
     nodes[2].start();
     assert_eq!(nodes[2].wait_end(Duration::from_secs(60)), Some(1), "{}", nodes[2].log());
     assert_eq!(nodes[2].log().matches("ready to serve client requests").count(), 1, "{}", nodes[2].log());
-    let told = "may hold the only copy of later writes. To join the others, move it aside";
+    let told = "may hold the only copy of later writes. To join the other members, move it aside";
     assert!(nodes[2].log().contains(told), "{}", nodes[2].log());
     assert_eq!(put(&nodes[1], "new", b"2", 0).await, revision + 1);
 

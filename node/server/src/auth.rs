@@ -122,7 +122,7 @@ fn secret() -> Result<String, Error> {
         Ok(bytes.chunks(8).map(letter).collect())
     };
     draw().map_err(|error| {
-        tracing::error!(error = error.to_string(), "no random bytes for a token");
+        tracing::error!(error = error.to_string(), "cannot generate random bytes for an auth token");
         Error::AuthFailed
     })
 }

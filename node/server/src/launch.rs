@@ -279,7 +279,7 @@ impl Running {
             };
             match ended {
                 Some(Err(error)) => error.to_string(),
-                Some(Ok(())) | None => "a listener ended".to_owned(),
+                Some(Ok(())) | None => "a listener stopped unexpectedly".to_owned(),
             }
         })
     }
@@ -371,8 +371,8 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
         return;
     }
     match server.member.defragment().await {
-        Ok(()) => info!(bytes, bytes_in_use, threshold, "defragmented at the start"),
-        Err(error) => warn!(error = error.to_string(), "cannot defragment at the start"),
+        Ok(()) => info!(bytes, bytes_in_use, threshold, "finished defragmentation at startup"),
+        Err(error) => warn!(error = error.to_string(), "defragmentation at startup failed"),
     }
 }
 
@@ -395,7 +395,7 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
         tokio::time::sleep(interval).await;
         let mut found = server.member.verify().await;
         if let Err(BackendError::Damaged(damage)) = &found {
-            warn!(error = damage, "the applied state on disk seems to be damaged");
+            warn!(error = damage, "the applied state on disk seems to be damaged; verifying it again");
             tokio::time::sleep(interval.min(RETRY_MAX)).await;
             found = server.member.verify().await;
         }

@@ -254,7 +254,7 @@ impl Slots {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return slot;
         }
-        warn!(local_addr = self.local_addr, "too many connections: no more are accepted before some end");
+        warn!(local_addr = self.local_addr, "too many connections: not accepting new ones until some are closed");
         Arc::clone(&self.free).acquire_owned().await.expect("never closed")
     }
 }

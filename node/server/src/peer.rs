@@ -53,10 +53,10 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     /// The first message was no hello.
-    #[error("the first message was no hello")]
+    #[error("the peer's first message was not a hello")]
     Missing,
     /// Another cluster's member.
-    #[error("{CLUSTER_MISMATCH}: the peer is of cluster {theirs:x}, this member of cluster {ours:x}")]
+    #[error("{CLUSTER_MISMATCH}: the peer belongs to cluster {theirs:x}, but this member belongs to cluster {ours:x}")]
     Cluster {
         /// The peer's cluster.
         theirs: u64,
@@ -64,7 +64,7 @@ pub enum HelloError {
         ours: u64,
     },
     /// The URL leads to another member.
-    #[error("the peer wants member {wanted:x}, this is member {ours:x}")]
+    #[error("the peer expects member {wanted:x}, but this is member {ours:x}")]
     Member {
         /// The member that the peer looks for.
         wanted: u64,
@@ -72,7 +72,7 @@ pub enum HelloError {
         ours: u64,
     },
     /// No protocol in common.
-    #[error("no common peer protocol: the peer speaks {min} to {max}, this member {} to {}", PROTOCOL.0, PROTOCOL.1)]
+    #[error("no common peer protocol: the peer supports {min} to {max}, this member {} to {}", PROTOCOL.0, PROTOCOL.1)]
     Protocol {
         /// The peer's lowest.
         min: u32,

@@ -26,7 +26,7 @@ impl StartError {
 /// Announces that the proxy serves, and ends the process once a signal asks for that.
 async fn until_signal() -> Result<ExitCode, StartError> {
     let signals = Signals::new();
-    let mut signals = signals.map_err(|error| StartError::new(format!("signals cannot be received: {error}")))?;
+    let mut signals = signals.map_err(|error| StartError::new(format!("cannot install signal handlers: {error}")))?;
     service_manager::announce();
     Ok(end_by(signals.next().await))
 }

@@ -33,8 +33,8 @@ async fn check(State(access): State<Arc<BrowserAccess>>, request: Request, next:
     // DNS rebinding: a page whose own name resolves to this address still sends that name.
     if !is_secure && !access.accepts_host(host(&request)) {
         let text = format!(
-            "{:?} is no name of this server. Use TLS, or add the name to --host-whitelist. \
-             This protects from DNS rebinding (CVE-2018-5702).\n",
+            "{:?} is not an allowed host name for this server. Use TLS, or add the name to --host-whitelist. \
+             This check prevents DNS rebinding attacks (CVE-2018-5702).\n",
             host(&request)
         );
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();

@@ -50,7 +50,7 @@ pub(crate) fn profiles() -> Router {
 const INDEX: &str = "<html><head><title>/debug/pprof/</title></head><body>
 <p>Profiles for <code>go tool pprof URL</code>:</p>
 <ul>
-<li><a href=\"profile?seconds=30\">profile</a>: what the CPU does for <code>seconds</code></li>
+<li><a href=\"profile?seconds=30\">profile</a>: CPU profile, sampled for <code>seconds</code></li>
 <li><a href=\"heap\">heap</a>: memory in use, by mapping</li>
 <li><a href=\"cmdline\">cmdline</a>: the command line</li>
 </ul>

@@ -66,7 +66,7 @@ impl Splitter {
             }
         }
         if self.buffer.len() > self.bytes_max {
-            return Err(Status::new(Code::ResourceExhausted, "a JSON object is larger than any request may be"));
+            return Err(Status::new(Code::ResourceExhausted, "a JSON object exceeds the maximum request size"));
         }
         Ok(None)
     }

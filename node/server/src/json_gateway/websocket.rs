@@ -143,7 +143,7 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
 async fn close(mut socket: Socket, ended: Result<(), Error>) {
     let (code, reason) = match ended {
         Ok(()) => (CloseCode::Normal, ""),
-        Err(Error::Capacity(_)) => (CloseCode::Size, "the message is larger than any request may be"),
+        Err(Error::Capacity(_)) => (CloseCode::Size, "the message exceeds the maximum request size"),
         Err(Error::Utf8(_)) => (CloseCode::Invalid, "a text message is not valid UTF-8"),
         Err(Error::Protocol(_)) => (CloseCode::Protocol, "invalid WebSocket frame"),
         Err(_) => return,

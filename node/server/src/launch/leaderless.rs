@@ -32,12 +32,13 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
         loop {
             match server.awaited_members() {
                 Some(text) if server.member.with_raft(Raft::waits_after_restore) => warn!(
-                    "{text}; this member was restored, and begins with a majority that was restored from the same state. If the \
-                     others run already, move its data directory aside: then it joins them"
+                    "{text}; this member was restored and needs a majority of members restored from the same state. \
+                     If the other members are already running, move this member's data directory aside and restart \
+                     it so that it joins them"
                 ),
                 Some(text) => warn!(
-                    "{text}; with one of them missing nobody can tell a new cluster from one whose data that member holds. \
-                     --initial-cluster-majority begins with a majority"
+                    "{text}; a new cluster waits for all of them, because a missing member could hold the data of an \
+                     existing cluster. To start with only a majority, set --initial-cluster-majority"
                 ),
                 None => warn!(
                     unreachable = server.names(&directory.unreachable()),

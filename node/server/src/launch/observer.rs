@@ -139,7 +139,7 @@ impl Observer for Reporter {
     }
 
     fn repaired(&self) {
-        info!("a snapshot has replaced this member's wrong state: it is served again");
+        info!("a snapshot has replaced this member's diverged state; serving clients again");
     }
 
     // Which of the answers are of proposals is known where they are asked for.
@@ -148,7 +148,7 @@ impl Observer for Reporter {
     fn malformed(&self, from: NodeId, error: &str) {
         let peer = format!("{:x}", from.0);
         self.metrics.peer_received_failures.with_label_values(&[&peer]).inc();
-        warn!(peer, error, "a peer sent bytes that are no message");
+        warn!(peer, error, "received a malformed message from a peer");
     }
 
     fn removed(&self) {

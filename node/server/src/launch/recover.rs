@@ -44,7 +44,7 @@ pub(super) async fn recover(
         result => return Ok((result.map_err(refusal)?, others)),
     };
     let error = reason.conflict().map_or_else(|| reason.to_string(), Conflict::to_string);
-    warn!(error, "the log alone does not say that this member can be restored; asking the others");
+    warn!(error, "cannot determine from the local log whether this member can be rebuilt; asking the other members");
     let answer = match reason.conflict() {
         Some(Conflict::LogMissing | Conflict::LogOutdated { .. }) => ask_quorum(config, data_dir, connector).await,
         _ => ask_active_configs(config, data_dir, connector).await,
@@ -55,7 +55,7 @@ pub(super) async fn recover(
             others
         }
         Err(error) => {
-            warn!(error = error.to_string(), "the other members do not say it, either");
+            warn!(error = error.to_string(), "the other members did not confirm that this member can be rebuilt");
             return Err(refusal(reason));
         }
     };
@@ -70,7 +70,7 @@ fn log(event: StartEvent) {
             warn!(aside, "an earlier start began to move the write-ahead log aside; recovering from the other members");
         }
         StartEvent::LogOpened(BootResult::Discarded { damage: Damage::Excluded, aside }) => {
-            warn!(aside, "the cluster goes on without this incarnation; starting over as a recovering member");
+            warn!(aside, "the cluster continues without this incarnation; starting over as a recovering member");
         }
         StartEvent::LogOpened(BootResult::Discarded { damage: damage @ Damage::Missing { .. }, aside }) => {
             let error = damage.to_string();
@@ -94,12 +94,12 @@ fn log(event: StartEvent) {
         }
         StartEvent::Forced(others) => {
             let removed = others.iter().map(|id| format!("{:x}", id.0)).collect::<Vec<_>>().join(", ");
-            warn!(removed, "forced to go on alone, as a cluster of one member");
+            warn!(removed, "forcing a new cluster with this member as its only member");
         }
         StartEvent::StateLost(missing) => {
             warn!(
                 error = missing.to_string(),
-                "the applied state is lost, and the write-ahead log is sound: it is kept"
+                "the applied state is lost; keeping the write-ahead log, which is intact"
             );
         }
     }
@@ -118,7 +118,7 @@ async fn configured(
             Ok(joined) => from_cluster(Joined { active_configs: None, ..joined }),
             Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
             Err(error) => {
-                warn!(error = error.to_string(), "the other members do not say that this member can be restored");
+                warn!(error = error.to_string(), "the other members did not confirm that this member can be rebuilt");
                 Err(data_dir.refusal(&Conflict::LogMissing.into()).into())
             }
         };
@@ -169,7 +169,7 @@ async fn ask_quorum(config: &Config, data_dir: &DataDir, connector: &Connector) 
     loop {
         let error = match ask_active_configs(config, data_dir, connector).await {
             Ok(joined) if join::has_quorum_of_others(&joined, connector).await => return Ok(joined),
-            Ok(_) => LaunchError::Join("the members that are running with their logs are not a quorum".to_owned()),
+            Ok(_) => LaunchError::Join("the running members with intact logs do not form a quorum".to_owned()),
             Err(error) => error,
         };
         if !has_others || std::time::Instant::now() >= deadline {

@@ -17,7 +17,7 @@ pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
 /// Why a client is disconnected after that.
 pub(super) fn overdue() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the client has sent no request, or only a part of one")
+    io::Error::new(io::ErrorKind::TimedOut, "timed out: the client sent no request, or only part of one")
 }
 
 /// What a client has sent so far.

@@ -105,7 +105,8 @@ fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
 async fn bind_shared(host: &str, port: u16) -> io::Result<TcpListener> {
     const BACKLOG: u32 = 1024; // As many as tokio's own.
     let address = tokio::net::lookup_host((host, port)).await?.next();
-    let address = address.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"))?;
+    let address = address
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name does not resolve to an address"))?;
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(true)?;

@@ -96,7 +96,7 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
         };
         let members: Vec<pb::Member> = members.iter().map(member).collect();
         if members.is_empty() {
-            return Err(Status::unavailable("this member does not know the others yet"));
+            return Err(Status::unavailable("this member does not know the cluster's membership yet"));
         }
         let cluster_id = self.directory.identity().cluster.0;
         let quorum_info = self.server.member.quorum_info();

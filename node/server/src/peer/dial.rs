@@ -134,7 +134,7 @@ impl Dial {
                     Err(status) => status.message().to_owned(),
                 }
             }
-            Ok(Ok((peer, _))) => format!("the URL leads to member {:x}", peer.0),
+            Ok(Ok((peer, _))) => format!("the URL belongs to a different member, {:x}", peer.0),
             Ok(Err(error)) => error.to_string(),
             Err(status) => status.message().to_owned(),
         };

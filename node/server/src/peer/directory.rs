@@ -178,7 +178,7 @@ impl Directory {
             return;
         }
         drop(state);
-        info!(peer = format!("{:x}", id.0), "removed a peer; its streams end soon");
+        info!(peer = format!("{:x}", id.0), "removed a peer; its streams will be closed shortly");
         let directory = Arc::clone(self);
         self.runtime.spawn(async move {
             tokio::time::sleep(CLOSE_DELAY).await;

@@ -41,7 +41,10 @@ pub async fn wait<S>(
         for url in urls {
             match join::is_excluded(&url, &incarnation, directory.connector()).await {
                 Ok(true) => {
-                    warn!(url = url.to_string(), "another member says that the cluster has excluded this incarnation");
+                    warn!(
+                        url = url.to_string(),
+                        "another member reports that the cluster has excluded this incarnation"
+                    );
                     return member.exclude();
                 }
                 Ok(false) => answers += 1,
@@ -52,8 +55,8 @@ pub async fn wait<S>(
             info!(
                 answers,
                 last_error,
-                "this member has its log, but no applied state: it serves no clients until the others can do without it and \
-                 exclude this incarnation"
+                "this member has its log but no applied state; it serves no clients until the other members form a \
+                 quorum without it and exclude this incarnation"
             );
         }
         tokio::time::sleep(ASK_INTERVAL).await;

@@ -35,7 +35,7 @@ pub(super) enum JoinError {
     NoAnswer,
     #[error("the peer belongs to another cluster, {theirs:x} instead of {ours:x}")]
     OtherCluster { theirs: u64, ours: u64 },
-    #[error("the member that was asked does not know the active configurations, or is too old to say")]
+    #[error("the peer does not know the active configurations, or its version is too old to report them")]
     NoActiveConfigs,
     #[error("error validating peerURLs {cluster}: {why}")]
     Mismatch { cluster: String, why: String },

@@ -18,7 +18,10 @@ fn only_a_fitting_hello_opens_a_stream() {
     let frames = pb::Message { message: Some(pb::message::Message::Frames(pb::Frames { frames: vec![] })) };
     assert_eq!(OURS.check(Some(frames)), Err(HelloError::Missing));
     let error = OURS.check(hello(|hello| hello.cluster_id = 9)).unwrap_err();
-    assert_eq!(error.to_string(), "cluster ID mismatch: the peer is of cluster 9, this member of cluster 1");
+    assert_eq!(
+        error.to_string(),
+        "cluster ID mismatch: the peer belongs to cluster 9, but this member belongs to cluster 1"
+    );
     let error = OURS.check(hello(|hello| hello.to = 7)).unwrap_err();
     assert_eq!(error, HelloError::Member { wanted: 7, ours: 2 });
     let newer = hello(|hello| (hello.protocol_min, hello.protocol_max) = (2, 4));

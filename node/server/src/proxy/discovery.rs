@@ -65,9 +65,9 @@ pub(super) async fn discover(flags: &Args, ca: &str) -> Result<Vec<Discovered>, 
 enum CheckError {
     #[error("is insecure")]
     Insecure,
-    #[error("is no address: {0}")]
+    #[error("is not a valid address: {0}")]
     Address(axum::http::uri::InvalidUri),
-    #[error("does not answer")]
+    #[error("connection timed out")]
     Timeout,
     #[error(transparent)]
     Connect(std::io::Error),

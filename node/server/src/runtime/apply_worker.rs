@@ -94,7 +94,7 @@ where
         if let Err(error) = taken.and_then(|()| self.compact(now)) {
             self.observer.fatal(&match error {
                 OpenError::TooNew(reason) => reason.to_string(),
-                error => format!("the applied state cannot be kept: {error}"),
+                error => format!("cannot update the applied state: {error}"),
             });
         }
         let Self { applier, read_side, effects, .. } = self;

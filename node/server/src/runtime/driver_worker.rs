@@ -132,10 +132,10 @@ impl DriverWorker {
         let effects = &mut self.effects;
         if let Some(leader) = effects.other_cluster {
             self.observer.fatal(&format!(
-                "the data directory belongs to a former cluster, and the other members, led by {:x}, to another one \
-                 with the same IDs: they were restored from a backup or begun anew, or this member's disk was replaced \
-                 meanwhile. This directory may hold the only copy of later writes. To join the others, move it aside, \
-                 together with the directory of --wal-dir, and start this member again",
+                "the data directory belongs to a former cluster. The other members, led by {:x}, form a different \
+                 cluster with the same IDs: they were restored from a backup or bootstrapped again, or this member's \
+                 disk was replaced. This directory may hold the only copy of later writes. To join the other \
+                 members, move it aside together with the --wal-dir directory, and restart this member",
                 leader.0
             ));
         }
@@ -188,7 +188,7 @@ impl DriverWorker {
         if let Some((index, ours, theirs)) = effects.diverged.take() {
             self.observer.diverged(&format!(
                 "the applied state at index {index} has hash {ours:016x}, but a majority of members has {theirs:016x}: \
-                 this member's state is wrong and is not served any more"
+                 this member's state has diverged, so it no longer serves clients"
             ));
         }
         if std::mem::take(&mut effects.is_excluded) {

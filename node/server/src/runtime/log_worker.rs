@@ -56,7 +56,7 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
 
     fn clean_up(&mut self) {
         if let Err(error) = self.log.release() {
-            self.observer.fatal(&format!("the write-ahead log's old segments cannot be removed: {error}"));
+            self.observer.fatal(&format!("cannot remove old segments of the write-ahead log: {error}"));
         }
     }
 

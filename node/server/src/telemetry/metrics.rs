@@ -294,14 +294,19 @@ impl Metrics {
     pub fn new(member: quorate_core::NodeId, methods: &[(&'static str, &'static str)], detail: Detail) -> Self {
         let metrics = Self::register(methods, detail);
         let new = Registrar(&metrics.registry);
-        new.info("etcd_server_version", "The version whose behaviour this server has.", "server_version", ETCD_VERSION);
+        new.info(
+            "etcd_server_version",
+            "The etcd version that this server is compatible with.",
+            "server_version",
+            ETCD_VERSION,
+        );
         let cluster = CLUSTER_VERSION.rsplit_once('.').map_or(CLUSTER_VERSION, |(minor, _)| minor);
         new.info("etcd_cluster_version", "The version of the cluster.", "cluster_version", cluster);
         new.info("etcd_server_id", "The ID of this member.", "server_id", &format!("{member:x}", member = member.0));
         new.info("etcd_server_go_version", "The server is not written in Go.", "server_go_version", "none");
         new.info("go_info", "The server is not written in Go.", "version", "none");
-        new.gauge("promhttp_metric_handler_requests_in_flight", "Answers of /metrics being made.").set(1);
-        const ABSENT: &str = "Always 0: this server has no such thing.";
+        new.gauge("promhttp_metric_handler_requests_in_flight", "Number of /metrics scrapes in progress.").set(1);
+        const ABSENT: &str = "Always 0. Exported for compatibility with etcd.";
         ABSENT_COUNTERS.iter().for_each(|name| drop(new.counter(name, ABSENT)));
         ABSENT_GAUGES.iter().for_each(|name| drop(new.gauge(name, ABSENT)));
         ABSENT_HISTOGRAMS.iter().for_each(|name| drop(new.durations(name, ABSENT)));

@@ -12,7 +12,7 @@ use tracing::warn;
 pub(crate) enum SrvError {
     #[error("{}", .0.join("; "))]
     Lookups(Vec<String>),
-    #[error("no SRV record of {domain} leads to a member")]
+    #[error("no SRV record of {domain} resolves to a member")]
     NoMembers { domain: String },
     #[error("cannot find local etcd member {name:?} in SRV records")]
     NotListed { name: String },
@@ -63,7 +63,10 @@ async fn listed(
         let url = format!("{scheme}://{}:{}", record.host, record.port);
         match own.iter().find(|(own, _)| addresses.contains(own)) {
             Some((_, is_secure)) if *is_secure != (scheme == "https") => {
-                warn!(url, "an SRV record leads to this member, but --initial-advertise-peer-urls has another scheme");
+                warn!(
+                    url,
+                    "an SRV record points to this member, but --initial-advertise-peer-urls uses a different scheme"
+                );
             }
             Some(_) => members.push(format!("{name}={url}")),
             None => {

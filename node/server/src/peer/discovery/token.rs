@@ -45,7 +45,7 @@ pub(crate) enum RegistryError {
     SizeMissing,
     #[error("discovery: size key is bad")]
     SizeInvalid,
-    #[error("discovery: cluster is full; do not use a token again, but a new one for each cluster")]
+    #[error("discovery: cluster is full; use a new discovery token for each cluster")]
     Full,
     #[error("discovery: {endpoint}: {message}")]
     Refused { endpoint: String, message: String },
@@ -140,7 +140,7 @@ impl Registry {
                 let status = match timeout(self.dial_timeout + self.request_timeout, asked).await {
                     Ok(Ok(answer)) => return Ok(answer),
                     Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("no answer in time"),
+                    Err(_) => Status::deadline_exceeded("the request timed out"),
                 };
                 if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated) {
                     return Err(RegistryError::Refused {

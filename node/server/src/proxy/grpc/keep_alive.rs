@@ -112,7 +112,7 @@ impl Proxy {
         let ask = || async move {
             let request = onward(metadata, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
             let mut replies = self.lease().lease_keep_alive(request).await?.into_inner();
-            replies.message().await?.ok_or_else(|| Status::unavailable("the member has ended the stream"))
+            replies.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))
         };
         with_failover(ask).await
     }

@@ -23,16 +23,21 @@ impl Metrics {
             registry.register(Box::new(gauge.clone())).expect("names are unique");
             gauge
         };
-        let events =
-            IntCounter::new("etcd_grpc_proxy_events_coalescing_total", "Events that were not asked for twice.");
+        let events = IntCounter::new(
+            "etcd_grpc_proxy_events_coalescing_total",
+            "Number of watch responses saved by sharing watches.",
+        );
         let events_coalescing = events.expect("the name is valid");
         registry.register(Box::new(events_coalescing.clone())).expect("names are unique");
         Self {
-            watchers_coalescing: gauge("watchers_coalescing_total", "Watchers that share another one's watch."),
+            watchers_coalescing: gauge(
+                "watchers_coalescing_total",
+                "Number of watchers that share another watcher's upstream watch.",
+            ),
             events_coalescing: Mutex::new(events_coalescing),
-            cache_keys: gauge("cache_keys_total", "Ranges in the cache."),
-            cache_hits: gauge("cache_hits_total", "Serializable ranges answered from the cache."),
-            cache_misses: gauge("cache_misses_total", "Serializable ranges that a member answered."),
+            cache_keys: gauge("cache_keys_total", "Number of ranges in the cache."),
+            cache_hits: gauge("cache_hits_total", "Number of serializable ranges served from the cache."),
+            cache_misses: gauge("cache_misses_total", "Number of serializable ranges forwarded to a member."),
             registry,
         }
     }

@@ -32,11 +32,11 @@ const UNREACHABLE: &str = "there is no connection available";
 /// Why an endpoint cannot be used. Each variant contains the endpoint.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EndpointError {
-    #[error("endpoint {0:?} is no address: {1}")]
+    #[error("endpoint {0:?} is not a valid address: {1}")]
     Malformed(String, axum::http::uri::InvalidUri),
     #[error("endpoint {0:?} has no port")]
     NoPort(String),
-    #[error("endpoint {0:?} has a scheme that is not supported")]
+    #[error("endpoint {0:?} has an unsupported scheme")]
     Scheme(String),
 }
 
@@ -116,7 +116,7 @@ impl Upstream {
         if is_same || urls.is_empty() {
             return Ok(());
         }
-        info!(endpoints = endpoints.join(","), "endpoints of the cluster");
+        info!(endpoints = endpoints.join(","), "updated the cluster's endpoints");
         members.list.retain(|member| urls.contains(&member.url));
         for url in urls {
             if !members.list.iter().any(|member| member.url == url) {

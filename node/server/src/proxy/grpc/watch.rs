@@ -218,7 +218,7 @@ impl Proxy {
             }
             Ok(())
         };
-        let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member has ended the stream"));
+        let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member closed the stream"));
         let code = if is_lost(&status) { Code::Unavailable } else { status.code().into() };
         self.step(Input::Ended(id, status::Status::new(code, status.message())));
     }

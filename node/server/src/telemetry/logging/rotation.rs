@@ -143,7 +143,7 @@ const COMPRESSED: &str = ".gz";
 
 impl Names {
     fn new(path: &Path) -> io::Result<Self> {
-        let no_file = || io::Error::new(io::ErrorKind::InvalidInput, "no name of a file");
+        let no_file = || io::Error::new(io::ErrorKind::InvalidInput, "the path has no valid file name");
         let file = path.file_name().ok_or_else(no_file)?.to_owned();
         let name = file.to_str().ok_or_else(no_file)?;
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));

@@ -179,7 +179,7 @@ impl ClientVersions {
     const OTHERS: usize = 100;
 
     pub(super) fn new(new: &Registrar<'_>) -> Self {
-        let help = "Calls by the version of the client's library.";
+        let help = "Number of calls, by client library version.";
         let all = new.counters("etcd_server_client_requests_total", help, &["type", "client_api_version"]);
         let none = || (0..=Self::OTHERS).map(|_| OnceLock::new()).collect();
         let versions = Self { all, unary: none(), streams: none() };
@@ -215,18 +215,20 @@ impl Registrar<'_> {
         methods: &[(&'static str, &'static str)],
         detail: Detail,
     ) -> BTreeMap<&'static str, Arc<MethodMetrics>> {
-        let received_bytes = self.counter("etcd_network_client_grpc_received_bytes_total", "Bytes of client requests.");
-        let sent_bytes = self.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of replies to clients.");
+        let received_bytes =
+            self.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.");
+        let sent_bytes = self.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.");
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
-        let started = self.counters("grpc_server_started_total", "Calls begun.", &labels);
-        let received = self.counters("grpc_server_msg_received_total", "Messages received.", &labels);
-        let sent = self.counters("grpc_server_msg_sent_total", "Messages sent.", &labels);
+        let started = self.counters("grpc_server_started_total", "Number of gRPC calls started.", &labels);
+        let received = self.counters("grpc_server_msg_received_total", "Number of gRPC messages received.", &labels);
+        let sent = self.counters("grpc_server_msg_sent_total", "Number of gRPC messages sent.", &labels);
         let durations = (detail == Detail::Extensive).then(|| {
-            let options = HistogramOpts::new("grpc_server_handling_seconds", "How long calls took.");
+            let options = HistogramOpts::new("grpc_server_handling_seconds", "Duration of gRPC calls.");
             self.add(HistogramVec::new(options.buckets(DEFAULT_BUCKETS.to_vec()), &labels))
         });
         let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let handled = self.counters("grpc_server_handled_total", "Calls ended.", &labels);
+        let handled =
+            self.counters("grpc_server_handled_total", "Number of gRPC calls completed, by status code.", &labels);
         let mut by_path = BTreeMap::new();
         for &(path, kind) in methods {
             let (service, name) =
@@ -248,12 +250,12 @@ impl Registrar<'_> {
 
     /// For each of `methods`, in their order; `None` where etcd measures nothing.
     pub(super) fn requests(&self, methods: &[(&'static str, &'static str)]) -> Vec<Option<RequestMetrics>> {
-        let help = "From a request to its reply, by kind.";
+        let help = "Latency from request to reply, by request type.";
         let all = self.histograms("etcd_server_request_duration_seconds", help, 0.001, 14, &["type", "success"]);
-        let help = "How long reading a range took, once nothing had to be waited for.";
+        let help = "Time to read a range, excluding the wait for consensus.";
         let reads = self.histograms("etcd_server_range_duration_seconds", help, 0.0001, 20, &["success"]);
         let reads = ["false", "true"].map(|success| reads.with_label_values(&[success]));
-        let ranges = (self.counter("etcd_mvcc_range_total", "Ranges read."), reads);
+        let ranges = (self.counter("etcd_mvcc_range_total", "Number of range requests."), reads);
         let durations = |kind| [OnceLock::new(), OnceLock::from(all.with_label_values(&[kind, "true"]))];
         let metrics = |(path, _): &(&str, &str)| {
             let (_, kind) = REQUEST_KINDS.iter().find(|(measured, _)| measured == path)?;

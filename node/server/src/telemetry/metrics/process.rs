@@ -43,7 +43,7 @@ pub(crate) fn process_metrics() -> String {
     let seconds = |count: u64| format!("{}.{:02}", count / ticks, count % ticks * 100 / ticks);
     let cpu = seconds(stat.get(Stat::USER_TICKS) + stat.get(Stat::SYSTEM_TICKS));
     put("process_cpu_seconds_total", "counter", "CPU time in user and system mode.", &cpu);
-    put("process_start_time_seconds", "gauge", "When the process has started, in Unix seconds.", &*START);
+    put("process_start_time_seconds", "gauge", "Start time of the process, in Unix seconds.", &*START);
     let resident = stat.get(Stat::RESIDENT_PAGES) * rustix::param::page_size() as u64;
     put("process_resident_memory_bytes", "gauge", "Resident memory.", &resident);
     let virtual_bytes = stat.get(Stat::VIRTUAL_BYTES);
@@ -88,10 +88,10 @@ fn put_go(
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     put("go_sched_gomaxprocs_threads", "gauge", "Processors that this process may use.", &cores);
     for name in ["alloc_bytes", "heap_alloc_bytes", "heap_inuse_bytes", "heap_sys_bytes"] {
-        put(&format!("go_memstats_{name}"), "gauge", "Resident memory that belongs to no file.", &heap);
+        put(&format!("go_memstats_{name}"), "gauge", "Anonymous resident memory, in bytes.", &heap);
     }
     for name in ["stack_inuse_bytes", "stack_sys_bytes"] {
-        put(&format!("go_memstats_{name}"), "gauge", "The stack of the first thread.", &stack);
+        put(&format!("go_memstats_{name}"), "gauge", "Stack size of the main thread, in bytes.", &stack);
     }
     put("go_memstats_sys_bytes", "gauge", "Resident memory.", &resident);
     const ABSENT: &str = "Always 0: there is no garbage collector.";
@@ -115,7 +115,7 @@ fn put_go(
         put(&format!("go_memstats_{name}"), "gauge", ABSENT, &0);
     }
     put("go_gc_gogc_percent", "gauge", ABSENT, &0);
-    put("go_gc_gomemlimit_bytes", "gauge", "There is no limit.", &i64::MAX);
+    put("go_gc_gomemlimit_bytes", "gauge", "Always the maximum, because there is no limit.", &i64::MAX);
 }
 
 /// When this process has started, in Unix seconds with hundredths.
