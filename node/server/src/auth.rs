@@ -1,4 +1,5 @@
-//! Passwords and tokens: the part of authentication that is slow, random or configured for each member.
+//! Password hashing and auth tokens. These parts of authentication are slow, random or configured per member, so they
+//! run outside the replicated state machine.
 
 mod jwt;
 
@@ -11,46 +12,46 @@ use quorate_member::service::call::Token;
 use quorate_member::status::{Code, Status};
 use tokio::sync::Semaphore;
 
-/// Hashes passwords, and makes and verifies tokens.
+/// Hashes passwords, and issues and verifies tokens.
 pub struct Authenticator {
     bcrypt_cost: u32,
     tokens: Tokens,
-    /// Limits how many passwords are hashed at once: each takes one core for a tenth of a second.
+    /// Limits how many passwords are hashed at once, because each hash occupies a core for about 100 ms.
     hashing: Arc<Semaphore>,
 }
 
-/// The kind of tokens that this member makes and accepts. (etcd: --auth-token)
+/// The kind of token that this member issues and accepts. (etcd: `--auth-token`)
 pub enum Tokens {
-    /// None: only client certificates name users.
+    /// No tokens. Users can only authenticate with client certificates.
     None,
-    /// Simple ones: each names a session that every member knows.
+    /// Simple tokens. Each identifies a session that is replicated to every member.
     Simple,
-    /// Signed ones.
+    /// Signed JSON Web Tokens.
     Jwt(Jwt),
 }
 
-/// bcrypt ignores the rest of a longer password. (etcd refuses it)
+/// The maximum password length. bcrypt would ignore further bytes, so longer passwords are rejected, as in etcd.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Letters in the random part of a simple token. (etcd)
 const SECRET_LETTERS: usize = 16;
 
 impl Authenticator {
-    /// `bcrypt_cost` is the binary logarithm of the work, 4 to 31.
+    /// Creates an authenticator. `bcrypt_cost` is the base-2 logarithm of the number of rounds, from 4 to 31.
     #[must_use]
     pub fn new(bcrypt_cost: u32, tokens: Tokens) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        // The other half of the cores is for everything else.
+        // Leave half of the cores for other work.
         Self { bcrypt_cost, tokens, hashing: Arc::new(Semaphore::new((cores / 2).max(1))) }
     }
 
-    /// The kind of tokens.
+    /// Returns the kind of token that this member uses.
     #[must_use]
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 
-    /// The hash of a new password.
+    /// Hashes a new password.
     ///
     /// # Errors
     /// The password is too long.
@@ -65,11 +66,11 @@ impl Authenticator {
         Ok(hash.format_for_version(bcrypt::Version::TwoA))
     }
 
-    /// Compares the password of `user` with its hash, and makes a token. `revision` is that of users and roles when the
-    /// hash was looked up.
+    /// Checks the password of `user` against `hash`, and issues a token. `revision` is the auth revision at which the
+    /// hash was read.
     ///
     /// # Errors
-    /// [`Error::AuthFailed`] if the password is wrong; this member cannot make tokens.
+    /// Returns [`Error::AuthFailed`] if the password is wrong. Also fails if this member cannot issue tokens.
     pub async fn authenticate(
         &self,
         user: &str,
@@ -105,10 +106,10 @@ impl Authenticator {
     }
 }
 
-/// The random part of a simple token.
+/// Generates the random part of a simple token.
 ///
 /// # Errors
-/// The system has no random bytes.
+/// Fails if the system's random number generator fails.
 fn secret() -> Result<String, Error> {
     const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let draw = || -> Result<String, getrandom::Error> {

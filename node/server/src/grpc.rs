@@ -1,4 +1,4 @@
-//! gRPC on the client port: serves the methods of `service` over tonic.
+//! The gRPC API on the client port. It connects tonic to the request handlers in `quorate_member::service`.
 
 mod admission;
 mod any_call;
@@ -52,25 +52,25 @@ use crate::runtime::Member;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
 
-/// What all handlers share.
+/// The state shared by all request handlers.
 pub struct Server<S> {
-    /// The member.
+    /// The running member.
     pub member: Member<S>,
-    /// What does not change.
+    /// Settings that are fixed at startup.
     pub settings: Settings,
-    /// Metrics.
+    /// The member's Prometheus metrics.
     pub metrics: Arc<Metrics>,
-    /// Passwords and tokens.
+    /// Hashes passwords, and issues and verifies tokens.
     pub authenticator: Authenticator,
     /// Logs requests that take too long.
     pub slow: SlowRequests,
-    /// Sends a span of each call, if that is on.
+    /// Exports a span for each call. `None` if tracing is disabled.
     pub spans: Option<Spans>,
-    /// Decides when calls are served.
+    /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
 }
 
-/// The member's state of one moment, kept for as long as it is needed.
+/// A consistent view of the member's state at one point in time.
 pub struct StateSnapshot<'a, S> {
     settings: &'a Settings,
     status: MemberStatus,
@@ -78,18 +78,17 @@ pub struct StateSnapshot<'a, S> {
 }
 
 impl<S: Rows> StateSnapshot<'_, S> {
-    /// What requests are checked by and replies are made from.
+    /// Returns the state that handlers use to validate requests and build replies.
     #[must_use]
     pub fn state(&self) -> ServerState<'_> {
         ServerState::new(self.settings, &self.status, &self.published)
     }
 }
 
-/// Lists every method: [`METHODS`] for the metrics, and the routes of those that are a [`Method`].
+/// Generates [`METHODS`] and the routes of the unary methods that implement [`Method`].
 macro_rules! methods {
     ($($request:ident,)* ; $($other:expr => $grpc_type:literal,)*) => {
-        /// Every method that is served, and which of its sides are streams: the metrics have a series for each from the
-        /// start.
+        /// The path and `grpc_type` label of every measured method. The metrics create a series for each at startup.
         pub const METHODS: &[(&str, &str)] = &[$((pb::$request::PATH, "unary"),)* $(($other, $grpc_type),)*];
 
         fn method_routes<S: Rows + Send + Sync + 'static>(mut router: Router, server: &Arc<Server<S>>) -> Router {
@@ -145,13 +144,14 @@ methods! {
     watch::WATCH => "bidi_stream",
 }
 
-/// So many long reads run at once. Each has a thread to itself, and each thread keeps the memory that it has freed.
+/// Limits the number of concurrent long reads. Each occupies a thread, and each thread retains the memory that it
+/// frees.
 static LONG_READS: Semaphore = Semaphore::const_new(16);
 
-/// The place of the method at `path` in [`METHODS`].
+/// Returns the index of `path` in [`METHODS`].
 ///
 /// # Panics
-/// If it is not there. Called by constants, so that does not compile.
+/// Panics if `path` is not listed. Callers evaluate it in a const context, so that is a compile error.
 const fn method_index(path: &str) -> usize {
     let mut index = 0;
     loop {
@@ -167,7 +167,7 @@ const fn method_index(path: &str) -> usize {
     }
 }
 
-/// Reads messages of at most `bytes_max` and writes replies. gzip is understood, and used for those who use it.
+/// Creates a codec wrapper that accepts messages of up to `bytes_max` bytes. Replies use gzip if the request does.
 pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap) -> Grpc<C> {
     let grpc = Grpc::new(codec).max_decoding_message_size(bytes_max).accept_compressed(CompressionEncoding::Gzip);
     match headers.get("grpc-encoding") {
@@ -176,7 +176,7 @@ pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap
     }
 }
 
-/// The routes of all methods.
+/// Returns a router for all gRPC methods.
 pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router {
     let mut router = method_routes(Router::new(), &server);
     router = unary::route_to(router, &server, const { method_index(AUTHENTICATE) }, |request, _| {
@@ -191,7 +191,7 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router
     }
 }
 
-/// The routes of streams, and of the services that are built on other calls.
+/// Returns the routes of the streaming methods and of the lock, election and health services.
 fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let mut router = stream::routes(Router::new(), server);
     router = watch::route(router, server);
@@ -201,16 +201,16 @@ fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Rou
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// The member's state as published now.
+    /// Returns the most recently published state of the member.
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot<'_, S> {
         StateSnapshot { settings: &self.settings, status: self.member.status(), published: self.member.published() }
     }
 
-    /// Answers a unary call of `caller`.
+    /// Handles a unary call from `caller`.
     ///
     /// # Errors
-    /// etcd's status.
+    /// Returns the status that etcd would return.
     pub async fn call<M: Method>(&self, caller: &Caller, request: M) -> Result<M::Reply, Status> {
         let (method, subject) = (const { method_index(M::PATH) }, request.subject());
         let call = Box::new(MethodCall::new(request, caller.is_anonymous()));
@@ -218,7 +218,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         Ok(*reply.downcast().expect("a method has one type of replies"))
     }
 
-    /// Answers a unary call of `caller`, of the method at this place in [`METHODS`].
+    /// Handles and measures a unary call. `method` is an index into [`METHODS`].
     async fn answer(
         &self,
         caller: &Caller,
@@ -232,7 +232,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         result
     }
 
-    /// Does what `call` needs until it is answered. Rare steps are boxed: every call would carry their size.
+    /// Performs the steps of `call` until it has a reply. Rare steps are boxed to keep the future of every call small.
     async fn run(
         &self,
         caller: &Caller,
@@ -245,7 +245,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             if let Step::Reply = step {
                 break;
             }
-            // A call that waits keeps no old state in memory.
+            // Release the snapshot, so that a waiting call does not keep old state in memory.
             drop(snapshot);
             event = match step {
                 Step::Request(request) => {
@@ -270,7 +270,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
                 Step::Reply => unreachable!("it has ended the loop"),
             };
-            // Taken after consensus has answered: only this state is as new as the answer promises.
+            // Take a new snapshot, because an earlier one may not include the state that consensus has just confirmed.
             snapshot = self.snapshot();
         }
         let reply = |call: Box<dyn AnyCall>| call.reply(&snapshot.state(), &|| self.author(caller, &snapshot));
@@ -288,7 +288,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         self.member.defragment().await.map_err(|error| Status::new(Code::Unknown, error.to_string()))
     }
 
-    /// Sends a request to consensus, and counts those that fail.
+    /// Submits a request to consensus, and counts failures in the metrics.
     pub(crate) async fn request(&self, request: Request) -> Result<Response, Status> {
         let is_proposal = matches!(request, Request::Command(_) | Request::CommandBy(..));
         let is_read = matches!(request, Request::ReadIndex);
@@ -310,7 +310,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 }
 
-/// Counts in a gauge until it is dropped.
+/// Increments a gauge, and decrements it when dropped.
 struct GaugeGuard<'a>(&'a IntGauge);
 
 impl<'a> GaugeGuard<'a> {
@@ -330,7 +330,7 @@ fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Answers a path without a route, in the protocol of the request.
+/// Responds to an unknown path with a gRPC status or an HTTP 404, depending on the request's content type.
 async fn unknown(request: axum::extract::Request) -> axum::response::Response {
     let is_grpc = request
         .headers()

@@ -1,4 +1,5 @@
-//! Plain HTTP beside gRPC on the client port: health, version, metrics. (etcd: /health, /livez, /readyz, /version)
+//! The plain HTTP endpoints that share the client port with gRPC: `/health`, `/livez`, `/readyz`, `/version` and
+//! `/metrics`.
 
 mod browser;
 mod debug;
@@ -34,33 +35,33 @@ use crate::listener::{CommonName, PLAIN, Routes, not_found};
 /// The version of Quorate itself.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Options of plain HTTP.
+/// Options for the plain HTTP endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpOptions {
     /// Whether the API is served as JSON. (etcd: `--enable-grpc-gateway`)
     pub has_gateway: bool,
-    /// Which pages there are for debugging.
+    /// The debug pages to serve.
     pub debug_pages: DebugPages,
-    /// Which browsers' requests are accepted.
+    /// The origins and host names that browsers may use.
     pub browser_access: BrowserAccess,
 }
 
-/// Everything on the client port: gRPC and plain HTTP.
+/// Returns the routes of a client port that serves both gRPC and plain HTTP.
 ///
-/// gRPC is served over HTTP/2 only. A page in a browser can send HTTP/1.1 with any path and content type, and only
-/// `--host-whitelist` would keep it away.
+/// gRPC is served over HTTP/2 only. Otherwise a web page could call it, because browsers can send HTTP/1.1 requests
+/// with any path and content type, and only `--host-whitelist` would block them.
 pub fn client_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Routes {
     let routes = plain_routes(server, options);
     let http2 = grpc::router(Arc::clone(server)).merge(browser::guard(routes.clone(), &options.browser_access));
     Routes { http2, http1: browser::guard(routes.fallback(not_found), &options.browser_access) }
 }
 
-/// gRPC alone, where plain HTTP has listeners of its own.
+/// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
 pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Routes {
     Routes { http2: grpc::router(Arc::clone(server)), http1: Router::new().fallback(not_found) }
 }
 
-/// Plain HTTP alone. (etcd: `--listen-client-http-urls`)
+/// Returns only the plain HTTP routes. (etcd: `--listen-client-http-urls`)
 pub fn plain_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
     browser::guard(plain_routes(server, options).fallback(not_found), &options.browser_access)
 }
@@ -75,7 +76,8 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     router
 }
 
-/// Refuses clients with a certificate that names a user: the gateway ignores that name. (etcd: the same text)
+/// Rejects clients whose certificate names a user, because the JSON gateway would ignore that name. The message is
+/// etcd's.
 async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
     State(server): State<Arc<Server<S>>>,
     request: Request,
@@ -89,7 +91,7 @@ async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
     next.run(request).await
 }
 
-/// Metrics and health. (etcd: `--listen-metrics-urls`)
+/// Returns the metrics and health routes. (etcd: `--listen-metrics-urls`)
 pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let it = Arc::clone(server);
     let mut router =
@@ -110,7 +112,7 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
     router
 }
 
-/// The versions of etcd whose behaviour this is, and of Quorate.
+/// Serves `/version`: the etcd version that this server is compatible with, and Quorate's own version.
 pub async fn version() -> Response {
     let body = format!(
         r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}","quorate":"{QUORATE_VERSION}"}}"#
@@ -136,7 +138,7 @@ enum Unhealthy {
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Reads one key, from a quorum or only from this member. An error is its text.
+    /// Reads one key as a health check. Unless `serializable` is set, this requires a quorum.
     async fn test_read(&self, serializable: bool) -> Result<(), Unhealthy> {
         if !serializable {
             if let Some(reason) = self.awaited_members() {
@@ -147,13 +149,14 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Phase::Serving => {}
                 _ => return Err(Unhealthy::Stopping),
             }
-            // Not part of the read below: a learner is healthy too, although it serves no linearizable reads. (etcd)
+            // Request the read index separately, because a learner is healthy although it rejects linearizable reads.
+            // (etcd)
             self.request(ReadIndex).await.map_err(Unhealthy::Read)?;
         }
         let range = pb::RangeRequest { key: "health".into(), limit: 1, serializable: true, ..Default::default() };
         match self.call(&Caller::default(), range).await {
             Ok(_) => Ok(()),
-            // Authentication is on, and nothing else is wrong. (etcd)
+            // The read failed only because authentication is enabled, so the member is healthy. (etcd)
             Err(status) if status == Error::UserEmpty.into() => Ok(()),
             Err(status) => Err(Unhealthy::Read(status)),
         }

@@ -1,9 +1,9 @@
-//! The API as JSON over HTTP, under etcd's paths. (etcd: grpc-gateway)
+//! The JSON gateway, which serves the API as JSON over HTTP under etcd's paths. (etcd: grpc-gateway)
 //!
-//! A request is decoded by the API's descriptors and sent through the gRPC router, within this process. So every gRPC
-//! call is served here too, with the same checks.
+//! It converts each request using the API's protobuf descriptors and passes it to the gRPC router in the same process.
+//! JSON requests therefore go through the same checks as gRPC calls.
 //!
-// Differs from etcd: the texts of errors in the JSON itself.
+// Differs from etcd: the messages for malformed JSON.
 
 mod exchange;
 mod json;
@@ -33,10 +33,10 @@ use self::split::Splitter;
 use crate::listener::{ConnectionInfo, fallback};
 use crate::task;
 
-/// How many times larger than its message JSON may be: because of base64, escapes and names.
+/// How many times larger than the protobuf message its JSON form may be, to allow for base64, escapes and field names.
 const JSON_FACTOR_MAX: usize = 4;
 
-/// Serves the API's paths through the router `grpc`, whose messages have at most `message_bytes_max`.
+/// Returns routes that forward JSON requests to the `grpc` router, which accepts messages of up to `message_bytes_max`.
 pub(crate) fn routes(grpc: Router, message_bytes_max: usize) -> Router {
     let gateway = Arc::new(Gateway { grpc, message_bytes_max });
     let serve = |State(gateway): State<Arc<Gateway>>, request: Request| async move { gateway.serve(request).await };
@@ -55,9 +55,9 @@ struct Gateway {
     message_bytes_max: usize,
 }
 
-/// The method at each path. Made for the first request: most members never get one, and it takes some memory.
+/// The method for each path. It is built on first use to save memory, because most members never need it.
 static METHODS: LazyLock<BTreeMap<&str, MethodDescriptor>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(quorate_api::DESCRIPTORS).expect("the build has written them");
+    let pool = DescriptorPool::decode(quorate_api::DESCRIPTORS).expect("the build generates valid descriptors");
     let method = |name: &str| {
         let (service, method) = name.split_once('/')?;
         pool.get_service_by_name(service)?.methods().find(|it| it.name() == method)
@@ -158,11 +158,11 @@ impl Gateway {
         Messages { body, splitter: Splitter::new(self.json_bytes_max()), input: method.input() }
     }
 
-    /// A call with a stream of messages: the body is one JSON object after the other.
+    /// Handles a client-streaming call, whose body is a sequence of JSON objects.
     async fn stream(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
         let mut messages = self.messages(method, body);
-        // An error in the first message can still be the status of the response.
+        // Read the first message before responding, so that an error in it can set the HTTP status.
         let mut next = messages.next().await?;
         let (sender, frames) = mpsc::channel(1);
         task::spawn(async move {
@@ -170,7 +170,7 @@ impl Gateway {
                 if sender.send(Ok::<_, Infallible>(exchange::frame(&message))).await.is_err() {
                     return;
                 }
-                // An invalid later message ends the requests, and the replies go on. (etcd)
+                // An invalid later message ends the request stream, but replies continue. (etcd)
                 next = messages.next().await.unwrap_or_default();
             }
         });
@@ -220,7 +220,7 @@ struct Messages {
 }
 
 impl Messages {
-    /// The next message, encoded; `None` at the body's end.
+    /// Returns the next message as protobuf, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(text) = self.splitter.next()? {
@@ -244,7 +244,7 @@ fn error_response(status: &Status) -> Response {
     (http_status(status.code), [("content-type", "application/json")], json::error(status)).into_response()
 }
 
-/// The HTTP status that stands for a gRPC code.
+/// Maps a gRPC code to an HTTP status.
 fn http_status(code: Code) -> StatusCode {
     let number = match code {
         Code::Ok => 200,

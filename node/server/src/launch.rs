@@ -1,4 +1,4 @@
-//! From a configuration to a serving member, and back to a stopped one.
+//! Starts a member from its configuration, and stops it again.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -46,57 +46,57 @@ mod recover;
 use observer::Reporter;
 use recover::recover;
 
-/// How members of this build read their rows.
+/// The type through which the server reads stored rows.
 type Rows = <FjallBackend as Backend>::Snapshot;
 
 /// Why a member could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
-    /// An address cannot be listened on.
+    /// Binding a listen address failed.
     #[error("listen {address}: bind: {error}")]
     Listen {
         /// The network and the address.
         address: String,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// A certificate, key or list of authorities is not to be used.
+    /// A certificate, key or CA file is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The data directory is not to be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// etcd's data is not to be used.
+    /// An existing etcd data directory cannot be taken over.
     #[error(transparent)]
     Takeover(#[from] TakeoverError),
-    /// What is on the disk cannot be used.
+    /// The log or the applied state on disk cannot be used.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The cluster to be joined cannot be reached, or is another one than it was told.
+    /// The cluster to join is unreachable or does not match the configuration.
     #[error("{0}")]
     Join(String),
     /// This member was removed from its cluster.
     #[error("server is stopping: the member has been permanently removed from the cluster")]
     Removed,
-    /// The keys of tokens cannot be used.
+    /// The keys for auth tokens cannot be loaded.
     #[error("{0}")]
     Auth(String),
-    /// The collector of spans has no usable address.
+    /// The address of the trace collector is invalid.
     #[error("{0}")]
     Spans(String),
-    /// The system gave no random bytes, or another file failed.
+    /// The random number generator or another I/O operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// What the program awaits. Boxed, so that the server is compiled here alone: a caller of an async function compiles its own
-/// copy of that, and of all that it awaits in turn.
+/// A boxed future. Boxing compiles the server only in this crate. Otherwise each caller of an async function would
+/// compile its own copy of that function and of everything it awaits.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A member that serves.
+/// A running member with its listeners and background tasks.
 pub struct Running {
     member: Member<Rows>,
-    /// The listeners for clients, which end when their connections are drained.
+    /// The client listeners. Each exits once its connections are drained.
     client_servers: JoinSet<()>,
     /// The listeners for peers and metrics, and other tasks that run until the member has stopped.
     servers: JoinSet<()>,
@@ -107,11 +107,11 @@ pub struct Running {
     data_dir: DataDir,
 }
 
-/// Starts a member: takes the data directory, recovers, and serves peers and clients. `is_excluded`: the cluster has
-/// excluded the incarnation in the data directory, see [`Running::excluded`].
+/// Starts a member: locks the data directory, recovers its state, and serves peers and clients. Set `is_excluded` if
+/// the cluster has excluded the incarnation in the data directory. See [`Running::excluded`].
 ///
 /// # Errors
-/// See [`LaunchError`]. A port is taken before the data directory is touched.
+/// See [`LaunchError`]. Ports are bound before the data directory is modified.
 pub fn launch(config: &Config, is_excluded: bool) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
     Box::pin(start(config, is_excluded))
 }
@@ -124,7 +124,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
             found = discovery.find(config).await.map_err(LaunchError::Join)?;
             &found
         }
-        // A member that exists knows its cluster.
+        // An initialized member already knows its cluster, so it skips discovery.
         Some(_) => {
             found = Config { state: ClusterState::Existing, member: NodeId(0), ..config.clone() };
             &found
@@ -159,7 +159,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     };
     let Started { wal, applier, replica, .. } = started;
     let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
-    // From here on the member is the one that its log names.
+    // From here on, use the IDs recorded in the log.
     let config = &Config { cluster, member, ..config.clone() };
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
     let identity = peer::Identity { cluster, member, incarnation };
@@ -248,13 +248,13 @@ impl Running {
         })
     }
 
-    /// Calls `alive` once every `interval`, as long as consensus gets its turns in time. Never ends.
+    /// Calls `alive` every `interval` as long as the consensus driver meets its deadlines. The future never completes.
     pub fn while_turning(&self, interval: Duration, alive: fn()) -> Boxed<'static, ()> {
         let member = self.member.clone();
         Box::pin(async move {
             loop {
                 let member = member.clone();
-                // It blocks for ever if a turn never ends.
+                // This blocks forever if the driver is stuck.
                 if tokio::task::spawn_blocking(move || member.is_turning()).await.unwrap_or(false) {
                     alive();
                 }
@@ -263,14 +263,14 @@ impl Running {
         })
     }
 
-    /// Returns once the cluster has excluded this incarnation of the member, because its state is wrong or lost, or has
-    /// begun without it after a restore. Stop it then and launch it again with `is_excluded`: it starts over, and the
-    /// others restore it.
+    /// Returns once the cluster has excluded this incarnation of the member. That happens if its state has diverged or
+    /// is lost, or if a restored cluster has started without it. Stop the member and call [`launch`] with `is_excluded`
+    /// set. The member then starts empty, and the other members rebuild it.
     pub fn excluded(&self) -> Boxed<'static, ()> {
         Box::pin(self.member.excluded())
     }
 
-    /// Returns if a listener fails, with the reason.
+    /// Waits until a listener fails, and returns the reason.
     pub fn failed(&mut self) -> Boxed<'_, String> {
         Box::pin(async {
             let ended = tokio::select! {
@@ -290,16 +290,16 @@ impl Running {
         Box::pin(async move { directory.removed().await })
     }
 
-    /// Notes in the data directory that this member was removed: it does not start again.
+    /// Records in the data directory that this member was removed, so that it refuses to start again.
     ///
     /// # Errors
-    /// The note cannot be written.
+    /// Fails if the marker cannot be written.
     pub fn mark_removed(&self) -> io::Result<()> {
         self.data_dir.mark_removed()
     }
 
-    /// Hands leadership over, waiting at most `handover_timeout` for a successor. Then sends GOAWAY, finishes the calls in flight,
-    /// and syncs what was written. [`quorate_member::lifecycle`] decides the order and the timeouts.
+    /// Transfers leadership, waiting at most `handover_timeout` for a successor. Then sends GOAWAY, finishes the calls
+    /// in flight, and syncs pending writes. [`quorate_member::lifecycle`] defines the order and the timeouts.
     pub fn stop(mut self, handover_timeout: Duration) -> Boxed<'static, ()> {
         Box::pin(async move {
             self.background_tasks.iter().for_each(tokio::task::AbortHandle::abort);
@@ -322,7 +322,7 @@ impl Running {
     }
 }
 
-/// Takes the addresses of `urls`. One address may be given with both schemes and then serves both.
+/// Binds the addresses of `urls`. An address that is listed with both schemes serves both.
 async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Vec<(Listener, Security)>, LaunchError> {
     let acceptor = tls.acceptor(urls)?;
     let mut addresses: BTreeMap<Address, Vec<&Url>> = BTreeMap::new();
@@ -351,7 +351,7 @@ async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Vec<(List
     Ok(listeners)
 }
 
-/// Tells `member` of every stream to a peer that is opened, so that it repeats the requests that were lost without one.
+/// Notifies `member` whenever a stream to a peer opens, so that it resends requests dropped while there was no stream.
 async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Member<Rows>) {
     let mut opened = BroadcastStream::new(opened);
     while let Some(peer) = opened.next().await {
@@ -359,7 +359,7 @@ async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Memb
     }
 }
 
-/// Gives space on disk back if it is at least `threshold` bytes. (etcd: `--bootstrap-defrag-threshold-megabytes`)
+/// Defragments if that would free at least `threshold` bytes. (etcd: `--bootstrap-defrag-threshold-megabytes`)
 async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
     let (bytes, bytes_in_use) = {
         let snapshot = server.snapshot();
@@ -376,19 +376,19 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
     }
 }
 
-/// Gives memory back to the system that was freed, also if nothing happens any more: the allocator does so when a thread
-/// ends that has allocated something, and otherwise only now and then while it allocates.
+/// Periodically makes the allocator return freed memory to the system, even if the member is idle. The allocator does
+/// that when a thread that has allocated exits, and otherwise only occasionally during allocations.
 async fn release_memory() {
     const INTERVAL: Duration = Duration::from_secs(5);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let _ = std::thread::Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u64)))); // or the next time
+        // If the thread cannot start, the next round tries again.
+        let _ = std::thread::Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u64))));
     }
 }
 
-/// Reads all applied state on disk once an interval, for as long as the member runs. If it is damaged, and still is
-/// when it is read again, the member is told: it asks to be excluded or, if nobody can restore it, raises the CORRUPT
-/// alarm.
+/// Verifies the applied state on disk every `interval`, and reports damage to the member if a second pass confirms it.
+/// The member then asks to be excluded, or raises the CORRUPT alarm if no other member can rebuild it.
 async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
     const RETRY_MAX: Duration = Duration::from_secs(10);
     loop {
@@ -410,7 +410,7 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
     }
 }
 
-/// The members as the command line names them.
+/// Returns the members listed in `--initial-cluster`.
 fn initial_members(config: &Config) -> Vec<MemberInfo> {
     let info = |member: &InitialMember| MemberInfo {
         id: member.id,

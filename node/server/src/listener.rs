@@ -1,6 +1,6 @@
-//! Listeners: HTTP/2 and HTTP/1.1 with or without TLS, deadlines, and limits on connections and pings.
+//! Listeners for HTTP/2 and HTTP/1.1, with or without TLS. They enforce deadlines and limit connections and pings.
 //!
-//! gRPC, its JSON gateway and plain HTTP are all served through this.
+//! gRPC, the JSON gateway and plain HTTP all use these listeners.
 
 mod cork;
 pub(crate) mod deadline;
@@ -53,45 +53,46 @@ pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connectio
 pub(crate) use self::upgrade::Successor;
 use crate::task;
 
-/// The connection that a request came on: in the request's extensions.
+/// A request extension that describes the connection on which the request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
-    /// Where the client is.
+    /// The client's address.
     pub address: RemoteAddress,
-    /// Whether it is encrypted.
+    /// Whether the connection uses TLS.
     pub is_secure: bool,
 }
 
-/// The common name of the client's verified certificate: in the request's extensions, if certificates name users.
+/// A request extension with the common name of the client's verified certificate. It is present only if certificates
+/// identify users.
 #[derive(Clone, Debug)]
 pub struct CommonName(pub String);
 
-/// How a listener's connections are protected.
+/// The TLS settings of a listener.
 #[derive(Clone)]
 pub struct Security {
     tls: Option<Acceptor>,
     /// Whether connections without TLS are served.
     allows_plain: bool,
-    /// Whether certificates name users. (etcd: `--client-cert-auth`)
+    /// Whether client certificates identify users. (etcd: `--client-cert-auth`)
     has_user_certs: bool,
-    /// Whose port it is, for the log: `client` or `peer`.
+    /// The kind of port, for log lines: `client` or `peer`.
     endpoint: &'static str,
     /// Whether [`Tuning::client_ping_min`] applies to connections with TLS too.
     limits_pings_over_tls: bool,
 }
 
 impl Security {
-    /// Connections with TLS if there is an acceptor, and without if `allows_plain`.
+    /// Accepts TLS connections if `tls` is set, and plaintext connections if `allows_plain` is set.
     ///
     /// # Panics
-    /// If no connection could be served.
+    /// Panics if neither kind of connection is allowed.
     #[must_use]
     pub fn new(tls: Option<Acceptor>, allows_plain: bool, has_user_certs: bool) -> Self {
         assert!(tls.is_some() || allows_plain, "a listener serves something");
         Self { tls, allows_plain, has_user_certs, endpoint: "client", limits_pings_over_tls: true }
     }
 
-    /// Whose port it is, for the log: `client`, unless this says `peer`.
+    /// Sets the kind of port that log lines name: `client` (the default) or `peer`.
     #[must_use]
     pub fn on(self, endpoint: &'static str) -> Self {
         Self { endpoint, ..self }
@@ -105,7 +106,7 @@ impl Security {
         Self { limits_pings_over_tls: !serves_http, ..self }
     }
 
-    /// Whether no connection is encrypted.
+    /// Returns whether the listener serves only plaintext connections.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.tls.is_none()
@@ -126,18 +127,19 @@ impl Security {
     }
 }
 
-/// Limits and keepalive of connections.
+/// Connection limits and keepalive settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// The most concurrent calls on one connection. (etcd: `--max-concurrent-streams`)
+    /// The maximum number of concurrent calls per connection. (etcd: `--max-concurrent-streams`)
     pub streams_max: u32,
-    /// A client that is silent for this long is pinged; `None` is never. (etcd: `--grpc-keepalive-interval`)
+    /// The idle time after which a client is pinged. `None` disables pings. (etcd: `--grpc-keepalive-interval`)
     pub ping_interval: Option<Duration>,
     /// A connection is closed if a ping is not answered for this long. (etcd: `--grpc-keepalive-timeout`)
     pub ping_timeout: Duration,
-    /// A client that pings more often is disconnected; `None` is no limit. (etcd: `--grpc-keepalive-min-time`)
+    /// The minimum interval between a client's pings. A client that pings more often is disconnected. `None` disables
+    /// the limit. (etcd: `--grpc-keepalive-min-time`)
     pub client_ping_min: Option<Duration>,
-    /// How many connections there may be. (etcd: as many as files may be open, less 150)
+    /// The maximum number of connections. (etcd: the open file limit minus 150)
     pub limit: ConnectionLimit,
 }
 
@@ -154,12 +156,12 @@ impl Default for Tuning {
     }
 }
 
-/// What a listener serves, by the client's version of HTTP.
+/// The routes of a listener, by HTTP version.
 #[derive(Clone, Debug)]
 pub struct Routes {
-    /// HTTP/2.
+    /// The routes for HTTP/2.
     pub http2: Router,
-    /// HTTP/1.1 and before.
+    /// The routes for HTTP/1.1 and earlier.
     pub http1: Router,
 }
 
@@ -171,7 +173,7 @@ impl From<Router> for Routes {
 
 /// Serves `routes` on `listener` until the future is dropped, which closes every connection.
 ///
-/// This is hyper without tonic's server: tonic would end a call at its deadline with another status than etcd's.
+/// This uses hyper directly, because tonic's server returns a different status from etcd's when a deadline expires.
 pub fn serve(
     listener: impl Into<Listener>,
     security: Security,
@@ -194,9 +196,11 @@ pub(crate) fn serve_clients(
     Box::pin(accept(listener, Connections { gate, ..Connections::new(security, tuning, routes) }))
 }
 
-/// Accepts connections and serves each in a task of its own, until the gate closes and they have ended.
+/// Accepts connections and serves each in its own task. Returns once the gate has closed and all connections have
+/// ended.
 async fn accept(listener: Listener, connections: Connections) {
-    /// Accepting fails when file descriptors run out. This is the time for some to be closed.
+    /// The pause after a failed accept. Accepting fails when file descriptors run out, so this waits for some to be
+    /// closed.
     const PAUSE: Duration = Duration::from_millis(50);
     let connections = Arc::new(connections);
     let local_addr = listener.address();
@@ -242,14 +246,14 @@ async fn accept(listener: Listener, connections: Connections) {
     while tasks.join_next().await.is_some() {}
 }
 
-/// How many more connections a listener may have.
+/// The remaining connection capacity of a listener.
 struct Slots {
     free: Arc<Semaphore>,
     local_addr: String,
 }
 
 impl Slots {
-    /// A slot for one more connection, once one is free.
+    /// Waits for a free connection slot.
     async fn acquire(&self) -> OwnedSemaphorePermit {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return slot;
@@ -259,12 +263,12 @@ impl Slots {
     }
 }
 
-/// What all connections of a listener share.
+/// The state shared by all connections of a listener.
 struct Connections {
     security: Security,
     tuning: Tuning,
     ping_min: Option<Duration>,
-    /// How long a client may take until its first request.
+    /// How long a client may take to send its first request.
     first_request_max: Duration,
     routes: Routes,
     rejections: Rejections,
@@ -285,7 +289,7 @@ impl Connections {
         }
     }
 
-    /// Serves one connection until it ends. An error is from the TLS handshake, or there was no request.
+    /// Serves one connection until it closes. Fails if the TLS handshake fails or the first request times out.
     async fn serve(&self, stream: Accepted, address: RemoteAddress) -> Result<(), Box<Rejected>> {
         let Some(acceptor) = self.gate.unless_late(self.security.acceptor(&stream)).await else { return Ok(()) };
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
@@ -328,7 +332,7 @@ impl Connections {
         });
         tokio::select! {
             biased;
-            // If the connection breaks, the client notices.
+            // Connection errors are not reported, because the client sees them itself.
             () = streams.run(connection) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
                 Err(Rejected::new(&opening::overdue()))
@@ -337,12 +341,12 @@ impl Connections {
     }
 }
 
-/// How a connection is served.
+/// Configures hyper for one connection.
 fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
     // Large enough that round trips do not slow down a connection with many streams, or a snapshot.
     const STREAM_WINDOW_BYTES: u32 = 4 << 20;
     const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-    /// Tokens and certificates of proxies make headers long. (Go's limit)
+    /// The header size limit, the same as in Go. Tokens and certificates forwarded by proxies can make headers long.
     const HEADER_BYTES_MAX: u32 = 1 << 20;
     const HEADERS_MAX: usize = 1000;
     /// Calls that were cancelled before h2 handed them over. h2 hands all calls over in each poll, and a cancelled call takes
@@ -368,7 +372,7 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
         .timer(TokioTimer::new())
         .max_buf_size(HEADER_BYTES_MAX as usize)
         .max_headers(HEADERS_MAX)
-        // It would end idle connections as well, which clients like to keep. (etcd keeps them)
+        // This timeout would also close idle connections, which clients reuse and etcd keeps open.
         .header_read_timeout(None);
     builder
 }

@@ -1,8 +1,9 @@
-//! Streams between members: opaque frames, dropped rather than waited for, since consensus tolerates loss.
+//! The transport between members. It carries opaque frames, and drops them instead of blocking, because consensus
+//! tolerates message loss.
 //!
-//! Each member dials every other one twice: one stream for what is urgent, one for snapshots. Frames flow from the
-//! dialling side. The other side answers with a hello and nothing more: when its answer ends, the stream is dead.
-//! Frames are queued only while there is a stream, so a new stream never begins with old frames.
+//! Each member opens two streams to every other member: one for urgent messages and one for snapshots. Frames flow only
+//! from the dialling side. The accepting side replies with a single hello, and closes its response when the stream is
+//! dead. Frames are queued only while a stream is open, so a new stream never starts with stale frames.
 
 mod accept;
 mod dial;
@@ -24,59 +25,59 @@ use tokio::sync::mpsc;
 pub use accept::router;
 pub use directory::{Directory, Network};
 
-/// The peer protocols this build speaks.
+/// The lowest and highest peer protocol versions that this build supports.
 const PROTOCOL: (u32, u32) = (1, 1);
 
-/// Bytes that may wait for one stream; frames beyond that are dropped. One batch always fits.
+/// The maximum number of bytes queued for one stream. Further frames are dropped, but an empty queue accepts any batch.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of one message on a stream: a frame may hold a request of the largest size, and others are packed with it.
+/// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
 
-/// What a removed member is told. (etcd's words)
+/// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 /// The beginning of the reason for refusing a member of another cluster. (etcd's text)
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
-/// Who this member is to its peers.
+/// The identity that this member presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its ID.
+    /// The member ID.
     pub member: NodeId,
-    /// The incarnation of its disk.
+    /// The incarnation of the member's data directory.
     pub incarnation: Incarnation,
 }
 
 /// Why a stream between two members is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    /// The first message was no hello.
+    /// The first message was not a hello.
     #[error("the peer's first message was not a hello")]
     Missing,
-    /// Another cluster's member.
+    /// The peer belongs to a different cluster.
     #[error("{CLUSTER_MISMATCH}: the peer belongs to cluster {theirs:x}, but this member belongs to cluster {ours:x}")]
     Cluster {
         /// The peer's cluster.
         theirs: u64,
-        /// This member's.
+        /// This member's cluster.
         ours: u64,
     },
-    /// The URL leads to another member.
+    /// The peer expected a different member at this URL.
     #[error("the peer expects member {wanted:x}, but this is member {ours:x}")]
     Member {
-        /// The member that the peer looks for.
+        /// The ID that the peer expected.
         wanted: u64,
-        /// This member.
+        /// This member's ID.
         ours: u64,
     },
-    /// No protocol in common.
+    /// The two members have no protocol version in common.
     #[error("no common peer protocol: the peer supports {min} to {max}, this member {} to {}", PROTOCOL.0, PROTOCOL.1)]
     Protocol {
-        /// The peer's lowest.
+        /// The lowest version that the peer supports.
         min: u32,
-        /// The peer's highest.
+        /// The highest version that the peer supports.
         max: u32,
     },
 }
@@ -91,7 +92,7 @@ enum Refusal {
 }
 
 impl Identity {
-    /// The first message to member `to`. This one is reached at `urls`.
+    /// Builds the first message of a stream to member `to`. `urls` are this member's peer URLs.
     fn hello(self, to: NodeId, urls: &[String]) -> pb::Message {
         let hello = pb::Hello {
             cluster_id: self.cluster.0,
@@ -105,7 +106,7 @@ impl Identity {
         pb::Message { message: Some(pb::message::Message::Hello(hello)) }
     }
 
-    /// Checks a stream's first message, and gives its sender and the URLs where that is reached.
+    /// Validates the first message of a stream, and returns the sender's ID and peer URLs.
     fn check(self, first: Option<pb::Message>) -> Result<(NodeId, Vec<String>), HelloError> {
         let Some(pb::Message { message: Some(pb::message::Message::Hello(hello)) }) = first else {
             return Err(HelloError::Missing);
@@ -123,13 +124,13 @@ impl Identity {
     }
 }
 
-/// One of the two streams to a peer: with a queue while it is open, without one while it is not.
+/// One of the two streams to a peer. It has a queue only while the stream is open.
 #[derive(Debug, Default)]
 struct Lane {
     queue: Mutex<Option<Queue>>,
 }
 
-/// The queue of one stream. The task that sends its frames counts the bytes down.
+/// The queue of one stream. The sending task subtracts the bytes that it has taken.
 #[derive(Debug)]
 struct Queue {
     batches: mpsc::UnboundedSender<Vec<Bytes>>,
@@ -137,7 +138,7 @@ struct Queue {
 }
 
 impl Lane {
-    /// Queues a batch; false if there is no stream, or too much waits for it.
+    /// Queues a batch. Returns false if the stream is closed or its queue is full.
     fn send(&self, batch: Vec<Bytes>, bytes: usize) -> bool {
         let queue = self.queue.lock().expect("no holder panics");
         let Some(queue) = &*queue else { return false };

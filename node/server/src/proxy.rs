@@ -1,4 +1,4 @@
-//! The server binary's subcommands: proxies that stand between clients and a cluster. (etcd: `gateway`, `grpc-proxy`)
+//! The `gateway` and `grpc-proxy` subcommands, which run proxies between clients and a cluster.
 
 mod command_line;
 mod discovery;
@@ -23,7 +23,7 @@ impl StartError {
     }
 }
 
-/// Announces that the proxy serves, and ends the process once a signal asks for that.
+/// Notifies the service manager that the proxy is ready, and waits for a signal to exit.
 async fn until_signal() -> Result<ExitCode, StartError> {
     let signals = Signals::new();
     let mut signals = signals.map_err(|error| StartError::new(format!("cannot install signal handlers: {error}")))?;
@@ -34,8 +34,8 @@ async fn until_signal() -> Result<ExitCode, StartError> {
 /// The subcommands. Each has one subcommand itself, `start`.
 const COMMANDS: &[&Command] = &[&tcp::COMMAND, &grpc::COMMAND];
 
-/// Runs the subcommand that `args` (without the program's name) begin with. `None`: there is none, and the arguments are
-/// a member's.
+/// Runs the subcommand named by the first of `args`, which exclude the program name. Returns `None` if there is no such
+/// subcommand, in which case the arguments are a member's flags.
 #[must_use]
 pub fn run(args: &[String]) -> Option<ExitCode> {
     let (name, args) = args.split_first()?;

@@ -1,21 +1,23 @@
-//! A running member: its threads, and the handle that everyone else has.
+//! The threads of a running member, and the [`Member`] handle through which the rest of the server uses them.
 //!
-//! A member has three machines: consensus ([`Driver`]), the log ([`LogWriter`](quorate_member::log_writer::LogWriter)) and the
-//! applied state ([`Applier`]). Each belongs to a *worker* with a *queue*. A worker takes everything in its queue at
-//! once: under load each item costs less, and no write waits for more than one sync.
+//! A member consists of three state machines: consensus ([`Driver`]), the log
+//! ([`LogWriter`](quorate_member::log_writer::LogWriter)) and the applied state ([`Applier`]). Each is owned by a
+//! *worker* with a queue. In one *turn*, a worker processes everything in its queue. This lowers the cost per item
+//! under load, and no write waits for more than one sync.
 //!
 //! | thread | what it does |
 //! |---|---|
-//! | tokio's workers | handle clients and peers: they bring requests and messages to the driver, and step it (see below) |
-//! | `quorate-log` | writes and syncs the log, and tells the driver what is durable |
-//! | `quorate-apply` | applies committed entries, publishes the new state to readers, and tells the driver and the watchers |
+//! | tokio's workers | handle clients and peers, submit their requests and messages to the driver, and step it (see below) |
+//! | `quorate-log` | writes and syncs the log, and reports durable writes to the driver |
+//! | `quorate-apply` | applies committed entries, publishes the new state, and notifies the driver and the watchers |
 //! | `quorate-history` | reads old revisions for watchers that catch up, and snapshots for followers |
 //! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due |
-//! | `quorate-verify`, `quorate-defrag` | one job each, when somebody asks for it |
+//! | `quorate-verify`, `quorate-defrag` | run one verification or defragmentation on request, and then exit |
 //!
-//! The driver has no thread: whoever brings it an item gives it its turn (`Combiner`). It never waits for a device, so
-//! its callers do not either. A client's handler that finds the log idle goes on to write and apply, too, instead of
-//! waking two threads and waiting for them (`WorkerThread::try_turn`).
+//! The driver has no thread of its own. The thread that submits an item runs the driver's turn (`Combiner`). The driver
+//! never waits for I/O, so it does not block its callers on I/O either. If the log is idle, a client's handler also
+//! writes and applies the entries itself, instead of waking two threads and waiting for them
+//! (`WorkerThread::try_turn`).
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -57,61 +59,61 @@ use queue::Queue;
 use worker::{DriverItem, LogItem, Wakeups, Worker as _};
 use worker_thread::WorkerThread;
 
-/// Sends frames to other members: at once, dropping what cannot be sent. Called during the driver's turns.
+/// Sends frames to other members. The driver calls it during its turns, so it must drop frames instead of blocking.
 pub trait Peers: Send + 'static {
     /// Queues `frames` for their receivers without waiting.
     fn send(&mut self, frames: &mut Vec<Frame>);
-    /// The members are these now. Whoever is not among them stays reachable.
+    /// Updates the membership. Peers that are not in `members` stay reachable.
     fn update(&mut self, members: &Members);
-    /// This member was removed from the cluster: after a while nothing is sent there.
+    /// Reports that member `id` was removed from the cluster. Sending to it stops after a delay.
     fn remove(&mut self, id: NodeId);
 }
 
-/// Observes what a member does, for metrics and logs. Called from the member's threads; must not wait.
+/// Receives a member's events, for metrics and logs. The member's threads call it, so it must not block.
 pub trait Observer: Send + Sync + 'static {
     /// Role, term, leader or recovery state changed.
     fn changed(&self, status: &raft::Status);
-    /// The log was written in `write` and synced in `sync`. It has taken `written_bytes` since the start.
+    /// A log write took `write`, and its sync took `sync`. `written_bytes` is the total written since startup.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
-    /// A turn of the applier has done so much, and tells the driver this.
+    /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
     fn applied(&self, took: Duration, counts: &applier::Figures, reports: &[replica::Input]);
-    /// Every row that the last compaction has made unneeded is gone from disk.
+    /// All rows made obsolete by the last compaction have been removed from disk.
     fn compacted(&self);
-    /// The driver's turn came so much later than it was due.
+    /// The driver's turn started `by` after its deadline.
     fn delayed(&self, by: Duration);
-    /// A proposal was answered, or given up.
+    /// A request to consensus completed or failed.
     fn answered(&self, failed: bool);
     /// This member's state differs from the majority's.
     fn diverged(&self, why: &str);
     /// This member or one of its followers has lost entries that it had acknowledged.
     fn rolled_back(&self, _rollback: raft::Rollback) {}
-    /// A snapshot has replaced this member's wrong state.
+    /// A snapshot has replaced this member's diverged state.
     fn repaired(&self);
-    /// A peer sent bytes that are no message.
+    /// A peer sent a message that cannot be decoded.
     fn malformed(&self, from: NodeId, error: &str);
-    /// The member was removed from the cluster: it has to stop, and its data is useless.
+    /// The member was removed from the cluster. It must stop, and its data can no longer be used.
     fn removed(&self);
-    /// The member cannot go on. It must not return: the process ends here.
+    /// The member hit an unrecoverable error. The implementation must exit the process.
     fn fatal(&self, reason: &str) -> !;
 }
 
-/// What a member is started from.
+/// The components that [`Member::start`] needs.
 pub struct Parts<D, B: Backends, P, O> {
-    /// Consensus, as recovered.
+    /// The recovered consensus state.
     pub replica: Replica,
-    /// Its log, open.
+    /// The open write-ahead log.
     pub wal: Wal<D>,
-    /// Its applied state, open.
+    /// The open applied state.
     pub applier: Applier<B>,
-    /// How to reach the other members.
+    /// The transport to the other members.
     pub peers: P,
-    /// What observes the member.
+    /// The receiver of the member's events.
     pub observer: Arc<O>,
     /// The instant that is 0 on the member's clock.
     pub epoch: std::time::Instant,
 }
 
-/// What clients' handlers and peers' streams hold of a running member. Cheap to clone.
+/// A handle to a running member, used by client handlers and peer streams. It is cheap to clone.
 pub struct Member<S> {
     shared: Arc<Shared<S>>,
 }
@@ -129,28 +131,29 @@ struct Shared<S> {
     read_side: Arc<ReadSide<S>>,
     epoch: std::time::Instant,
     status: tokio::sync::watch::Receiver<raft::Status>,
-    /// The state is wrong or lost: nothing is to be read from it.
+    /// Whether the state has diverged or is lost. If so, it must not be read.
     is_diverged: tokio::sync::watch::Receiver<bool>,
-    /// The cluster has excluded this incarnation.
+    /// Whether the cluster has excluded this incarnation.
     is_excluded: tokio::sync::watch::Receiver<bool>,
     gate: tokio::sync::watch::Receiver<Gate>,
     next_stream: AtomicU64,
-    /// Held by the one handler that stands in for the log's or the applier's thread.
+    /// Held by the handler that is doing the work of the log or apply thread. Only one handler may do so at a time.
     stand_in: Mutex<()>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// The hub is not told of fewer bytes that a client took: that wakes the applier. A full stream goes on when half of
-/// [`watch::Config::stream_bytes_max`] is left, so that must be at least twice as much.
+/// Bytes delivered to a client are reported to the watch hub in batches of at least this size, because each report
+/// wakes the applier. A full stream resumes when half of [`watch::Config::stream_bytes_max`] remains, so that limit
+/// must be at least twice this size.
 pub(crate) const TAKEN_BYTES_MIN: u64 = 256 << 10;
 
-/// A client's watch stream: dropping it closes it.
+/// A client's watch stream. Dropping it closes the stream.
 pub struct WatchStream<S: Send + Sync + 'static> {
     member: Member<S>,
-    /// Its ID in the watch hub.
+    /// The stream's ID in the watch hub.
     pub id: StreamId,
     responses: mpsc::UnboundedReceiver<watch::Response>,
-    /// Bytes that the client has taken, and that the hub was not told of yet.
+    /// Bytes delivered to the client that have not been reported to the hub yet.
     taken: u64,
 }
 
@@ -230,16 +233,17 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         Self { shared }
     }
 
-    /// Asks consensus and waits for the answer.
+    /// Submits a request to consensus and waits for the response.
     ///
     /// # Errors
-    /// etcd's; [`Error::Stopped`] if the member ends first: the outcome is unknown then.
+    /// Returns etcd's error for the request. [`Error::Stopped`] means that the member stopped first, and the outcome is
+    /// unknown.
     pub async fn request(&self, request: Request) -> Result<Response, Error> {
         let (answer, answered) = oneshot::channel();
         let is_deferrable = matches!(request, Request::Command(_) | Request::CommandBy(..));
         self.shared.driver.add(DriverItem::Request(request, answer), !is_deferrable);
         if has_neighbours() {
-            // Calls that arrived together share a turn, and so a proposal or a read index.
+            // Calls that arrived together share one turn, and therefore one proposal or read index.
             after_neighbours(&Arc::clone(&self.shared).into());
         } else {
             self.shared.do_or_wake(self.shared.driver.flush());
@@ -247,36 +251,36 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         answered.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// A peer opened a stream to this member.
+    /// Reports that a peer has opened a stream to this member.
     pub fn peer_connected(&self, from: NodeId) {
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::PeerConnected { from }))]);
     }
 
-    /// This member opened its stream to a peer.
+    /// Reports that this member has opened its stream to a peer.
     pub(crate) fn stream_opened(&self, to: NodeId) {
         self.shared.driver.with(|worker| worker.driver.stream_opened(to));
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
-    /// Takes frames that a peer has sent. May wait for the disk, if nobody else does.
+    /// Processes frames from a peer. If the log thread is idle, this call may write to the disk itself and block.
     pub fn receive(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) {
         let items = frames.into_iter().map(|frame| DriverItem::Event(Event::Frame(from, frame)));
         self.shared.do_or_wake(self.shared.driver.send(items));
     }
 
-    /// The state that readers see.
+    /// Returns the latest state published to readers.
     #[must_use]
     pub fn published(&self) -> Arc<Published<S>> {
         Arc::clone(&self.shared.read_side.published.read().expect("no holder panics"))
     }
 
-    /// How many watchers there are.
+    /// Returns the number of watchers.
     #[must_use]
     pub fn watchers(&self) -> watch::Counts {
         *self.shared.read_side.watchers.lock().expect("no holder panics")
     }
 
-    /// The member's condition, as far as it knows.
+    /// Returns the member's current status.
     #[must_use]
     pub fn status(&self) -> MemberStatus {
         MemberStatus {
@@ -287,52 +291,53 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         }
     }
 
-    /// What the member says of its active configurations to one that has lost its log or its state.
+    /// Returns this member's active configurations, for a peer that has lost its log or its state.
     #[must_use]
     pub fn quorum_info(&self) -> QuorumInfo {
         let quorum_info = self.shared.driver.with(|worker| QuorumInfo::of(worker.driver.replica().raft()));
-        self.shared.send([]); // Callers that found the driver busy meanwhile have left their items to this one.
+        self.shared.send([]); // Process the items that other callers queued while the driver was locked.
         quorum_info
     }
 
-    /// Looks at consensus between two of its steps.
+    /// Calls `read` with the Raft state, between two turns of the driver.
     pub fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
         let result = self.shared.driver.with(|worker| read(worker.driver.replica().raft()));
-        self.shared.send([]); // As above.
+        self.shared.send([]); // Process the items queued while the driver was locked.
         result
     }
 
-    /// Whether consensus gets its turns in time. Waits for the turn under way: for ever, if that never ends.
+    /// Returns whether the driver is meeting its deadlines. Waits for the current turn, so it blocks forever if that is
+    /// stuck.
     #[must_use]
     pub fn is_turning(&self) -> bool {
-        /// A busy machine may delay a turn by so much.
+        /// The delay that is tolerated on a busy machine.
         const DELAY_MAX: Duration = Duration::from_secs(1);
         let deadline = self.shared.driver.with(|worker| worker.deadline());
-        self.shared.send([]); // As above.
+        self.shared.send([]); // Process the items queued while the driver was locked.
         deadline.is_none_or(|deadline| deadline.elapsed() < DELAY_MAX)
     }
 
-    /// Another member says that the cluster has excluded this incarnation: see [`Member::excluded`]. Without an applied
-    /// state this one does not see it itself.
+    /// Reports that the cluster has excluded this incarnation, according to another member. A member without an applied
+    /// state cannot detect that itself. See [`Member::excluded`].
     pub fn exclude(&self) {
         self.shared.driver.with(|worker| worker.exclude());
     }
 
-    /// Returns once the cluster has excluded this incarnation: start the member again as if its disk had been lost.
-    /// Never returns if the member stops before.
+    /// Returns once the cluster has excluded this incarnation. The member must then be restarted as if it had lost its
+    /// disk. Never returns if the member stops first.
     pub fn excluded(&self) -> impl Future<Output = ()> + Send + 'static {
         turns_true(self.shared.is_excluded.clone())
     }
 
-    /// Returns once the member's state is known to be wrong: nobody is served from then on.
+    /// Returns once the member's state is known to have diverged. The member serves no clients after that.
     pub fn diverged(&self) -> impl Future<Output = ()> + Send + 'static {
         turns_true(self.shared.is_diverged.clone())
     }
 
-    /// Reads all applied state on disk, slowly, and compares it with what was written.
+    /// Reads all applied state from disk at a limited rate, and checks it against what was written.
     ///
     /// # Errors
-    /// It is damaged.
+    /// Fails if the state is damaged or cannot be read.
     pub async fn verify(&self) -> Result<(), BackendError> {
         let (answer, answered) = oneshot::channel();
         self.shared.read_side.verifying.lock().expect("no holder panics").push(answer);
@@ -340,25 +345,25 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         answered.await.unwrap_or(Ok(())) // The member stopped first.
     }
 
-    /// The applied state on disk is damaged: the cluster excludes this incarnation, see [`Member::excluded`], once the
-    /// others can do without it.
+    /// Reports that the applied state on disk is damaged. The cluster excludes this incarnation once the other members
+    /// form a quorum without it. See [`Member::excluded`].
     pub fn report_damage(&self) {
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::Damaged))]);
     }
 
-    /// The member's clock.
+    /// Returns the current time on the member's clock.
     #[must_use]
     pub fn now(&self) -> Instant {
         since(self.shared.epoch, std::time::Instant::now())
     }
 
-    /// Follows role, term, leader and recovery state.
+    /// Subscribes to changes of the role, term, leader and recovery state.
     #[must_use]
     pub fn status_changes(&self) -> tokio::sync::watch::Receiver<raft::Status> {
         self.shared.status.clone()
     }
 
-    /// Follows what the member does with clients.
+    /// Subscribes to the [`Gate`], which determines whether clients are served.
     #[must_use]
     pub fn gate(&self) -> tokio::sync::watch::Receiver<Gate> {
         self.shared.gate.clone()
@@ -385,12 +390,12 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         let _ = compacted.wait_for(|gone| *gone >= floor).await;
     }
 
-    /// Gives space on disk back, while everything goes on. (etcd: Defragment)
+    /// Reclaims disk space while the member continues to serve. (etcd: `Defragment`)
     ///
     /// # Errors
-    /// The backend failed, or the member stopped.
+    /// Fails if the backend fails or the member stops.
     pub async fn defragment(&self) -> Result<(), BackendError> {
-        // Rows that compaction is about to delete should be gone before.
+        // Wait for a running compaction first, so that its space is reclaimed too.
         self.compacted(self.published().view.compacted()).await;
         let (answer, answered) = oneshot::channel();
         self.shared.read_side.defragmenting.lock().expect("no holder panics").push(answer);
@@ -405,8 +410,8 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
-    /// Hands leadership over, waiting for it at most `handover_timeout`, and ends the threads once all that was written is
-    /// synced. Does not wait for clients: their requests are answered [`Error::Stopped`] from then on.
+    /// Transfers leadership, waiting at most `handover_timeout`, and stops the threads once all writes are synced. Does
+    /// not wait for clients, whose requests then fail with [`Error::Stopped`].
     pub async fn stop(&self, handover_timeout: Duration) {
         self.shared.driver.with(|worker| worker.driver.clients_gone());
         self.begin_stop(handover_timeout);
@@ -424,28 +429,28 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
 }
 
 impl<S: Send + Sync + 'static> WatchStream<S> {
-    /// Tells the hub something about this stream.
+    /// Sends an input for this stream to the watch hub.
     pub fn send(&self, input: watch::Input) {
         self.member.shared.applier.send(applier::Input::Watch(input));
     }
 
-    /// The next response; `None` once the member stops.
+    /// Waits for the next response. Returns `None` once the member stops.
     pub async fn next(&mut self) -> Option<watch::Response> {
         self.responses.recv().await
     }
 
-    /// The next response, if there is one already.
+    /// Returns the next response if one is ready.
     pub fn try_next(&mut self) -> Option<watch::Response> {
         self.responses.try_recv().ok()
     }
 
-    /// Responses that wait for [`WatchStream::next`].
+    /// Returns the number of responses waiting for [`WatchStream::next`].
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.responses.len()
     }
 
-    /// So many bytes of responses were handed to the client.
+    /// Reports that `bytes` of responses were delivered to the client.
     pub fn taken(&mut self, bytes: u64) {
         self.taken += bytes;
         if self.taken >= TAKEN_BYTES_MIN {
@@ -462,7 +467,7 @@ impl<S: Send + Sync + 'static> Drop for WatchStream<S> {
     }
 }
 
-/// Gives the driver its turn for the requests that were added.
+/// Waking runs the driver's turn for the queued requests.
 impl<S> std::task::Wake for Shared<S> {
     fn wake(self: Arc<Self>) {
         self.wake_threads(self.driver.flush());
@@ -470,7 +475,7 @@ impl<S> std::task::Wake for Shared<S> {
 }
 
 impl<S> Shared<S> {
-    /// Brings items to the driver. The threads do what they lead to.
+    /// Submits items to the driver, and wakes the threads for any resulting work.
     fn send(&self, items: impl IntoIterator<Item = DriverItem>) {
         self.wake_threads(self.driver.send(items));
     }
@@ -484,13 +489,13 @@ impl<S> Shared<S> {
         }
     }
 
-    /// Does what a turn of the driver has left to the log and the applier, on the caller's thread, if nobody else is at
-    /// it. This is for callers that would otherwise sleep until three threads have woken each other in turn, or whose
-    /// peer would. The threads are woken for everything else: so under load they do the work, in ever larger batches.
+    /// Runs the pending log and apply work on the caller's thread if those workers are idle, and wakes their threads
+    /// otherwise. This saves the caller or its peer from waiting while three threads wake each other in sequence. Under
+    /// load the threads do the work, in increasingly large batches.
     ///
-    /// This blocks a worker of the runtime, though never more than one: the others carry its tasks and its network. It is
-    /// not for a call that shares its task with others.
-    /// (`block_in_place` would be the general way, and was measured to cost more than the wake-ups saved.)
+    /// This blocks one of tokio's worker threads, but never more than one, so the others keep running tasks and network
+    /// I/O. Do not use it in a call that shares its task with other calls. `block_in_place` is the usual solution, but
+    /// it was measured to cost more than the wake-ups that it saves.
     fn do_or_wake(&self, mut wakeups: Wakeups) {
         let has_other_workers =
             || tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
@@ -528,7 +533,7 @@ async fn turns_true(mut flag: tokio::sync::watch::Receiver<bool>) {
     }
 }
 
-/// What a member's clock that began at `epoch` shows at `now`.
+/// Converts `now` to the member's clock, which started at `epoch`.
 fn since(epoch: std::time::Instant, now: std::time::Instant) -> Instant {
     Instant(u64::try_from(now.duration_since(epoch).as_nanos()).expect("a process runs for less than 584 years"))
 }

@@ -1,4 +1,4 @@
-//! Tasks, all of one type: tokio compiles thousands of lines for each type of future that it is given.
+//! Spawns tasks as boxed futures, because tokio generates thousands of lines of code for each type of future.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
-//! Signed tokens. Each names a user and the revision of users and roles at which it was made. (etcd: --auth-token
-//! jwt,...)
+//! JSON Web Tokens (JWT). Each token contains a user name and the auth revision at which it was issued. (etcd:
+//! `--auth-token jwt,...`)
 //!
-//! Any change of users or roles makes all older tokens outdated, and their clients authenticate again.
+//! Any change to users or roles invalidates all older tokens, so their clients must authenticate again.
 
 mod token;
 
@@ -20,12 +20,12 @@ use self::token::decode;
 /// The size limit of a key file.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// How tokens are signed. (etcd: the options behind `jwt,`)
+/// The options that follow `jwt,` in `--auth-token`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// `sign-method`.
+    /// `sign-method`: the signature algorithm.
     pub method: Algorithm,
-    /// `pub-key`: the file with the key that verifies signatures. The private key has it, too.
+    /// `pub-key`: the file with the key that verifies signatures. If absent, the key is derived from the private key.
     pub public_key: Option<PathBuf>,
     /// `priv-key`: the file with the key that signs tokens. Without it this member only verifies tokens.
     pub private_key: Option<PathBuf>,
@@ -34,17 +34,17 @@ pub struct JwtOptions {
 }
 
 impl JwtOptions {
-    /// Reads `key=value` pairs, separated by commas.
+    /// Parses comma-separated `key=value` pairs. `duration` parses the value of `ttl`.
     ///
     /// # Errors
-    /// etcd's text.
+    /// Returns etcd's error message if an option is malformed, repeated or missing.
     pub fn parse(text: &str, duration: impl Fn(&str) -> Option<Duration>) -> Result<Self, String> {
         const INVALID: &str = "auth: invalid auth options";
         let (mut method, mut public_key, mut private_key, mut ttl) = (None, None, None, None);
         for pair in text.split(',') {
             let (name, value) = pair.split_once('=').ok_or(INVALID)?;
             if value.is_empty() {
-                continue; // As if it were not given. (etcd)
+                continue; // An empty value counts as absent. (etcd)
             }
             let twice = match name {
                 "sign-method" => method.replace(value).is_some(),
@@ -65,7 +65,7 @@ impl JwtOptions {
     }
 }
 
-/// etcd's names, which are the standard's. ES512 is missing: the library does not know it.
+/// Parses the standard name of an algorithm. Unlike etcd, `jsonwebtoken` does not support ES512.
 fn algorithm(name: &str) -> Option<Algorithm> {
     name.parse().ok()
 }
@@ -80,12 +80,12 @@ pub struct Jwt {
     loaded: Mutex<Loaded>,
 }
 
-/// The keys as last read.
+/// The most recently loaded keys.
 struct Loaded {
     keys: Arc<Keys>,
-    /// When the files were modified.
+    /// The modification times of the key files.
     modified: [Option<SystemTime>; 2],
-    /// When to look for changes of the files.
+    /// When to check the files for changes next.
     next_check: Instant,
 }
 
@@ -99,12 +99,12 @@ struct Keys {
 pub struct Signed {
     name: String,
     revision: AuthRevision,
-    /// From when on it is not valid any more, in seconds since 1970.
+    /// The expiry time, in Unix seconds.
     expires: Option<u64>,
 }
 
 impl Signed {
-    /// The user it names, unless it has expired.
+    /// Returns the user name and the auth revision, or `None` if the token has expired.
     #[must_use]
     pub fn user(&self) -> Option<(&str, AuthRevision)> {
         let is_valid = self.expires.is_none_or(|expires| jsonwebtoken::get_current_timestamp() < expires);
@@ -112,21 +112,21 @@ impl Signed {
     }
 }
 
-/// How often to look for changes of the key files.
+/// How often the key files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Jwt {
-    /// Reads the keys.
+    /// Loads the keys.
     ///
     /// # Errors
-    /// A key file cannot be read, or has no key for the method.
+    /// Fails if a key file cannot be read or contains no key for the signing method.
     pub fn new(options: JwtOptions) -> Result<Self, String> {
         let modified = modified(&options);
         let keys = Arc::new(read(&options).map_err(|error| error.to_string())?);
         Ok(Self { options, loaded: Mutex::new(Loaded { keys, modified, next_check: Instant::now() + CHECK_INTERVAL }) })
     }
 
-    /// A token for `user`; `None` if this member has no key to sign it with.
+    /// Issues a token for `user`. Returns `None` if this member has no signing key.
     #[must_use]
     pub fn sign(&self, user: &str, revision: AuthRevision) -> Option<String> {
         let keys = self.keys();
@@ -135,7 +135,7 @@ impl Jwt {
         jsonwebtoken::encode(&Header::new(self.options.method), &claims, keys.sign.as_ref()?).ok()
     }
 
-    /// The content of `token`, if its signature and its time are valid.
+    /// Returns the content of `token` if its signature is valid and the current time is within its validity period.
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<Signed> {
         let claims = decode(token, &self.keys().verify, self.options.method)?;
@@ -146,7 +146,7 @@ impl Jwt {
         signed.user().is_some().then_some(signed)
     }
 
-    /// The keys, read again if their files have changed. If that fails, the old keys stay.
+    /// Returns the keys, reloading them if their files have changed. Keeps the old keys if the reload fails.
     fn keys(&self) -> Arc<Keys> {
         let mut loaded = self.loaded.lock().expect("no holder panics");
         if Instant::now() >= loaded.next_check {
@@ -196,8 +196,8 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
     let method = options.method;
     let (public, private) = (bytes(&options.public_key)?, bytes(&options.private_key)?);
     if is_symmetric(method) {
-        // One secret for both; etcd takes it from the private key's file.
-        // Anybody could sign tokens with an empty secret.
+        // One secret both signs and verifies. etcd reads it from the private key file. An empty secret is rejected,
+        // because anyone could sign tokens with it.
         let secret = private.or(public).filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
         return Ok(Keys { sign: Some(EncodingKey::from_secret(&secret)), verify: DecodingKey::from_secret(&secret) });
     }
@@ -216,7 +216,7 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
         (None, None) => return Err(LoadError::Missing),
     };
     if let Some(sign) = &sign {
-        // A key of the wrong kind or size fails only when it is used, and the two keys must belong together.
+        // Sign and verify a test token. This detects a key of the wrong kind or size, and keys that are not a pair.
         let probe = json!({ "username": "", "revision": 0 });
         let token = jsonwebtoken::encode(&Header::new(method), &probe, sign);
         let token = token.map_err(|error| wrong(&options.private_key, error.into()))?;
@@ -261,7 +261,7 @@ fn verifying_key(text: &[u8], method: Algorithm) -> Result<DecodingKey, KeyError
     })
 }
 
-/// A SEC 1 key as PKCS #8, which the library needs. (RFC 5958)
+/// Converts a SEC 1 key to PKCS #8, which `jsonwebtoken` requires. (RFC 5958)
 fn pkcs8(sec1: &[u8], method: Algorithm) -> Vec<u8> {
     const EC_PUBLIC_KEY: &[u8] = &[0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
     const P256: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
@@ -273,7 +273,7 @@ fn pkcs8(sec1: &[u8], method: Algorithm) -> Vec<u8> {
     der(SEQUENCE, &[&[0x02, 0x01, 0x00], &kind[..], &der(OCTETS, sec1)[..]].concat())
 }
 
-/// One value in DER; `content` is shorter than 64 KiB.
+/// Encodes one DER value. `content` must be shorter than 64 KiB.
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let len = u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes();
     let mut out = vec![tag];

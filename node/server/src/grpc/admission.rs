@@ -1,6 +1,6 @@
-//! Refuses streams, locks, elections and health checks that this member does not serve now. (etcd: interceptors)
+//! Rejects streams, locks, elections and health checks that this member cannot currently serve. (etcd: interceptors)
 //!
-//! Unary calls are refused by their first step, see [`service::call`].
+//! Unary calls make the same check in their first step. See [`service::call`].
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use quorate_member::status::Status;
 
 use super::{Server, health, stream, wants_leader};
 
-/// `routes`, behind [`service::admit`].
+/// Wraps `routes` so that each call must pass [`service::admit`].
 pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: &Arc<Server<S>>) -> Router {
     let server = Arc::clone(server);
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
@@ -31,7 +31,7 @@ pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: 
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
     async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
-        // A health check has to report that the member is starting. All other calls wait, since the state may be old.
+        // A health check must report that the member is starting. All other calls wait, because the state may be stale.
         if path.starts_with(health::PREFIX) && self.catch_up.gate().holds_connections() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Calls of any method: what answers them is compiled once, and only their steps know which method it is.
+//! Type-erased calls. The code that drives a call is compiled once, instead of once per method.
 
 use bytes::Bytes;
 use quorate_core::auth::Author;
@@ -10,7 +10,7 @@ use quorate_member::status::Status;
 use super::message::Reply;
 use super::status::unreadable;
 
-/// Looks up who the caller is.
+/// Resolves the caller's identity.
 type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 
 /// A [`Call`] whose reply may be of any type.
@@ -46,7 +46,7 @@ impl<C: Call<Reply: prost::Message + 'static> + Send> AnyCall for C {
     }
 }
 
-/// The message in a request.
+/// Decodes a request message.
 pub(super) fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
     M::decode(request).map_err(|error| unreadable(&error.to_string()))
 }

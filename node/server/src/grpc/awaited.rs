@@ -7,13 +7,13 @@ use quorate_core::rows::Rows;
 use super::Server;
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// For whom this member waits before its cluster begins; `None` if it has begun.
+    /// Describes which initial members have not started yet. Returns `None` once the cluster has formed.
     pub(crate) fn awaited_members(&self) -> Option<String> {
         let missing = self.member.with_raft(Raft::missing_initial_members);
         (!missing.is_empty()).then(|| format!("waiting for initial members to start: {}", self.names(&missing)))
     }
 
-    /// Members by name, as far as they have told one, or their IDs.
+    /// Lists the members by name, or by ID if the name is unknown.
     pub(crate) fn names(&self, ids: &[NodeId]) -> String {
         let published = self.member.published();
         let name = |id: &NodeId| {

@@ -1,4 +1,4 @@
-//! The caller of a request, by its token or certificate, and what it may do.
+//! Identifies the caller of a request by token or client certificate, and checks its permissions.
 
 use std::sync::OnceLock;
 
@@ -15,26 +15,26 @@ use super::{Server, StateSnapshot};
 use crate::auth::{Signed, Tokens};
 use crate::listener::{CommonName, ConnectionInfo, RemoteAddress};
 
-/// The credentials of a caller. The certificate is verified, the token not yet.
+/// A caller's credentials. The certificate has been verified, but the token has not.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     /// Sent as `token`, or as `authorization` with or without `Bearer `.
     token: Option<String>,
-    /// Of the client's verified certificate.
+    /// The common name in the client's verified certificate.
     common_name: Option<String>,
-    /// Where it has connected from.
+    /// The client's network address.
     address: Option<RemoteAddress>,
-    /// What a signed token says. Its signature is verified once, its expiry at each use.
+    /// The content of a signed token. The signature is verified once, and the expiry on every use.
     signed: OnceLock<Option<Signed>>,
 }
 
 impl Caller {
-    /// The caller of a request with this metadata and these extensions.
+    /// Reads the credentials from a request's metadata and extensions.
     #[must_use]
     pub fn of(metadata: &MetadataMap, extensions: &Extensions) -> Self {
         let text = |name| metadata.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let bearer = |value: String| value.strip_prefix("Bearer ").map_or(value.clone(), str::to_owned);
-        // The certificate of a gateway names the gateway, not its client.
+        // A gateway's certificate identifies the gateway, not the client behind it.
         let common_name = extensions.get::<CommonName>().filter(|_| !metadata.contains_key("grpcgateway-accept"));
         Self {
             token: text("token").or_else(|| text("authorization").map(bearer)),
@@ -44,7 +44,7 @@ impl Caller {
         }
     }
 
-    /// The caller of `request`.
+    /// Reads the credentials from `request`.
     #[must_use]
     pub fn from<T>(request: &tonic::Request<T>) -> Self {
         Self::of(request.metadata(), request.extensions())
@@ -54,14 +54,14 @@ impl Caller {
         self.address
     }
 
-    /// Whether it has neither a token nor a certificate.
+    /// Returns whether the caller has neither a token nor a certificate.
     pub(super) fn is_anonymous(&self) -> bool {
         self.token.is_none() && self.common_name.is_none()
     }
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// The author of what `caller` requests, as of `snapshot`.
+    /// Resolves `caller` to a user, based on the state in `snapshot`.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`].
@@ -86,7 +86,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         Ok(Author::User { name, revision: auth.revision() })
     }
 
-    /// Refuses `caller` what it may not have, for a request of a stream.
+    /// Checks that `caller` has the `access` that a request on a stream needs.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`], and those of [`quorate_core::store::View::authorize`].

@@ -16,7 +16,7 @@ impl CatchUp {
         Self(gate)
     }
 
-    /// The member's present decisions.
+    /// Returns the current state of the gate.
     pub(crate) fn gate(&self) -> Gate {
         *self.0.borrow()
     }
@@ -51,7 +51,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         }
     }
 
-    /// Returns once a stream must end, with the reason.
+    /// Waits until a stream must be closed, and returns the reason.
     pub(super) async fn interrupted(&self, kind: StreamKind, wants_leader: bool) -> Error {
         self.catch_up.decided(|gate| gate.interruption(kind, wants_leader)).await.unwrap_or(Error::Stopped)
     }

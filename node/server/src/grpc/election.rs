@@ -1,4 +1,4 @@
-//! Elections as a service. (etcd: v3electionpb)
+//! The election service. (etcd: `v3electionpb`)
 
 use std::sync::Arc;
 

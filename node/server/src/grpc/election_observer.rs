@@ -1,4 +1,4 @@
-//! The `Observe` call of an election: every leader, and every value that a leader proclaims, in order.
+//! The `Observe` call of the election service. It streams each leader and each proclaimed value in order.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::mvccpb::KeyValue;

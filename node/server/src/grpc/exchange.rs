@@ -1,7 +1,8 @@
-//! Reads the request of a unary call from HTTP/2, and writes its reply.
+//! A fast path that reads a unary request from HTTP/2 and writes its reply.
 //!
-//! Nearly every request is one uncompressed message in one frame. tonic would copy that into a buffer of 8 KiB, take another
-//! one for the reply, and treat both as streams. So such calls are answered here, and all others are left to tonic.
+//! Nearly every request is one uncompressed message in one frame. tonic would copy it into an 8 KiB buffer, allocate
+//! another buffer for the reply, and treat both as streams. This module handles such calls directly and leaves all
+//! others to tonic.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,10 +22,10 @@ use tonic::server::UnaryService;
 use super::message::{AnyCodec, Reply};
 use super::messages;
 
-/// Whether a message is compressed, and its length.
+/// The size of a gRPC message's prefix, which holds the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// Has `method` answer a request whose message has at most `bytes_max`.
+/// Calls `method` with the message in `request`, and encodes the reply. Rejects messages larger than `bytes_max`.
 pub async fn answer<M>(mut method: M, request: Request, bytes_max: usize) -> Response
 where
     M: UnaryService<Bytes, Response = Box<dyn Reply>>,
@@ -51,7 +52,7 @@ where
     Box::pin(grpc.unary(method, Request::from_parts(head, body))).await.map(Body::new)
 }
 
-/// The message, if `frame` is exactly one that is not compressed.
+/// Returns the message if `frame` contains exactly one uncompressed message.
 fn whole_message(frame: &Bytes) -> Option<Bytes> {
     let (&[0, length @ ..], message) = frame.split_first_chunk::<PREFIX_BYTES>()? else { return None };
     (u32::from_be_bytes(length) as usize == message.len()).then(|| frame.slice(PREFIX_BYTES..))
@@ -70,7 +71,7 @@ fn response(reply: &dyn Reply) -> Result<Response, Status> {
     Ok(response)
 }
 
-/// What is sent next of a call that has succeeded.
+/// The next part to send of a successful response.
 enum ReplyBody {
     Message(Bytes),
     Trailers,

@@ -1,5 +1,5 @@
-//! The standard health check. (etcd) The only service has the empty name: the whole server, which is not serving
-//! while the member starts or stops.
+//! The standard gRPC health service. As in etcd, the only service name is the empty string, which stands for the
+//! server. It reports `NOT_SERVING` while the member starts or stops.
 
 use std::sync::Arc;
 

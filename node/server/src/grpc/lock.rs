@@ -1,4 +1,4 @@
-//! Locks as a service. (etcd: v3lockpb)
+//! The lock service. (etcd: `v3lockpb`)
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Messages of any type: what carries them is compiled once for all methods, and only their handlers know what they are.
+//! Type-erased messages. The transport code is compiled once for all methods, and only the handlers know the types.
 
 use std::any::Any;
 
@@ -6,11 +6,11 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// A message that can be sent.
+/// A protobuf reply of any type.
 pub trait Reply: Any + Send {
-    /// Its length in bytes.
+    /// Returns the encoded length in bytes.
     fn encoded_len(&self) -> usize;
-    /// Writes it.
+    /// Appends the encoded message to `buffer`.
     fn encode(&self, buffer: &mut Vec<u8>);
 }
 
@@ -24,7 +24,7 @@ impl<M: prost::Message + 'static> Reply for M {
     }
 }
 
-/// Gives requests as they came, and encodes replies.
+/// A codec that passes requests through as raw bytes and encodes replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AnyCodec;
 

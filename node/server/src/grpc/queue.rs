@@ -1,4 +1,5 @@
-//! The queue of a lock or an election: leased keys under `<name>/`. The owner of the oldest key has its turn.
+//! The wait queue of a lock or an election: leased keys under `<name>/`. The owner of the oldest key holds the lock or
+//! is the leader.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::{Caller, Server};
 use crate::runtime::WatchStream;
 use crate::task;
 
-/// Seconds. The TTL of a lease that the client did not grant itself. (etcd: concurrency.NewSession)
+/// The TTL in seconds of the lease that is granted if the client supplies none. (etcd: `concurrency.NewSession`)
 const LEASE_TTL: i64 = 60;
 
 /// A client's key in a queue. Dropping it removes the key, unless it is [kept](QueuedKey::keep).
@@ -29,11 +30,11 @@ pub(super) struct QueuedKey<S: Rows + Send + Sync + 'static> {
     pub(super) lease: i64,
     /// The key's create revision, which orders the queue.
     pub(super) revision: i64,
-    /// The key as it was, if it existed already.
+    /// The previous key-value pair, if the key already existed.
     pub(super) existing: Option<KeyValue>,
-    /// Of the last reply about the key.
+    /// The header of the last reply about the key.
     pub(super) header: Option<pb::ResponseHeader>,
-    /// No key was older when this one was created or found.
+    /// Whether the key was the oldest in the queue when it was created or found.
     pub(super) is_first: bool,
     is_kept: bool,
 }
@@ -41,8 +42,8 @@ pub(super) struct QueuedKey<S: Rows + Send + Sync + 'static> {
 impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
     /// Creates the key `<name>/<lease in hex>`, or finds it. Grants a lease if `lease` is 0.
     ///
-    /// After a refusal there is nothing to remove. If the outcome is unknown, the key is not removed: it may have
-    /// existed already, and its owner may hold the lock. The key ends with its lease. (etcd)
+    /// A rejected request leaves nothing to remove. If the outcome is unknown, the key is not removed either, because
+    /// it may have existed before and its owner may hold the lock. It then expires with its lease, as in etcd.
     pub(super) async fn enqueue(
         server: &Arc<Server<S>>,
         caller: &Caller,
@@ -97,14 +98,14 @@ impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
         }
     }
 
-    /// Whether the key still exists, and the header of the read that says so.
+    /// Returns whether the key still exists, and the header of that read.
     pub(super) async fn exists(&self) -> Result<(bool, Option<pb::ResponseHeader>), Status> {
         let get = pb::RangeRequest { key: self.key.clone(), ..Default::default() };
         let reply = self.server.call(&self.caller, get).await?;
         Ok((reply.kvs.iter().any(|kv| kv.create_revision == self.revision), reply.header))
     }
 
-    /// The client has its turn: the key stays.
+    /// Keeps the key, because the client now holds the lock or is the leader.
     pub(super) fn keep(mut self) {
         self.is_kept = true;
     }
@@ -112,28 +113,29 @@ impl<S: Rows + Send + Sync + 'static> QueuedKey<S> {
 
 impl<S: Rows + Send + Sync + 'static> Drop for QueuedKey<S> {
     fn drop(&mut self) {
-        // A client that a stopping member turns away asks another member, and may get the lock with this very key.
+        // A stopping member keeps the key, because the client retries on another member and may acquire the lock with
+        // it.
         if self.is_kept || self.server.catch_up.gate().turns_clients_away() {
             return;
         }
         let (server, caller) = (Arc::clone(&self.server), self.caller.clone());
         let leave = remove(self.key.clone(), self.revision);
         task::spawn(async move {
-            // If this fails, the key ends with its lease.
+            // If this fails, the key expires with its lease.
             let _ = server.call(&caller, leave).await;
         });
     }
 }
 
-/// A lease in a key: hexadecimal with a sign, as Go prints it.
+/// Formats a lease ID as signed hexadecimal, as Go does.
 fn hex(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
 }
 
-/// The status of a call that this server made for its client. etcd makes these calls through its own client library,
-/// whose errors lose the code: only the text is left. A stop keeps its code, because clients try another member only
-/// after `Unavailable`.
+/// Replaces the code of an internal call's error with `Unknown`. etcd makes these calls through its client library,
+/// which keeps only the message. Errors caused by a stop keep their code, because clients fail over only after
+/// `Unavailable`.
 pub(super) fn without_code(status: Status) -> Status {
     let keeps_code =
         [Error::TimeoutWaitApplied, Error::Stopped].iter().any(|error| status.message == error.to_string());
@@ -152,7 +154,7 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Reads the key that was created first under `prefix`.
+/// Builds a request for the oldest key under `prefix`.
 pub(super) fn oldest(prefix: &[u8]) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.to_vec().into(),
@@ -164,7 +166,7 @@ pub(super) fn oldest(prefix: &[u8]) -> pb::RangeRequest {
     }
 }
 
-/// True if `key` was created at `revision`, or does not exist if that is 0.
+/// Builds a comparison that succeeds if `key` was created at `revision`. Revision 0 means that the key does not exist.
 pub(super) fn created_at(key: Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),

@@ -1,5 +1,5 @@
-//! Server reflection: tools learn the API from the server.
-// Differs from etcd: which has none.
+//! gRPC server reflection, which lets tools such as grpcurl discover the API.
+// Differs from etcd: etcd has no reflection service.
 
 use std::sync::LazyLock;
 
@@ -15,10 +15,10 @@ const PATHS: [&str; 2] = [
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
-/// What answers at [`PATHS`]. Made for the first request: most members never get one, and it takes some memory.
+/// The services behind [`PATHS`]. They are built on first use to save memory, because most members never need them.
 static SERVICES: LazyLock<Router> = LazyLock::new(|| {
     let builder = || Builder::configure().register_encoded_file_descriptor_set(quorate_api::DESCRIPTORS);
-    let reason = "the build has written them";
+    let reason = "the build generates valid descriptors";
     let (v1, v1alpha) = (builder().build_v1().expect(reason), builder().build_v1alpha().expect(reason));
     Router::new().route_service(PATHS[0], v1).route_service(PATHS[1], v1alpha)
 });

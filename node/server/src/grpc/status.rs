@@ -18,7 +18,7 @@ pub(crate) fn transport_error(status: &tonic::Status) -> Option<Status> {
     status.message().starts_with(UNREADABLE).then(|| unreadable(status.message()))
 }
 
-/// How prost begins to say why it cannot decode a message.
+/// The prefix of prost's decoding errors.
 const UNREADABLE: &str = "failed to decode Protobuf message: ";
 
 /// etcd's status for a request that prost could not decode, with prost's `reason`.

@@ -1,4 +1,4 @@
-//! Streams other than watches: keep-alives, ranges in chunks, snapshots.
+//! The streaming methods other than `Watch`: lease keep-alives, chunked ranges and snapshots.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -34,7 +34,7 @@ pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// Replies that may wait for a slow client before the server stops making more.
+/// The number of replies buffered for a slow client before the server stops producing more.
 const REPLIES_AHEAD: usize = 4;
 
 /// The stream of replies to a client.
@@ -140,11 +140,11 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Opens a stream that a stopping member ends. The future that `serve` returns sends the replies, in the connection's task, until it ends or the
-    /// stream is [interrupted](Server::interrupted). An error of either is sent last. Up to `ahead` replies may wait
-    /// for the client.
+    /// Opens a stream that is closed when the member stops. The future that `serve` returns sends the replies. It runs
+    /// in the connection's task until it finishes or the stream is [interrupted](Server::interrupted). In both cases,
+    /// an error is sent as the last item. Up to `ahead` replies are buffered for the client.
     ///
-    /// What `serve` sends before it returns is sent even if the stream is interrupted from the start.
+    /// Replies that `serve` sends before it returns the future are delivered even if the stream is interrupted at once.
     pub(super) fn run_stream<T, F>(
         self: Arc<Self>,
         wants_leader: bool,
@@ -185,7 +185,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         tonic::Response::new(ReceiverStream::new(replies))
     }
 
-    /// Sends this member's state as a file.
+    /// Streams this member's state as a snapshot file.
     async fn send_snapshot(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! Metrics of streams: when each started and how it ended, whoever ended it. Unary calls count themselves, see `unary`.
+//! Counts the start and the final status of streaming calls. Unary calls are counted in `unary`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use quorate_member::status::Code;
 use crate::listener::deadline::Deadline;
 use crate::telemetry::metrics::{Metrics, StartedCall};
 
-/// `routes`, with metrics for those that have some. Calls that are refused or cancelled count too.
+/// Wraps `routes` to count calls of the measured methods, including rejected and cancelled calls.
 pub(super) fn measured(routes: Router, metrics: &Arc<Metrics>) -> Router {
     let metrics = Arc::clone(metrics);
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {

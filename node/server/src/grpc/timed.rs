@@ -1,4 +1,5 @@
-//! Measures requests, and logs those that take too long, with etcd's messages and what they have waited for.
+//! Measures request latency and logs slow requests. The lines use etcd's messages, and add the time spent in each
+//! phase.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -29,7 +30,7 @@ pub struct SlowRequests {
 }
 
 impl SlowRequests {
-    /// Logs requests above these limits.
+    /// Creates a logger for requests that exceed `limits`.
     #[must_use]
     pub fn new(limits: SlowLimits) -> Self {
         let (reads, requests, read_indexes) = Default::default();
@@ -37,20 +38,20 @@ impl SlowRequests {
     }
 }
 
-/// A request that is being served. One that is dropped before [`Timed::finish`] was given up by its client: it counts
-/// as failed, and is logged if it was slow.
+/// Times a request in progress. If it is dropped before [`Timed::finish`], the client has abandoned the request. The
+/// request then counts as failed, and is logged if it was slow.
 pub(super) struct Timed<'a> {
     metrics: &'a Metrics,
     slow: &'a SlowRequests,
-    /// Its place in [`METHODS`].
+    /// The method's index in [`METHODS`].
     method: usize,
     subject: Subject,
     address: Option<RemoteAddress>,
     began: Instant,
-    /// When consensus has answered last.
+    /// When consensus last answered.
     answered: Option<Instant>,
     is_proposed: bool,
-    /// Consensus has not answered yet.
+    /// Whether the request is waiting for consensus.
     is_waiting: bool,
     is_finished: bool,
 }
@@ -78,13 +79,13 @@ impl<'a> Timed<'a> {
         }
     }
 
-    /// Consensus is asked.
+    /// Records that `request` was submitted to consensus.
     pub(super) fn asks(&mut self, request: &Request) {
         self.is_proposed |= !matches!(request, Request::ReadIndex);
         self.is_waiting = true;
     }
 
-    /// Consensus has answered.
+    /// Records that consensus has answered.
     pub(super) fn answered(&mut self) {
         self.answered = Some(Instant::now());
         self.is_waiting = false;
@@ -115,7 +116,7 @@ impl<'a> Timed<'a> {
         }
     }
 
-    /// Of requests that etcd measures under other names.
+    /// Records requests for which etcd has dedicated metrics.
     fn observe_other(&self, took: Duration, error: Option<&str>) {
         match (METHODS[self.method].0, error) {
             (pb::HashRequest::PATH, _) => observe(&self.metrics.hash, took),
@@ -149,7 +150,7 @@ impl<'a> Timed<'a> {
         let prefix = match path {
             pb::RangeRequest::PATH => Some("read-only range "),
             pb::TxnRequest::PATH if !self.is_proposed => Some("read-only txn "),
-            _ => None, // Whoever applies them says so.
+            _ => None, // The applier logs slow writes.
         };
         if let Some(prefix) = prefix.filter(|_| took > limits.apply) {
             self.metrics.slow_applies.inc();
@@ -194,7 +195,7 @@ impl<'a> Timed<'a> {
         }
     }
 
-    /// The request as etcd writes it, without values.
+    /// Formats the request as etcd does, without values.
     fn request(&self) -> String {
         let Subject { key, range_end, value_bytes, txn } = &self.subject;
         let mut text = String::new();

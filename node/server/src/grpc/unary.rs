@@ -1,4 +1,4 @@
-//! Routes of unary calls.
+//! The routes of unary methods.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,7 +25,7 @@ use crate::telemetry::metrics::MethodMetrics;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Makes a call of a request, and says what the log says of it. `true`: the caller is anonymous.
+/// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous.
 type Decode = fn(Bytes, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
 
 /// Adds the route of `M`.
@@ -38,7 +38,7 @@ pub(super) fn route<M: Method, S: Rows + Send + Sync + 'static>(router: Router, 
     route_to(router, server, const { method_index(M::PATH) }, decode)
 }
 
-/// Adds the route of the method at this place in [`METHODS`].
+/// Adds the route of the method at index `method` in [`METHODS`].
 pub(super) fn route_to<S: Rows + Send + Sync + 'static>(
     router: Router,
     server: &Arc<Server<S>>,
@@ -50,7 +50,8 @@ pub(super) fn route_to<S: Rows + Send + Sync + 'static>(
     router.route(path, post_service(tower::service_fn(move |request| unary.clone().serve(request).map(Ok).boxed())))
 }
 
-/// A method. It is not generic over that: compiled for each of them, this would be a tenth of the server.
+/// The handler of a unary method. It is not generic over the method, because a copy per method would make up a tenth of
+/// the server's code.
 struct Unary<S> {
     server: Arc<Server<S>>,
     metrics: Arc<MethodMetrics>,

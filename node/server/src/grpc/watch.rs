@@ -1,4 +1,4 @@
-//! Watch streams. Each has a loop between the client and the watch hub.
+//! The `Watch` method. Each stream runs a loop that relays messages between the client and the watch hub.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -57,7 +57,8 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::WatchRequest> for Wat
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// The error for a create that the caller may not make. As in etcd, a watcher is authorized only when it is created.
+    /// Returns the error for a create request that the caller is not authorized to make. As in etcd, a watcher is
+    /// authorized only when it is created.
     async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<Status> {
         let keys = watch::keys(request)?;
         self.authorize(caller, Access::State(Need::Read(&keys))).await.err()
@@ -122,9 +123,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
 /// Measures how long responses wait for the client's connection.
 struct Delivery<'a> {
     metrics: &'a Metrics,
-    /// Since when some wait.
+    /// When the oldest pending response was queued.
     began: Option<Instant>,
-    /// Events in them.
+    /// The number of events in the pending responses.
     events: u32,
 }
 
@@ -136,7 +137,7 @@ impl Delivery<'_> {
         self.metrics.pending_events.add(events as i64);
     }
 
-    /// No response waits any more.
+    /// Records that all pending responses have been sent.
     fn finish(&mut self) {
         let (Some(began), events) = (self.began.take(), std::mem::take(&mut self.events)) else { return };
         self.metrics.pending_events.sub(events.into());

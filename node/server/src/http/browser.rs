@@ -1,4 +1,4 @@
-//! Who may use plain HTTP from a browser. (etcd: `--cors`, `--host-whitelist`)
+//! Restricts browser access to the plain HTTP endpoints. (etcd: `--cors`, `--host-whitelist`)
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use super::drain::DrainedBody;
 use crate::json_gateway::websocket;
 use crate::listener::ConnectionInfo;
 
-/// Which origins and host names are accepted; `*` stands for all.
+/// The accepted origins and host names. `*` matches everything.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrowserAccess {
     /// Origins of the pages that may call this server. (etcd: `--cors`)
     pub origins: Vec<String>,
-    /// Names of this server that requests without TLS may use. (etcd: `--host-whitelist`)
+    /// Host names that requests without TLS may use for this server. (etcd: `--host-whitelist`)
     pub hosts: Vec<String>,
 }
 
-/// Puts `access` in front of every route of `router`.
+/// Applies `access` to every route of `router`.
 pub(super) fn guard(router: Router, access: &BrowserAccess) -> Router {
     router.layer(from_fn_with_state(Arc::new(access.clone()), check))
 }
@@ -30,7 +30,7 @@ pub(super) fn guard(router: Router, access: &BrowserAccess) -> Router {
 async fn check(State(access): State<Arc<BrowserAccess>>, request: Request, next: Next) -> Response {
     let request = request.map(|body| Body::new(DrainedBody(body)));
     let is_secure = request.extensions().get::<ConnectionInfo>().is_some_and(|connection| connection.is_secure);
-    // DNS rebinding: a page whose own name resolves to this address still sends that name.
+    // This prevents DNS rebinding: a page whose host name resolves to this address still sends its own name.
     if !is_secure && !access.accepts_host(host(&request)) {
         let text = format!(
             "{:?} is not an allowed host name for this server. Use TLS, or add the name to --host-whitelist. \
@@ -84,7 +84,7 @@ fn is_cross_origin(request: &Request) -> bool {
         .is_none_or(|((_, origin), host)| !origin.eq_ignore_ascii_case(&host))
 }
 
-/// The name by which the client calls this server, without the port.
+/// Returns the host name in the request, without the port.
 fn host(request: &Request) -> &str {
     let header = || request.headers().get(header::HOST)?.to_str().ok();
     let authority = request.uri().authority().map(|it| it.as_str()).or_else(header).unwrap_or_default();

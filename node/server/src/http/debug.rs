@@ -1,4 +1,4 @@
-//! Pages for those who look for a fault: variables, profiles and traces. (etcd: `--enable-pprof`, /debug)
+//! The `/debug` pages: variables, profiles and traces. (etcd: `--enable-pprof`)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::grpc::Server;
 use crate::listener::PLAIN;
 use crate::listener::fallback::{get, plain_text};
 
-/// Which of these pages are served.
+/// Selects the optional debug pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DebugPages {
-    /// Profiles. (etcd: `--enable-pprof`, or log level debug)
+    /// Whether `/debug/pprof` is served. (etcd: `--enable-pprof`, or log level debug)
     pub has_profiles: bool,
-    /// Traces. (etcd: log level debug)
+    /// Whether `/debug/requests` and `/debug/events` are served. (etcd: log level debug)
     pub has_traces: bool,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, p
     router
 }
 
-/// Profiles of this process.
+/// Returns the `/debug/pprof` routes.
 pub(crate) fn profiles() -> Router {
     Router::new()
         .route("/debug/pprof/", any(async || ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], INDEX)))
@@ -71,12 +71,12 @@ async fn cpu_profile(uri: Uri) -> Response {
     }
 }
 
-/// Arguments that are not UTF-8 were refused at the start.
+/// Returns the process's arguments. Startup has already rejected arguments that are not UTF-8.
 fn command_line() -> Vec<String> {
     std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect()
 }
 
-/// What Go's expvar tells of an etcd. Of Go's memory statistics, those that have a meaning here.
+/// Serves `/debug/vars` like Go's expvar in etcd, omitting the memory statistics that have no equivalent here.
 fn variables<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Response {
     let status = server.member.status();
     let applied = server.snapshot().state().status.applied;
@@ -107,7 +107,7 @@ fn variables<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Response {
     (content_type, format!("{{\n{}\n}}\n", lines.join(",\n"))).into_response()
 }
 
-/// Bytes that the process has from the system, and those that are allocated and in memory.
+/// Returns the process's memory usage under Go's field names.
 fn memory() -> Value {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| {

@@ -1,4 +1,4 @@
-//! Reads the rest of request bodies that no handler reads.
+//! Drains request bodies that the handler did not read to the end.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,11 +10,11 @@ use hyper::body::{Frame, SizeHint};
 
 use crate::task;
 
-/// How long, and how many bytes, a client may go on sending after its request is answered.
+/// Limits on how long, and how much, a client may continue sending after the response.
 const TIME_MAX: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 1 << 20;
 
-/// A body whose rest is read and discarded when it is dropped.
+/// A body whose unread remainder is read and discarded when it is dropped.
 ///
 /// hyper resets the stream of a request that is answered before its whole body was read. HTTP/2 allows that, but curl
 /// before version 8 loses the response if it is still sending.

@@ -1,4 +1,4 @@
-//! The page /metrics, and the gauges that are only set when it is asked for.
+//! The `/metrics` page, and the gauges that are updated on each scrape.
 
 use std::io::Write as _;
 
@@ -13,7 +13,7 @@ use quorate_member::service::maintenance::alarms;
 use crate::grpc::Server;
 use crate::telemetry::metrics::Metrics;
 
-/// All metrics, compressed if the request's `headers` accept that.
+/// Renders all metrics, with gzip compression if `headers` accept it.
 pub(super) fn page<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> Response {
     refresh(server);
     let (content_type, text) = ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], server.metrics.render());
@@ -23,7 +23,8 @@ pub(super) fn page<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers:
     }
     let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
     let written = compressed.write_all(text.as_ref()).and_then(|()| compressed.finish());
-    (content_type, [(header::CONTENT_ENCODING, "gzip")], written.expect("memory takes everything")).into_response()
+    (content_type, [(header::CONTENT_ENCODING, "gzip")], written.expect("writing to memory cannot fail"))
+        .into_response()
 }
 
 fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
@@ -53,14 +54,14 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     }
 }
 
-/// Begins to count a check of a page.
+/// Creates the counters of a health check, so that they are exported as 0 before its first run.
 pub(super) fn count_checks<S>(server: &Server<S>, page: &str, check: &str) {
     for status in ["success", "error"] {
         server.metrics.health_checks.with_label_values(&[page, check, status]);
     }
 }
 
-/// A check of a page has ended.
+/// Records the result of a health check.
 pub(super) fn note_check<S>(server: &Server<S>, page: &str, check: &str, is_ok: bool) {
     let status = if is_ok { "success" } else { "error" };
     server.metrics.health_checks.with_label_values(&[page, check, status]).inc();

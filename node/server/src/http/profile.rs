@@ -1,4 +1,4 @@
-//! Profiles of this process in the format of Go's `pprof` tool: where the CPU is, and where the memory.
+//! CPU and memory profiles of this process in the format of Go's `pprof` tool.
 
 use std::collections::HashMap;
 use std::sync::mpsc;
@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use pprof::{ProfilerGuardBuilder, UnresolvedReport};
 use prost::Message as _;
 
-/// Samples a second, as Go takes.
+/// Samples per second, the same as in Go.
 const FREQUENCY: i32 = 100;
 
 /// Why a CPU profile could not be taken.
@@ -19,14 +19,14 @@ pub(super) enum CpuProfileError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Samples what the CPU does for `duration`, or until this future is dropped.
+/// Takes a CPU profile for `duration`, or until this future is dropped.
 ///
 /// # Errors
-/// A profile is being taken already.
+/// Fails if another profile is in progress.
 pub(super) async fn cpu(duration: Duration) -> Result<Vec<u8>, CpuProfileError> {
     let (_asked, given_up) = mpsc::channel::<()>();
     let profile = tokio::task::spawn_blocking(move || {
-        // A signal within these libraries may hold a lock that taking the stack needs.
+        // Skip samples in these libraries, because the interrupted code may hold a lock that the unwinder needs.
         let libraries = ["libc", "libgcc", "pthread", "vdso"];
         let profiler = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&libraries).build()?;
         let started = SystemTime::now();
@@ -39,7 +39,7 @@ pub(super) async fn cpu(duration: Duration) -> Result<Vec<u8>, CpuProfileError> 
 fn encode_cpu(report: &UnresolvedReport, started: SystemTime) -> Vec<u8> {
     const PERIOD_NANOS: i64 = 1_000_000_000 / FREQUENCY as i64;
     let mut builder = Builder::new(&[("samples", "count"), ("cpu", "nanoseconds")], PERIOD_NANOS);
-    // To find out what an address belongs to takes long.
+    // Cache the locations, because resolving an address is slow.
     let mut places = HashMap::new();
     for (stack, &count) in &report.data {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
@@ -48,7 +48,7 @@ fn encode_cpu(report: &UnresolvedReport, started: SystemTime) -> Vec<u8> {
         while let Some(frame) = frames.next() {
             match places.entry(frame.ip().addr()).or_insert_with(|| locate(&mut builder, frame)) {
                 Some(location) => locations.push(*location),
-                // Up to here, and in the next frame, it is the profiler's signal.
+                // The frames so far and the next one belong to the profiler's signal handler.
                 None => {
                     locations.clear();
                     frames.next();
@@ -57,11 +57,11 @@ fn encode_cpu(report: &UnresolvedReport, started: SystemTime) -> Vec<u8> {
         }
         builder.sample(locations, vec![count, count.saturating_mul(PERIOD_NANOS)]);
     }
-    backtrace::clear_symbol_cache(); // It is as large as the program's debug information.
+    backtrace::clear_symbol_cache(); // The cache is as large as the program's debug information.
     builder.encode(started)
 }
 
-/// The place of a frame; `None` if it is the profiler's handler of signals.
+/// Returns the location ID of a frame, or `None` for the profiler's signal handler.
 fn locate(builder: &mut Builder, frame: &backtrace::Frame) -> Option<u64> {
     let mut lines = Vec::new();
     backtrace::resolve_frame(frame, |symbol| {
@@ -78,7 +78,7 @@ fn locate(builder: &mut Builder, frame: &backtrace::Frame) -> Option<u64> {
     Some(builder.location(lines))
 }
 
-/// The resident memory by what it holds: files such as this program, stacks, and what was allocated.
+/// Returns a profile of resident memory by mapping: files such as the executable, stacks, and allocated memory.
 pub(super) fn memory() -> Vec<u8> {
     let mappings = std::fs::read_to_string("/proc/self/smaps").unwrap_or_default();
     let mut builder = Builder::new(&[("inuse_space", "bytes")], 1);
@@ -89,7 +89,7 @@ pub(super) fn memory() -> Vec<u8> {
     builder.encode(SystemTime::now())
 }
 
-/// Reads `/proc/<pid>/smaps`: the bytes of each mapping that are in memory.
+/// Parses `/proc/<pid>/smaps` into the resident bytes of each mapping.
 fn resident(mappings: &str) -> Vec<(&str, i64)> {
     let mut found = Vec::new();
     let mut name = "";
@@ -110,7 +110,7 @@ fn resident(mappings: &str) -> Vec<(&str, i64)> {
     found
 }
 
-/// Puts a profile together. Texts, functions and places in the code are stored once.
+/// Builds a profile, deduplicating strings, functions and locations.
 struct Builder {
     profile: Profile,
     texts: HashMap<String, i64>,
@@ -119,11 +119,12 @@ struct Builder {
 }
 
 impl Builder {
-    /// `types` name the values of every sample, and their units. One sample stands for `period` of the last.
+    /// `types` gives the name and unit of each value in a sample. One sample represents `period` units of the last
+    /// type.
     fn new(types: &[(&str, &str)], period: i64) -> Self {
         let (texts, functions, locations) = (HashMap::new(), HashMap::new(), HashMap::new());
         let mut builder = Self { profile: Profile::default(), texts, functions, locations };
-        builder.text(""); // The format wants it first.
+        builder.text(""); // The format requires the empty string at index 0.
         for (name, unit) in types {
             let (name, unit) = (builder.text(name), builder.text(unit));
             builder.profile.sample_type.push(ValueType { name, unit });
@@ -143,7 +144,8 @@ impl Builder {
         number
     }
 
-    /// The ID of a place in the code: function, file and line, first of what was inlined there.
+    /// Returns the ID of a code location. `lines` lists function, file and line, starting with the innermost inlined
+    /// call.
     fn location(&mut self, lines: impl IntoIterator<Item = (String, String, i64)>) -> u64 {
         let mut place = Vec::new();
         for (name, file, line) in lines {

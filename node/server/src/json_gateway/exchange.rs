@@ -1,4 +1,4 @@
-//! A gRPC call within this process, without a socket.
+//! An in-process gRPC call that uses no socket.
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -11,7 +11,7 @@ use tower_service::Service as _;
 
 use crate::listener::{ConnectionInfo, deadline};
 
-/// Before each message: whether it is compressed, and its length.
+/// The size of a gRPC message's prefix, which holds the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 /// The prefix of HTTP headers that become metadata of the call. (etcd: grpc-gateway)
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -24,7 +24,7 @@ pub(super) struct Exchange {
     status: Option<Status>,
 }
 
-/// A message as gRPC frames it.
+/// Adds the gRPC prefix to a message.
 pub(super) fn frame(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     frame.put_u8(0);
@@ -77,7 +77,7 @@ impl Exchange {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.received.extend_from_slice(&data),
                     Err(frame) => {
-                        let trailers = frame.trailers_ref().expect("what is no data is trailers");
+                        let trailers = frame.trailers_ref().expect("a frame without data has trailers");
                         self.status = tonic::Status::from_header_map(trailers).map(from_tonic);
                     }
                 },

@@ -1,5 +1,6 @@
-//! Messages as JSON, by the rules of protobuf: names as in the .proto files, 64-bit numbers as strings, bytes in
-//! base64, enums by name, no fields with defaults. How they are read: [`MessageReader`].
+//! Converts between protobuf and JSON using protobuf's JSON mapping. Fields are named as in the `.proto` files, 64-bit
+//! numbers are strings, bytes are base64, enums are names, and default values are omitted. [`MessageReader`] does the
+//! parsing.
 
 use axum::body::Bytes;
 use prost_reflect::prost::Message as _;
@@ -9,7 +10,7 @@ use serde::de::DeserializeSeed as _;
 
 use super::message::MessageReader;
 
-/// The first JSON value in `text`, encoded as a message; nothing at all is a message without fields.
+/// Converts the first JSON value in `text` to protobuf. Empty input yields an empty message.
 pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes, Status> {
     if text.iter().all(u8::is_ascii_whitespace) {
         return Ok(Bytes::new());
@@ -24,14 +25,14 @@ pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Byte
     Ok(message.encode_to_vec().into())
 }
 
-/// A message as JSON.
+/// Converts a protobuf message to JSON.
 pub(super) fn encode(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let mut text = Vec::with_capacity(2 * message.len());
     write(descriptor, message, &mut text)?;
     Ok(text)
 }
 
-/// The line of one reply in a stream.
+/// Formats one reply of a stream as a line.
 pub(super) fn result_line(descriptor: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
     let mut line = Vec::with_capacity(2 * message.len() + 16);
     line.extend(b"{\"result\":");
@@ -40,7 +41,7 @@ pub(super) fn result_line(descriptor: &MessageDescriptor, message: Bytes) -> Res
     Ok(line.into())
 }
 
-/// The status of a failed call.
+/// Formats the status of a failed call.
 pub(super) fn error(status: &Status) -> String {
     let message = serde_json::Value::from(status.message.as_str());
     format!(r#"{{"code":{},"message":{message}}}"#, status.code as i32)

@@ -1,5 +1,5 @@
-//! Reads a message from JSON by the rules of Go's protojson, as etcd configures it: unknown fields and unknown names of
-//! enum values are skipped, a field or a choice that is given twice is refused.
+//! Parses a message from JSON by the rules of Go's protojson, as etcd configures it. Unknown fields and unknown enum
+//! names are skipped. A field or oneof that is set twice is an error.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -60,7 +60,7 @@ impl<'de> Visitor<'de> for MessageReader<'_> {
     }
 }
 
-/// What was read for a field.
+/// The result of parsing a field's value.
 enum Parsed {
     Value(Value),
     /// `null`, which leaves the field as it is.
@@ -86,7 +86,7 @@ impl FieldReader<'_> {
     }
 
     fn number<E: Error>(&self, number: &Number) -> Result<Parsed, E> {
-        // Go takes 1.0 and 1e3 for integers, too.
+        // Go also accepts 1.0 and 1e3 as integers.
         let integer = number.as_i128().or_else(|| {
             let float = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 1e19)?;
             Some(float as i128)
@@ -154,7 +154,7 @@ impl<'de> Visitor<'de> for FieldReader<'_> {
                 None => return Ok(Parsed::Unknown),
             },
             Kind::Bool | Kind::Message(_) => return Err(invalid()),
-            // 64-bit numbers are strings, since JavaScript's have 53 bits.
+            // 64-bit numbers are sent as strings, because JavaScript numbers have only 53 bits of precision.
             _ if text.trim() != text => return Err(invalid()),
             _ => return self.number(&serde_json::from_str(text).map_err(|_| invalid())?),
         };
@@ -187,7 +187,7 @@ impl<'de> Visitor<'de> for FieldReader<'_> {
 }
 
 impl FieldReader<'_> {
-    /// A number that stands without quotes: of an enum's value, too.
+    /// Parses an unquoted number, which may also be an enum value.
     fn any_number<E: Error>(&self, number: &Number) -> Result<Parsed, E> {
         if !matches!(self.field.kind(), Kind::Enum(_)) || self.is_list {
             return self.number(number);
@@ -197,7 +197,7 @@ impl FieldReader<'_> {
     }
 }
 
-/// Either alphabet of base64, with or without padding, and whatever the last bits are. (Go)
+/// Decodes base64 as Go does: either alphabet, optional padding, and any trailing bits.
 fn bytes(text: &str) -> Option<Bytes> {
     const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)

@@ -1,4 +1,4 @@
-//! etcd's paths under /v3/, each with the method it calls.
+//! Maps etcd's paths under `/v3/` to gRPC methods.
 
 /// Path and method.
 #[rustfmt::skip]

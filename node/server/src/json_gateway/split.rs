@@ -1,4 +1,4 @@
-//! Splits a stream of bytes into its JSON objects.
+//! Splits a byte stream into JSON objects.
 
 use axum::body::Bytes;
 use bytes::{Buf as _, BytesMut};
@@ -6,11 +6,11 @@ use quorate_member::status::{Code, Status};
 
 /// Finds where objects end. The parser checks whether they are valid.
 ///
-/// An object leaves the buffer without copying what follows it. So the time for a frame grows only with its length,
-/// even if it is all blanks or thousands of tiny objects.
+/// Removing an object from the buffer does not copy the bytes after it. The time per frame is therefore linear in its
+/// length, even if it contains only whitespace or thousands of tiny objects.
 pub(super) struct Splitter {
     buffer: BytesMut,
-    /// `buffer[..seen]` has been looked at.
+    /// The number of bytes of `buffer` that have been scanned.
     seen: usize,
     /// Braces and brackets that are open at `seen`.
     depth: usize,

@@ -1,4 +1,4 @@
-//! Calls over WebSocket. (etcd: grpc-websocket-proxy)
+//! JSON gateway calls over WebSocket. (etcd: grpc-websocket-proxy)
 //!
 //! A connection carries one call. The client's messages form the body of a POST request to the same path, and each line of the
 //! response becomes a text message.

@@ -23,7 +23,7 @@ impl Invocation {
 }
 
 impl Config {
-    /// Whether there is a member in the data directory already.
+    /// Returns whether the data directory already contains a member.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         holds_member(&self.data_dir, self.wal_dir.as_deref())
@@ -35,10 +35,10 @@ fn holds_member(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
 }
 
 impl Discovery {
-    /// The configuration of the member `config` with all founding members. Waits until they are known.
+    /// Waits until discovery has found all initial members, and returns `config` with these members filled in.
     ///
     /// # Errors
-    /// etcd's text: this member is none of them, or the discovery is not set up.
+    /// Returns etcd's error message if this member is not an initial member, or if discovery is not set up.
     pub async fn find(&self, config: &Config) -> Result<Config, String> {
         let (members, token) = match self {
             Self::Srv { domain, suffix } => {

@@ -10,12 +10,12 @@ use tracing::warn;
 use crate::grpc::Server;
 use crate::peer::Directory;
 
-/// How long there may be no leader before that is logged: elections and starts take less.
+/// How long the member may be without a leader before it logs a warning. Normal elections and starts take less time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// Between two log lines.
+/// The interval between warnings.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Logs who is missing, for as long as the member has no leader. Never ends.
+/// Logs the missing members whenever this member has no leader. The future never completes.
 pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
     server: Arc<Server<S>>,
     directory: Arc<Directory>,

@@ -1,4 +1,4 @@
-//! Turns what a member does into metrics and log lines.
+//! Turns a member's events into metrics and log lines.
 
 mod applied;
 mod transfers;
@@ -19,7 +19,7 @@ use crate::runtime::Observer;
 use crate::telemetry::metrics::{Metrics, observe};
 use crate::telemetry::slow::{SYNC_MAX, SlowLimits, Throttle};
 
-/// The observer of a server's member.
+/// The server's [`Observer`].
 pub(super) struct Reporter {
     member: NodeId,
     metrics: Arc<Metrics>,
@@ -91,7 +91,7 @@ impl Observer for Reporter {
         observe(&self.metrics.wal_fsync, sync);
         self.metrics.wal_write_bytes.set(i64::try_from(written_bytes).unwrap_or(i64::MAX));
         if sync > SYNC_MAX {
-            // One at a time, so this needs no limit.
+            // Syncs run one at a time, so this line needs no rate limit.
             let (took, expected_duration) = (format_duration(sync), format_duration(SYNC_MAX));
             warn!(took, expected_duration, "slow fdatasync");
         }
@@ -142,7 +142,7 @@ impl Observer for Reporter {
         info!("a snapshot has replaced this member's diverged state; serving clients again");
     }
 
-    // Which of the answers are of proposals is known where they are asked for.
+    // Failed proposals are counted in `Server::request`, which knows whether a request is a proposal.
     fn answered(&self, _: bool) {}
 
     fn malformed(&self, from: NodeId, error: &str) {

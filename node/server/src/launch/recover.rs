@@ -1,5 +1,5 @@
-//! From the command line, the data directory and the other members to a member that is ready to run: see
-//! [`quorate_member::boot`].
+//! Recovers a member at startup from its flags, its data directory and, if necessary, the other members. The decisions
+//! are made in [`quorate_member::boot`].
 
 use std::io;
 use std::time::Duration;
@@ -22,11 +22,11 @@ use super::{LaunchError, initial_members, texts};
 use crate::config::{ClusterState, Config};
 use crate::peer::join::{self, Joined};
 
-/// The other members, and where each is reached.
+/// The IDs and peer URLs of the other members.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 
-/// Starts the member on what its data directory holds. If that fails, and only the other members can say that they can
-/// restore this one, it asks them and tries again.
+/// Starts the member from its data directory. If that fails and the member may only be rebuilt with confirmation from
+/// the other members, asks them and tries again.
 pub(super) async fn recover(
     config: &Config,
     data_dir: &DataDir,
@@ -105,7 +105,7 @@ fn log(event: StartEvent) {
     }
 }
 
-/// Who the member is, as the command line says; or, if it is to join and has no log, as the running cluster says.
+/// Determines the member's identity from the flags. A member that joins without a log asks the running cluster instead.
 async fn configured(
     config: &Config,
     data_dir: &DataDir,
@@ -114,7 +114,7 @@ async fn configured(
     let joins = config.state == ClusterState::Existing;
     if joins && !wal::exists(&mut data_dir.wal()?)? {
         return match ask_identity(config, connector).await {
-            // One member's answer is not enough to give up an applied state: see `ask_quorum`.
+            // One member's answer is not enough to discard an applied state. See `ask_quorum`.
             Ok(joined) => from_cluster(Joined { active_configs: None, ..joined }),
             Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
             Err(error) => {
@@ -123,7 +123,7 @@ async fn configured(
             }
         };
     }
-    // The command line does not name the ID of a member that has joined; its log does.
+    // The ID of a member that has joined comes from its log, because the flags do not determine it.
     let initial: &[InitialMember] = if joins { &[] } else { &config.initial_cluster };
     let others = initial.iter().filter(|it| it.id != config.member && !config.forces_new_cluster);
     let others = others.map(|it| (it.id, it.peer_urls.clone())).collect();
@@ -144,7 +144,7 @@ async fn ask_identity(config: &Config, connector: &Connector) -> Result<Joined, 
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The
-/// log says who the member is, if any of it can be read.
+/// member's identity comes from the log if any part of it is readable.
 async fn ask_active_configs(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
     let own = match wal::salvage(&mut data_dir.wal()?)? {
         Some(salvaged) => (salvaged.identity.cluster, salvaged.identity.member),
@@ -161,7 +161,7 @@ async fn ask_active_configs(config: &Config, data_dir: &DataDir, connector: &Con
 /// outdated. The cause may affect several machines, such as disks that were not mounted after a power cut. If a majority
 /// started over, the cluster would stay unavailable even after the logs are back.
 async fn ask_quorum(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
-    /// Time for other members that are starting as well.
+    /// How long to wait for other members that are also starting.
     const TIMEOUT: Duration = Duration::from_secs(4);
     const RETRY_INTERVAL: Duration = Duration::from_millis(500);
     let deadline = std::time::Instant::now() + TIMEOUT;

@@ -1,6 +1,8 @@
-//! Sends what a connection writes during one poll in one system call. (like `TCP_CORK`, without the calls that it takes)
+//! Combines all writes that a connection makes during one poll into one system call. This works like `TCP_CORK`, but
+//! needs no extra system calls.
 //!
-//! h2 writes and flushes each frame of 256 bytes or more by itself: every answer with a value, and every event.
+//! Without it, h2 writes and flushes each frame of 256 bytes or more separately, such as every reply with a value and
+//! every watch event.
 //!
 //! Each poll also reads a bounded amount. h2 reads until the socket is empty before it hands any call over, so a burst of calls
 //! would otherwise pile up in h2 until it closed the connection.
@@ -13,7 +15,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// So many bytes are sent without waiting for the end of the poll. No more are kept for a client that does not read.
+/// The buffer is sent once it holds this many bytes, even before the poll ends. This also bounds the memory used for a
+/// client that does not read.
 const BYTES_MAX: usize = 64 << 10;
 /// A poll starts no further read once it has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
@@ -39,7 +42,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         Self(Arc::new(Mutex::new(Buffered { stream, unsent: Vec::new(), read: 0 })))
     }
 
-    /// Runs `writer`, and flushes whenever that waits or ends. Ends with it, or when the stream breaks.
+    /// Runs `writer`, and flushes whenever it waits or finishes. Returns when `writer` finishes or the stream fails.
     pub(super) async fn run(self, writer: impl Future) {
         let mut writer = pin!(writer);
         poll_fn(|context| {
@@ -50,7 +53,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             }
             match buffered.poll_flush(context) {
                 Poll::Ready(Err(_)) => Poll::Ready(()),
-                // A writer that waits for room is woken by the stream, which has made that room since.
+                // A writer that is waiting for buffer space is woken by the stream once there is space.
                 _ => ended,
             }
         })

@@ -1,4 +1,4 @@
-//! Deadlines that clients send along with their calls. (gRPC: `grpc-timeout`)
+//! Enforces the deadlines that clients set on their calls. (gRPC: `grpc-timeout`)
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,7 +14,7 @@ use quorate_member::status::{Code, Status};
 use tokio::time::{Instant, Sleep};
 use tower_service::Service as _;
 
-/// Until when the client waits: in the extensions of a request that says so.
+/// A request extension with the client's deadline. It is present only if the client set one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Deadline(pub(crate) Instant);
 

@@ -1,5 +1,5 @@
-//! What every port answers to plain HTTP that no route takes, as Go's servers do: a redirect to the path that was
-//! meant, or an error.
+//! Responses to plain HTTP requests that match no route. As in Go's servers, the response is a redirect to the
+//! normalized path, or an error.
 
 use axum::extract::Request;
 use axum::handler::Handler;
@@ -10,7 +10,7 @@ use axum::routing::MethodRouter;
 /// The content type of plain text.
 pub(crate) const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Plain text that browsers do not take for anything else.
+/// Returns a plain text response, with a header that stops browsers from guessing another content type.
 pub(crate) fn plain_text(status: StatusCode, text: impl Into<String>) -> Response {
     let headers = [(header::CONTENT_TYPE, PLAIN), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (status, headers, text.into()).into_response()
@@ -32,8 +32,8 @@ pub(crate) fn get<T: 'static>(handler: impl Handler<T, ()>) -> MethodRouter {
     axum::routing::get(handler).head(refuse).fallback(refuse)
 }
 
-/// Redirects to the path without empty, `.` and `..` parts, if it has some. Clients send such paths when an endpoint
-/// ends with a slash: `http://host:2379//health`.
+/// Redirects to the normalized path if the path has empty, `.` or `..` segments. Clients send such paths when an
+/// endpoint ends with a slash, as in `http://host:2379//health`.
 pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
     let path = clean(uri.path());
     if path == uri.path() {
@@ -43,7 +43,7 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
     Some(redirect_to(method, &location))
 }
 
-/// A redirect that keeps the method. (Go: with a page for those who only read)
+/// Returns a redirect that preserves the method. As in Go, GET and HEAD also get an HTML body.
 pub(crate) fn redirect_to(method: &Method, location: &str) -> Response {
     let (status, headers) = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]);
     if ![Method::GET, Method::HEAD].contains(method) {
@@ -54,7 +54,7 @@ pub(crate) fn redirect_to(method: &Method, location: &str) -> Response {
     (status, headers, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], body).into_response()
 }
 
-/// `path` without empty, `.` and `..` parts. A slash at the end stays.
+/// Removes empty, `.` and `..` segments from `path`, keeping a trailing slash.
 fn clean(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {

@@ -1,4 +1,4 @@
-//! The first request of a connection: a client that never sends one does not keep the connection.
+//! Closes connections on which the client never sends a first request.
 
 use std::io;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use tokio_util::io::InspectReader;
 use super::Stream;
 use super::frame::{HEADER_BYTES, PREFACE};
 
-/// How long a client may take for the header of its first request, or to open HTTP/2.
+/// How long a client may take to send the headers of its first request, or the HTTP/2 preface.
 ///
-/// Afterwards it may be idle for as long as it likes, as most clients are. (etcd: five minutes for HTTP/1.1, two for gRPC)
+/// After that, the client may stay idle indefinitely. (etcd: five minutes for HTTP/1.1, two for gRPC)
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
-/// Why a client is disconnected after that.
+/// Returns the error for a client that exceeds [`LIMIT`].
 pub(super) fn overdue() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "timed out: the client sent no request, or only part of one")
 }
 
-/// What a client has sent so far.
+/// Tracks the first bytes that a client sends.
 #[derive(Default)]
 struct Head {
     bytes: usize,
-    /// Whether they are no preface of HTTP/2.
+    /// Whether the bytes differ from the HTTP/2 preface.
     is_http1: bool,
     /// Whether there was a line with text.
     has_text: bool,
@@ -33,10 +33,10 @@ struct Head {
 }
 
 impl Head {
-    /// The preface, and the header of the frame SETTINGS that belongs to it.
+    /// The length of the preface plus the header of the SETTINGS frame that follows it.
     const HTTP2_BYTES: usize = PREFACE.len() + HEADER_BYTES;
 
-    /// Whether it is complete with `bytes`.
+    /// Consumes `bytes`, and returns whether they complete the request's headers or the HTTP/2 preface.
     fn ends_in(&mut self, bytes: &[u8]) -> bool {
         bytes.iter().any(|byte| {
             self.is_http1 |= PREFACE.get(self.bytes).is_some_and(|expected| expected != byte);
@@ -52,13 +52,13 @@ impl Head {
     }
 }
 
-/// The same connection, and what is told when its client has sent the header of a request, or has opened HTTP/2.
+/// Wraps `stream`. The returned receiver completes once the client has sent a request's headers or the HTTP/2 preface.
 pub(super) fn watched(stream: Stream) -> (impl AsyncRead + AsyncWrite + Unpin + Send, oneshot::Receiver<()>) {
     let (complete, receiver) = oneshot::channel();
     let (mut head, mut complete) = (Head::default(), Some(complete));
     let inspect = move |bytes: &[u8]| {
         if complete.is_some() && head.ends_in(bytes) {
-            let _ = complete.take().expect("just seen").send(()); // Nobody may wait for it any more.
+            let _ = complete.take().expect("just seen").send(()); // The receiver may be gone.
         }
     };
     (InspectReader::new(stream, inspect), receiver)

@@ -1,7 +1,7 @@
 //! Disconnects clients that ping too often. (gRPC: keepalive enforcement)
 //!
-//! hyper answers pings by itself and reports none. So this reads the headers of HTTP/2's frames as they pass in both
-//! directions, and never their payload.
+//! hyper answers pings without reporting them. This module therefore inspects the HTTP/2 frame headers in both
+//! directions. It does not read payloads.
 
 use std::collections::BTreeSet;
 use std::future::Future as _;
@@ -15,11 +15,11 @@ use tokio::time::{Instant, Sleep};
 
 use super::frame::{ACK, DATA, END_STREAM, HEADER_BYTES, HEADERS, Header, PING, PREFACE, RST_STREAM};
 
-/// The least time between pings of a client without open streams. (grpc-go: defaultPingTimeout)
+/// The minimum interval between pings from a client without open streams. (grpc-go: `defaultPingTimeout`)
 const IDLE_MIN: Duration = Duration::from_secs(7200);
 /// How many pings may come too early. (grpc-go: maxPingStrikes)
 const STRIKES_MAX: u32 = 2;
-/// How long a client may take to read why it is disconnected.
+/// How long a client has to read the reason for its disconnection.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection whose client may not ping too often.
@@ -32,13 +32,13 @@ pub(super) struct PingLimit<T> {
     streams: BTreeSet<u32>,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// The client was sent part of a stream since its last ping, so the next one is not too early. (grpc-go)
+    /// Whether the server has sent stream data since the last ping. If so, the next ping is never too early. (grpc-go)
     is_excused: bool,
     /// Runs once the client is being disconnected.
     closing: Option<Pin<Box<Sleep>>>,
 }
 
-/// What the client speaks.
+/// The client's protocol.
 enum Received {
     /// Not known yet: this many bytes agree with the preface of HTTP/2.
     Preface(usize),
@@ -105,7 +105,7 @@ impl<T> PingLimit<T> {
         }
     }
 
-    /// Reads what the client sent; false if it must be disconnected.
+    /// Inspects bytes from the client. Returns false if the client must be disconnected.
     fn receive(&mut self, mut bytes: &[u8]) -> bool {
         if let Received::Preface(have) = &mut self.received {
             let taken = bytes.len().min(PREFACE.len() - *have);
@@ -132,7 +132,7 @@ impl<T> PingLimit<T> {
         (0..pings).all(|_| self.ping(Instant::now()))
     }
 
-    /// Reads what the client is sent.
+    /// Inspects bytes sent to the client.
     fn send(&mut self, bytes: &[u8]) {
         if !matches!(self.received, Received::Frames(_)) {
             return;

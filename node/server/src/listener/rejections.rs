@@ -1,4 +1,4 @@
-//! The log of connections whose TLS handshake failed.
+//! Logs failed TLS handshakes, with rate limiting.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,21 +9,21 @@ use tracing::{debug, warn};
 
 use super::RemoteAddress;
 
-/// A client that fails in the same way again is mentioned again after this time. Many try several times a second.
+/// How long repeats of the same failure from the same host are suppressed. Many clients retry several times per second.
 const REPEAT: Duration = Duration::from_secs(60);
-/// So many clients and reasons are remembered.
+/// The maximum number of remembered pairs of host and reason.
 const REMEMBERED_MAX: usize = 1000;
 
-/// What was logged lately: clients' hosts with the reasons, and when.
+/// When each pair of host and reason was last logged.
 #[derive(Default)]
 pub(super) struct Rejections(Mutex<HashMap<(String, String), Instant>>);
 
 impl Rejections {
-    /// Logs a failed handshake as etcd does, but the same one only once in a while.
+    /// Logs a failed handshake as etcd does. Repeats within [`REPEAT`] are logged at debug level.
     pub(super) fn log(&self, client: &Rejected, local_addr: &str, address: RemoteAddress, endpoint: &str) {
         let Rejected { reason, is_closed, server_name, ip_addresses, dns_names } = client;
         let remote_addr = address.to_string();
-        // Checks of the port close connections all the time.
+        // Port probes connect and disconnect constantly, so a closed connection is not worth a warning.
         if *is_closed || !self.is_new(address, reason, Instant::now()) {
             debug!(local_addr, remote_addr, server_name, error = reason, "rejected connection on {endpoint} endpoint");
             return;

@@ -1,4 +1,4 @@
-//! Sockets that members listen on: TCP ports and unix sockets.
+//! Listening sockets: TCP ports and Unix sockets.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
@@ -12,12 +12,12 @@ use rustix::net::{RecvFlags, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
-/// Where a connection comes from.
+/// The address of a connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteAddress {
-    /// Another address, or this one.
+    /// A TCP address.
     Tcp(SocketAddr),
-    /// This machine, over a unix socket.
+    /// A local client on a Unix socket.
     Unix,
 }
 
@@ -30,7 +30,7 @@ impl fmt::Display for RemoteAddress {
     }
 }
 
-/// A socket that connections are accepted on.
+/// A listening socket.
 pub enum Listener {
     /// A TCP port.
     Tcp(TcpListener),
@@ -49,15 +49,16 @@ pub struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0); // Somebody may have removed it already.
+        let _ = std::fs::remove_file(&self.0); // The file may already be gone.
     }
 }
 
 impl Listener {
-    /// Takes `address`. `reuses_port`: other processes that say so, too, may listen on the same TCP port.
+    /// Binds `address`. If `reuses_port` is set, other processes that set `SO_REUSEPORT` may listen on the same TCP
+    /// port.
     ///
     /// # Errors
-    /// It is in use, or is no address of this machine.
+    /// Fails if the address is in use or does not belong to this machine.
     pub async fn bind(address: &Address, reuses_port: bool) -> io::Result<Self> {
         match address {
             Address::Tcp { host, port } if reuses_port => bind_shared(host, *port).await.map(Self::Tcp),
@@ -69,7 +70,7 @@ impl Listener {
         }
     }
 
-    /// Where it listens, for the log.
+    /// Returns the local address, for log lines.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
@@ -82,7 +83,7 @@ impl Listener {
         match self {
             Self::Tcp(listener) => {
                 let (stream, address) = listener.accept().await?;
-                let _ = stream.set_nodelay(true); // Only slower without.
+                let _ = stream.set_nodelay(true); // A failure only affects latency.
                 let _ = keep_alive(&stream);
                 Ok((Accepted::Tcp(stream), RemoteAddress::Tcp(address)))
             }
@@ -91,8 +92,7 @@ impl Listener {
     }
 }
 
-/// Lets the system find out that a client's machine has gone: idle connections stay open for as long as it is there.
-/// (Go's defaults)
+/// Enables TCP keepalive with Go's defaults, so that idle connections are closed if the client's machine disappears.
 fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
     const PAUSE: Duration = Duration::from_secs(15);
     sockopt::set_socket_keepalive(stream, true)?;
@@ -101,9 +101,9 @@ fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepcnt(stream, 9)
 }
 
-/// With `SO_REUSEPORT`; `SO_REUSEADDR` is always set, as in Go.
+/// Binds with `SO_REUSEPORT`. `SO_REUSEADDR` is always set, as in Go.
 async fn bind_shared(host: &str, port: u16) -> io::Result<TcpListener> {
-    const BACKLOG: u32 = 1024; // As many as tokio's own.
+    const BACKLOG: u32 = 1024; // The same as tokio's default.
     let address = tokio::net::lookup_host((host, port)).await?.next();
     let address = address
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name does not resolve to an address"))?;
@@ -114,7 +114,7 @@ async fn bind_shared(host: &str, port: u16) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Replaces the socket that a killed process has left at `path`, but none that is in use and no other file.
+/// Binds a Unix socket. Replaces a stale socket left by a killed process, but not a socket in use or any other file.
 async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     if path.metadata().is_ok_and(|file| file.file_type().is_socket())
         && let Err(error) = UnixStream::connect(path).await
@@ -132,7 +132,7 @@ pub(super) enum Accepted {
 }
 
 impl Accepted {
-    /// The first byte that the client sends, which stays unread; `None` if it closes the connection.
+    /// Peeks at the first byte from the client. Returns `None` if the client closes the connection first.
     pub(super) async fn first_byte(&self) -> io::Result<Option<u8>> {
         let mut first = [0];
         let read = match self {

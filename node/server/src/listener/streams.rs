@@ -1,8 +1,9 @@
-//! Answers the calls of a connection in the connection's own task.
+//! Runs the calls of a connection in the connection's own task. Calls that share a task are called *neighbours*.
 //!
-//! hyper gives each HTTP/2 stream to an executor. With a task for each, a batch of writes that is committed would wake as
-//! many tasks as it has calls, and each of these the connection's. Here it wakes the connection's alone, which then sends
-//! all answers at once. A call that would hold up the others leaves for a task of its own: [`leave_connection`].
+//! hyper passes each HTTP/2 stream to an executor. With one task per stream, committing a batch of writes would wake
+//! one task per call, and each of those would wake the connection's task. Here it wakes only the connection's task,
+//! which sends all replies together. A call that would delay its neighbours moves to its own task with
+//! [`leave_connection`].
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -17,7 +18,7 @@ use tokio::task::coop::unconstrained;
 
 use super::wakeup::Wakeup;
 
-/// A connection and its calls take turns so often before other tasks have theirs.
+/// How many times a connection and its calls are polled before they yield to other tasks.
 const ROUNDS_MAX: usize = 4;
 
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -33,7 +34,8 @@ thread_local! {
     static SPAWNED: RefCell<Vec<Answer>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs `future` in the task of the caller's connection, as long as that lasts; or in a task of its own, if the caller has one.
+/// Runs `future` in the task of the caller's connection until the connection closes. If the caller is not running in a
+/// connection's task, spawns a new task instead.
 pub(crate) fn spawn_neighbour(future: Answer) {
     if CALLS.get() == 0 {
         tokio::spawn(future);
@@ -42,8 +44,8 @@ pub(crate) fn spawn_neighbour(future: Answer) {
     }
 }
 
-/// Has `waker` woken once, when the calls that are ready together with the caller's have run. For callers that
-/// [have neighbours](has_neighbours).
+/// Wakes `waker` once, after all calls that are ready together with the caller have run. The caller must [have
+/// neighbours](has_neighbours).
 pub(crate) fn after_neighbours(waker: &Waker) {
     AFTERWARDS.with_borrow_mut(|wakers| {
         if !wakers.iter().any(|other| other.data() == waker.data()) {
@@ -52,12 +54,12 @@ pub(crate) fn after_neighbours(waker: &Waker) {
     });
 }
 
-/// Whether other calls wait while the caller blocks.
+/// Returns whether blocking would delay other calls on the same connection.
 pub(crate) fn has_neighbours() -> bool {
     CALLS.get() > 1
 }
 
-/// Continues the caller's call in a task of its own. To be awaited before work that takes long.
+/// Moves the current call to its own task. Await this before slow work.
 pub(crate) async fn leave_connection() {
     let mut is_moved = CALLS.get() == 0;
     poll_fn(|context| {
@@ -72,7 +74,7 @@ pub(crate) async fn leave_connection() {
     .await;
 }
 
-/// The streams of one connection that have begun and are not being answered yet.
+/// The new streams of one connection that have not been polled yet.
 #[derive(Clone, Default)]
 pub(super) struct Streams(Arc<Mutex<Vec<Answer>>>);
 
@@ -83,7 +85,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
 }
 
 impl Streams {
-    /// Runs `connection`, which has these streams, until it ends.
+    /// Runs `connection` and its streams until the connection closes.
     pub(super) async fn run<T>(self, connection: impl Future<Output = T>) -> T {
         let mut connection = pin!(connection);
         let (mut neighbours, wakeup) = (FuturesUnordered::new(), Arc::new(Wakeup::default()));
@@ -118,7 +120,8 @@ fn poll_calls(calls: &mut FuturesUnordered<Neighbour>, wakeup: &Wakeup, context:
     for left in (0..=calls.len()).rev() {
         wakeup.clear();
         CALLS.set(calls.len());
-        // They leave the task's budget to the connection: without that none of them gets far.
+        // The calls do not consume the task's cooperative budget, because the connection needs it to make progress for
+        // them.
         while let Poll::Ready(Some(leaving)) = pin!(unconstrained(calls.next())).poll(context) {
             if let Some(answer) = leaving {
                 tokio::spawn(answer);
@@ -134,7 +137,7 @@ fn poll_calls(calls: &mut FuturesUnordered<Neighbour>, wakeup: &Wakeup, context:
     }
 }
 
-/// A call in its connection's task. Ready when it is answered, or with the rest of it when it leaves.
+/// A call in its connection's task. It yields `None` when it finishes, or its remaining future when it leaves the task.
 struct Neighbour(Option<Answer>);
 
 impl Future for Neighbour {

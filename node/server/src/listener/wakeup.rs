@@ -1,7 +1,7 @@
-//! The waker of everything in a connection's task.
+//! The waker shared by a connection and its calls.
 //!
-//! A connection and its calls wake each other all the time. If that reached the runtime, it would schedule the task again
-//! and wake another thread for it. So while the task runs, this only notes that there is more to do.
+//! A connection and its calls wake each other constantly. Passing these wake-ups to the runtime would reschedule the
+//! task and wake another thread. While the task is running, this waker therefore only sets a flag.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::task::{Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// See the module.
+/// A waker that sets a flag, and wakes the task only if the task is waiting.
 #[derive(Default)]
 pub(super) struct Wakeup {
     is_due: AtomicBool,
@@ -17,18 +17,18 @@ pub(super) struct Wakeup {
 }
 
 impl Wakeup {
-    /// The task is about to poll all that it has.
+    /// Clears the flag before the task polls its futures.
     pub(super) fn clear(&self) {
         self.task.take();
         self.is_due.swap(false, Ordering::AcqRel); // A swap sees what was done before the wake-ups that it clears.
     }
 
-    /// Whether something was woken since then.
+    /// Returns whether there was a wake-up since the last [`Wakeup::clear`].
     pub(super) fn is_due(&self) -> bool {
         self.is_due.load(Ordering::Acquire)
     }
 
-    /// The task returns to the runtime.
+    /// Registers `task` to be woken, before it yields to the runtime.
     pub(super) fn wait(&self, task: &Waker) {
         self.task.register(task);
         if self.is_due() {

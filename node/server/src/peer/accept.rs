@@ -1,5 +1,5 @@
-//! The accepting side of streams: it checks the hello and passes on every frame. Also what etcd answers on its peer
-//! port.
+//! The accepting side of peer streams, which validates the hello and passes frames to the member. This module also
+//! serves the plain HTTP endpoints of etcd's peer port.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::http;
 use crate::listener::ConnectionInfo;
 use crate::listener::fallback::{self, get};
 
-/// Everything on the peer port: the streams of the other members, whose frames go to the member, and plain HTTP.
+/// Returns the routes of the peer port: peer streams, `/version` and `/members`.
 pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, directory: &Arc<Directory>) -> Router {
     let streams = Streams { server: Arc::clone(server), directory: Arc::clone(directory) };
     let service = PeerServer::new(streams)

@@ -1,5 +1,5 @@
-//! The dialling side of a stream: it connects, says hello and sends what is queued, and dials again when the stream
-//! ends.
+//! The dialling side of a peer stream. It connects, sends a hello and then the queued frames, and reconnects when the
+//! stream closes.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -23,19 +23,19 @@ use tracing::{info, warn};
 use super::probe::probe;
 use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED};
 
-/// Pauses between attempts: short at first, since peers often start together.
+/// The bounds of the retry delay. It starts short because peers often start together.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(250);
-/// A peer that does not answer a ping for this long is taken for dead, although TCP would wait longer.
+/// A peer that does not answer a ping within this time is considered dead. TCP alone would wait longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Batches packed into one message at most.
+/// The maximum number of batches packed into one message.
 const BATCHES_PER_MESSAGE: usize = 64;
 
 /// Which of a peer's two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Everything that must not wait.
+    /// All messages except snapshots.
     Urgent,
     /// Snapshots.
     Bulk,
@@ -81,7 +81,7 @@ impl Dial {
         }
     }
 
-    /// Opens the stream and waits until it ends; gives the reason.
+    /// Opens the stream, waits until it closes, and returns the reason.
     async fn connect(&self, url: &Url, pause: &mut Duration, logged: &mut BTreeSet<String>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
@@ -146,9 +146,9 @@ impl Dial {
     }
 }
 
-/// Starts another attempt every [`RETRY_MAX`], and gives the result of the first one that ends. While the peer is not
-/// there yet, its packets may be dropped, and a single attempt would notice only seconds later that the peer has come.
-/// An initial member that has lost its disk listens for others no longer than a few such attempts take.
+/// Starts a new attempt every [`RETRY_MAX`], and returns the result of the first to finish. Packets to a peer that is
+/// not up yet may be dropped, so a single attempt would notice the peer only seconds after it starts. That is too slow,
+/// because an initial member that has lost its disk listens for the others for the duration of only a few attempts.
 async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(attempt: impl Fn() -> F) -> T {
     let mut attempts = JoinSet::new();
     loop {
@@ -179,12 +179,12 @@ pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Cha
         .await
 }
 
-/// An error with everything that caused it: tonic's own text is only "transport error".
+/// Formats an error with all its causes, because tonic's own message is only "transport error".
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        // Some repeat their cause.
+        // Some errors already include their cause.
         if !text.ends_with(&error.to_string()) {
             text = format!("{text}: {error}");
         }
@@ -193,7 +193,7 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// What flows to the peer: the hello, then whatever is queued, several batches in one message.
+/// The messages sent to the peer: the hello, followed by queued batches, several per message.
 struct Outgoing {
     hello: Option<pb::Message>,
     queue: mpsc::UnboundedReceiver<Vec<Bytes>>,

@@ -1,4 +1,4 @@
-//! The other members: where each is reached, and the streams to it, as the membership changes.
+//! Tracks the other members' URLs and the streams to them as the membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,21 +20,20 @@ use tracing::{info, warn};
 use super::{Identity, Lane, REMOVED, Refusal, dial};
 use crate::telemetry::metrics::Metrics;
 
-/// The streams to a removed member stay open for so long: it may not know yet that it was removed, and the last entries
-/// tell it.
+/// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
 const CLOSE_DELAY: Duration = Duration::from_secs(5);
 
 /// How many announcements of opened streams may wait for a subscriber.
 const OPENED_MAX: usize = 64;
 
-/// The other members, as this one knows them.
+/// This member's view of its peers.
 pub struct Directory {
     identity: Identity,
     connector: Connector,
     metrics: Arc<Metrics>,
     runtime: Handle,
     state: Mutex<State>,
-    /// Whether another member has said that this one was removed.
+    /// Whether another member has reported that this member was removed.
     is_removed: watch::Sender<bool>,
     /// Announces the peers to which a stream has been opened.
     opened: broadcast::Sender<NodeId>,
@@ -45,11 +44,11 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
     /// Members that were removed. IDs are never used again.
     removed: BTreeSet<NodeId>,
-    /// Where this member is reached, by its command line.
+    /// This member's peer URLs from its flags.
     urls: Vec<String>,
-    /// Where each member is reached, as the cluster has agreed on and as far as this one knows.
+    /// Each member's peer URLs in the latest membership that this member knows.
     recorded: BTreeMap<NodeId, Vec<String>>,
-    /// Where members are reached that have dialled this one, as they said last.
+    /// The peer URLs that each member announced in its latest hello.
     announced: BTreeMap<NodeId, Vec<String>>,
     is_closed: bool,
 }
@@ -64,11 +63,11 @@ struct Peer {
     dials: [AbortHandle; 2],
 }
 
-/// The sending side, for the driver.
+/// The handle through which the driver sends frames to peers.
 pub struct Network(Arc<Directory>);
 
 impl Directory {
-    /// Knows no other member yet. Tasks run on the current tokio runtime and end with it.
+    /// Creates an empty directory. Its tasks run on the current tokio runtime and stop with it.
     #[must_use]
     pub fn new(identity: Identity, urls: Vec<String>, connector: Connector, metrics: &Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
@@ -82,13 +81,13 @@ impl Directory {
         })
     }
 
-    /// The sending side.
+    /// Returns the handle for sending frames.
     #[must_use]
     pub fn network(self: &Arc<Self>) -> Network {
         Network(Arc::clone(self))
     }
 
-    /// Dials `id` at `urls`, and no longer at others.
+    /// Opens streams to `id` at `urls`, replacing streams to any previous URLs.
     pub fn connect(self: &Arc<Self>, id: NodeId, urls: &[Url]) {
         let mut state = self.state();
         if state.is_closed || id == self.identity.member || urls.is_empty() || state.removed.contains(&id) {
@@ -121,24 +120,24 @@ impl Directory {
         state.peers.insert(id, peer);
     }
 
-    /// Where the others are reached.
+    /// Returns the peer URLs of all other members.
     pub(super) fn others(&self) -> Vec<Url> {
         self.state().peers.values().flat_map(|peer| peer.urls.clone()).collect()
     }
 
-    /// The members to which there is no stream.
+    /// Returns the members to which no stream is open.
     #[must_use]
     pub fn unreachable(&self) -> Vec<NodeId> {
         let ids: Vec<NodeId> = self.state().peers.keys().copied().collect();
         ids.into_iter().filter(|id| self.active(*id).get() == 0).collect()
     }
 
-    /// Whether there are other members.
+    /// Returns whether there are other members.
     pub fn has_others(&self) -> bool {
         !self.state().peers.is_empty()
     }
 
-    /// Ends all streams to others, for good.
+    /// Closes all outgoing streams permanently.
     pub fn close(&self) {
         let mut state = self.state();
         state.is_closed = true;
@@ -148,7 +147,7 @@ impl Directory {
         }
     }
 
-    /// Takes the membership that the cluster has agreed on.
+    /// Updates the peers from the committed membership.
     pub fn update(self: &Arc<Self>, members: &Members) {
         self.record(members.iter());
     }
@@ -161,7 +160,7 @@ impl Directory {
         }
     }
 
-    /// Dials `id` at the URLs that the cluster has agreed on, and at those that it has announced itself.
+    /// Dials `id` at its URLs in the membership and at the URLs that it has announced.
     fn dial(self: &Arc<Self>, id: NodeId) {
         let urls = {
             let state = self.state();
@@ -170,7 +169,8 @@ impl Directory {
         self.connect(id, &parsed(&urls));
     }
 
-    /// `id` was removed from the cluster: it is not listened to any more, and soon nothing is sent to it.
+    /// Handles the removal of `id` from the cluster. Its frames are ignored from now on, and the streams to it are
+    /// closed after a delay.
     pub fn remove(self: &Arc<Self>, id: NodeId) {
         self.known(id).set(0);
         let mut state = self.state();
@@ -191,12 +191,12 @@ impl Directory {
         });
     }
 
-    /// Whether `from`, reached at `urls`, may talk to this member; and where the bytes heard from it are counted.
+    /// Accepts a stream from `from` unless that member was removed. Returns the counter for the bytes received from it.
     ///
-    /// Any member of the same cluster may: one that this member does not know yet may be the leader. It may also have
-    /// moved since the command line was written, or since the last entry that this member has applied. So it is dialled
-    /// where it says, too: if answers did not reach a leader that has moved, this member would never apply anything
-    /// again.
+    /// Unknown members of the same cluster are accepted, because one of them may be the leader. The peer is also
+    /// dialled at the `urls` that it announces, because it may have moved since the flags were written or since the
+    /// last entry that this member applied. If replies did not reach a leader that has moved, this member could never
+    /// apply another entry.
     pub(super) fn admit(self: &Arc<Self>, from: NodeId, urls: &[String]) -> Result<IntCounter, Refusal> {
         if self.is_removed(from) {
             return Err(Refusal::Removed);
@@ -206,19 +206,19 @@ impl Directory {
         Ok(self.metrics.peer_received_bytes.with_label_values(&[&format!("{:x}", from.0)]))
     }
 
-    /// Whether `id` was a member and is none any more.
+    /// Returns whether `id` was removed from the cluster.
     pub(super) fn is_removed(&self, id: NodeId) -> bool {
         self.state().removed.contains(&id)
     }
 
-    /// Another member says that this one was removed.
+    /// Records that this member was removed from the cluster.
     pub fn note_own_removal(&self) {
         if !self.is_removed.send_replace(true) {
             warn!(error = REMOVED, "server error");
         }
     }
 
-    /// Returns once another member has said that this one was removed.
+    /// Returns once [`Directory::note_own_removal`] has been called.
     pub async fn removed(&self) {
         let mut is_removed = self.is_removed.subscribe();
         let _ = is_removed.wait_for(|is_removed| *is_removed).await;
@@ -233,13 +233,13 @@ impl Directory {
         &self.connector
     }
 
-    /// Where this member is reached: as the cluster has agreed on, and by its command line, which may be newer.
+    /// Returns this member's peer URLs from the membership and from its flags, which may be newer.
     pub(super) fn urls(&self) -> Vec<String> {
         let state = self.state();
         state.recorded_and(self.identity.member, &state.urls)
     }
 
-    /// Whether there is a stream to `id`, for the metrics.
+    /// Returns the gauge that shows whether a stream to `id` is open.
     pub(super) fn active(&self, id: NodeId) -> IntGauge {
         let labels = [format!("{:x}", self.identity.member.0), format!("{:x}", id.0)];
         self.metrics.active_peers.with_label_values(&[&labels[0], &labels[1]])
@@ -250,13 +250,13 @@ impl Directory {
         self.opened.subscribe()
     }
 
-    /// The stream to `id` has been opened.
+    /// Records that the stream to `id` has opened.
     pub(super) fn note_connected(&self, id: NodeId) {
         self.active(id).set(1);
         let _ = self.opened.send(id); // There may be no subscriber.
     }
 
-    /// The stream to `id` has ended, if there was one.
+    /// Records that the stream to `id` has closed, if it was open.
     pub(super) fn note_disconnected(&self, id: NodeId) {
         let active = self.active(id);
         if active.get() == 1 {
@@ -266,12 +266,12 @@ impl Directory {
         }
     }
 
-    /// How long `id` takes to answer.
+    /// Returns the histogram of round-trip times to `id`.
     pub(super) fn round_trip(&self, id: NodeId) -> Histogram {
         self.metrics.peer_round_trip.with_label_values(&[&format!("{:x}", id.0)])
     }
 
-    /// Whether `id` belongs to the cluster, for the metrics.
+    /// Returns the gauge that shows whether `id` belongs to the cluster.
     fn known(&self, id: NodeId) -> IntGauge {
         let labels = [format!("{:x}", self.identity.member.0), format!("{:x}", id.0)];
         self.metrics.known_peers.with_label_values(&[&labels[0], &labels[1]])
@@ -282,13 +282,13 @@ impl Directory {
     }
 }
 
-/// The valid ones among `urls`. Invalid ones are refused when they are proposed.
+/// Parses `urls`, skipping invalid ones. Invalid URLs are already rejected when they are proposed.
 fn parsed(urls: &[String]) -> Vec<Url> {
     urls.iter().filter_map(|url| url.parse().ok()).collect()
 }
 
 impl State {
-    /// Where the cluster has agreed that `id` is reached, and then what `more` has beside that.
+    /// Returns the URLs of `id` in the membership, followed by any additional URLs in `more`.
     fn recorded_and(&self, id: NodeId, more: &[String]) -> Vec<String> {
         let recorded = self.recorded.get(&id).map_or(&[][..], Vec::as_slice);
         let others = more.iter().filter(|url| !recorded.contains(url));

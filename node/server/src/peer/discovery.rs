@@ -1,21 +1,21 @@
-//! The founding members of a cluster, where the command line does not list them: DNS says who they are, or they find each
-//! other through a token in another cluster. (etcd: `--discovery-*`)
+//! Discovers the initial members of a cluster when the flags do not list them. The members come from DNS SRV records,
+//! or register under a token in another cluster. (etcd: `--discovery-*`)
 
 pub(crate) mod srv;
 mod token;
 
 pub use token::Registry;
 
-/// Who says which members found the cluster.
+/// The source of the initial member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// SRV records of DNS.
+    /// DNS SRV records.
     Srv {
         /// The domain. (etcd: `--discovery-srv`)
         domain: String,
-        /// What the names of the services end with. (etcd: `--discovery-srv-name`)
+        /// The suffix of the service names. (etcd: `--discovery-srv-name`)
         suffix: String,
     },
-    /// Another cluster.
+    /// A registry in another cluster.
     Token(Registry),
 }

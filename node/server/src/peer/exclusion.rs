@@ -1,10 +1,10 @@
-//! A member that has its log but has lost its applied state waits here until the cluster has excluded its incarnation.
+//! Waits until the cluster excludes the incarnation of a member that has its log but has lost its applied state.
 //!
-//! Its votes and acknowledgements still count, so it takes part in consensus as before, and tells the others that its
-//! state is lost. The leader raises the alarm that excludes it once a quorum is sure to remain without it
-//! (`quorate_core::replica`, exclusion.rs). The member applies nothing, that alarm included, so it has to ask the
-//! others whether they have applied it. That may take long: until a member that is down is back, or one that was
-//! rebuilt has caught up.
+//! The member's votes and acknowledgements still count, so it continues to take part in consensus and reports that its
+//! state is lost. The leader raises the alarm that excludes the member once a quorum is certain to remain without it
+//! (see `exclusion.rs` in `quorate_core::replica`). The member cannot apply entries, including that alarm, so it polls
+//! the other members. The wait can be long, because a member that is down may have to return first, or a rebuilt member
+//! may have to catch up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,13 @@ use tracing::{info, warn};
 use super::{Directory, join};
 use crate::runtime::Member;
 
-/// Between two rounds in which all others are asked.
+/// The interval between polling rounds.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// Every so many rounds it logs what it waits for.
+/// The wait is logged once per this many rounds.
 const ROUNDS_PER_LOG: u32 = 30;
 
-/// Asks the others until one says that the cluster has excluded `incarnation`, which is `member`'s, and tells the
-/// member. Ends without that once a snapshot has given it a state. The others are reached where `directory` says, and
-/// at `configured`.
+/// Polls the other members until one reports that `incarnation` is excluded, and then notifies `member`. Returns early
+/// if a snapshot restores the member's state. Polls the URLs in `directory` and in `configured`.
 pub async fn wait<S>(
     member: Member<S>,
     directory: Arc<Directory>,

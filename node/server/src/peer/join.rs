@@ -1,4 +1,4 @@
-//! Asks a running cluster who its members are, and which of them this one is. (etcd: --initial-cluster-state)
+//! Asks a running cluster for its membership and for this member's ID. (etcd: `--initial-cluster-state`)
 
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
@@ -9,18 +9,18 @@ use quorate_tls::Connector;
 
 use super::dial::{chain, open_channel};
 
-/// What the cluster says to a member that starts.
+/// The membership that a running cluster reports to a starting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
     /// This member's ID, which it was given when it was added.
     pub member: NodeId,
-    /// The others: their IDs and peer URLs.
+    /// The IDs and peer URLs of the other members.
     pub others: Vec<(NodeId, Vec<Url>)>,
-    /// The voters, itself among them unless it is a learner.
+    /// The voters, including this member unless it is a learner.
     pub voters: Vec<NodeId>,
-    /// The voters of each active configuration, unless the member that was asked does not know.
+    /// The voters of each active configuration, or `None` if the responding member does not know them.
     pub active_configs: Option<Vec<Vec<NodeId>>>,
 }
 
@@ -41,20 +41,20 @@ pub(super) enum JoinError {
     Mismatch { cluster: String, why: String },
 }
 
-/// Asks the other members of `--initial-cluster`, one after the other, until one knows of all of them.
+/// Asks the other members of `--initial-cluster` in turn, until one reports a membership that matches `initial`.
 ///
 /// # Errors
-/// etcd's text: nobody could be asked, or what they say is not what `initial` says.
+/// Returns etcd's error message if no member answers or no answer matches `initial`.
 pub async fn join(initial: &[InitialMember], name: &str, connector: &Connector) -> Result<Joined, String> {
     ask_all(initial, name, connector, |cluster| match_up(cluster, initial, name))
         .await
         .map_err(|error| error.to_string())
 }
 
-/// Asks them for the active configurations, until one knows, for a member that knows who it is.
+/// Asks the other members in turn for the active configurations, for a member that already knows its own ID.
 ///
 /// # Errors
-/// Nobody could be asked, or nobody knows.
+/// Fails if no member of this cluster answers with its active configurations.
 pub async fn active_configs(
     initial: &[InitialMember],
     name: &str,
@@ -85,7 +85,7 @@ pub async fn active_configs(
     .map_err(|error| error.to_string())
 }
 
-/// Whether a majority of each active configuration of `joined` answers with a log that counts, not including this member.
+/// Returns whether the other members that answer with an intact log form a majority of each active configuration.
 pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> bool {
     let mut sound = Vec::new();
     for (id, urls) in &joined.others {
@@ -134,7 +134,7 @@ fn voter_sets(cluster: &pb::MembersResponse) -> Option<Vec<Vec<NodeId>>> {
 /// Asks the member at `url` whether the cluster has excluded `incarnation`.
 ///
 /// # Errors
-/// It does not answer, or not for that cluster.
+/// Fails if the member does not answer or belongs to a different cluster.
 pub(super) async fn is_excluded(
     url: &Url,
     incarnation: &pb::MemberIncarnation,
@@ -192,7 +192,7 @@ fn sorted(mut urls: Vec<Url>) -> Vec<Url> {
     urls
 }
 
-/// As etcd prints a cluster.
+/// Formats a cluster as etcd does.
 fn describe(cluster: &pb::MembersResponse) -> String {
     let list = |texts: &[String]| texts.join(" ");
     let member = |member: &pb::Member| {

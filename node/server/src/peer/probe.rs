@@ -1,4 +1,4 @@
-//! Measures how long a peer takes to answer.
+//! Measures the round-trip time to a peer.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -12,11 +12,11 @@ use tower_service::Service as _;
 
 use crate::telemetry::metrics::observe;
 
-/// Between two probes. Dashboards look at the last minutes.
+/// The interval between probes. It is short enough for dashboards that show the last few minutes.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks the peer behind `channel` for its version again and again, on the connection that the streams use, and observes
-/// the time to each answer. The streams notice themselves when the connection fails.
+/// Periodically requests `/version` on the stream's own connection and records the round-trip time. Errors are ignored,
+/// because the stream detects a failed connection itself.
 pub(super) async fn probe(mut channel: Channel, round_trip: Histogram) -> Infallible {
     loop {
         let request = http::Request::get("/version").body(Body::empty()).expect("the request is well-formed");

@@ -1,4 +1,4 @@
-//! Endpoints that DNS names. (etcd: `--discovery-srv`)
+//! Discovers a proxy's endpoints from DNS SRV records. (etcd: `--discovery-srv`)
 
 use std::path::PathBuf;
 
@@ -12,15 +12,15 @@ use tracing::{info, warn};
 use super::StartError;
 use super::tcp::CONNECT_TIMEOUT;
 
-/// An endpoint as its record has it.
+/// An endpoint and its SRV record.
 #[derive(Clone, Debug)]
 pub(super) struct Discovered {
     pub(super) url: String,
     pub(super) record: ServiceRecord,
 }
 
-/// The endpoints that the SRV records of `--discovery-srv` name, if that is given. Unless `--insecure-discovery`, only those
-/// with a certificate from the authorities in the file that the flag `ca` names.
+/// Returns the endpoints in the SRV records of `--discovery-srv`, if that flag is set. Unless `--insecure-discovery` is
+/// set, each endpoint must present a certificate signed by a trusted CA. `ca` is the name of the flag for the CA file.
 pub(super) async fn discover(flags: &Args, ca: &str) -> Result<Vec<Discovered>, StartError> {
     let (domain, suffix) = (flags.string("discovery-srv"), flags.string("discovery-srv-name"));
     if domain.is_empty() {
@@ -73,7 +73,7 @@ enum CheckError {
     Connect(std::io::Error),
 }
 
-/// Opens a TLS connection.
+/// Checks that a TLS connection to `url` succeeds.
 async fn check(connector: &Connector, url: &str) -> Result<(), CheckError> {
     if !url.starts_with("https://") {
         return Err(CheckError::Insecure);

@@ -1,5 +1,5 @@
-//! `grpc-proxy start`: a proxy that understands the API. Clients that watch the same keys share one watch, keep-alives of
-//! one lease share requests, and serializable ranges are answered from a cache.
+//! `grpc-proxy start`: a proxy that understands the etcd API. It shares one watch among clients that watch the same
+//! keys, merges keep-alives for the same lease, and serves serializable ranges from a cache.
 
 mod forward;
 mod http;
@@ -45,7 +45,7 @@ use crate::telemetry::logging;
 pub(super) const COMMAND: Command =
     Command { name: "grpc-proxy", about: "grpc proxy", flags: FLAGS, start: |flags| Box::pin(start(flags)) };
 
-/// What all handlers share.
+/// The state shared by all request handlers.
 struct Proxy {
     upstream: Upstream,
     namespace: Namespace,
@@ -53,7 +53,7 @@ struct Proxy {
     watches: WatchDriver,
     keep_alives: KeepAlives,
     metrics: Metrics,
-    /// What clients are told of the cluster; `None` is the cluster's members.
+    /// The proxy's own entry for member lists. If `None`, clients get the cluster's real members.
     advertised: Option<Advertised>,
     /// The largest request that is sent to a member.
     send_bytes_max: usize,
@@ -84,13 +84,13 @@ impl Proxy {
         })
     }
 
-    /// The time for the state machines.
+    /// Returns the current time on the state machines' clock.
     fn now(&self) -> Instant {
         Instant(0) + self.started.elapsed()
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().expect("nobody panics with it")
+        self.cache.lock().expect("no holder panics")
     }
 }
 
@@ -156,13 +156,13 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
     Routes { http2: grpc.merge(plain).with_state(Arc::clone(proxy)), http1 }
 }
 
-/// Learns the cluster's members from itself, again and again. (etcd: `--endpoints-auto-sync-interval`)
+/// Periodically updates the endpoints from the cluster's member list. (etcd: `--endpoints-auto-sync-interval`)
 async fn sync_endpoints(upstream: Upstream, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         match ClusterClient::new(upstream.clone()).member_list(pb::MemberListRequest { linearizable: true }).await {
             Ok(reply) => {
-                // Members without a name have not started yet, and learners serve little.
+                // Skip members without a name, which have not started yet, and learners, which reject most requests.
                 let members = reply.into_inner().members.into_iter();
                 let members = members.filter(|member| !member.name.is_empty() && !member.is_learner);
                 let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();

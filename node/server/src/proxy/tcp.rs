@@ -1,4 +1,4 @@
-//! `gateway start`: forwards TCP connections to the members of a cluster, without looking into them.
+//! `gateway start`: a TCP proxy that forwards connections to cluster members without inspecting them.
 
 use std::io;
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ use super::{StartError, until_signal};
 use crate::task;
 use crate::telemetry::logging;
 
-/// An endpoint that does not even refuse a connection for this long is taken for dead.
+/// An endpoint that neither accepts nor refuses a connection within this time is considered dead.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const COMMAND: Command = Command {
@@ -94,7 +94,8 @@ async fn refuse_loop(listen_addr: &str, endpoints: &[Endpoint]) -> Result<(), St
 
 /// Forwards connections until the future is dropped.
 async fn serve(listener: TcpListener, endpoints: &Arc<Endpoints>, retry_delay: Duration) {
-    /// Accepting fails when file descriptors run out. This is the time for some to be closed.
+    /// The pause after a failed accept. Accepting fails when file descriptors run out, so this waits for some to be
+    /// closed.
     const PAUSE: Duration = Duration::from_millis(50);
     loop {
         let client = match listener.accept().await {
@@ -119,7 +120,7 @@ async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay:
         match connect(address).await {
             Ok(mut member) => {
                 endpoints.set_active(endpoint, true);
-                let _ = (client.set_nodelay(true), member.set_nodelay(true)); // Only slower without.
+                let _ = (client.set_nodelay(true), member.set_nodelay(true)); // A failure only affects latency.
                 // If either side breaks the connection, the other one notices.
                 let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
                 return;
@@ -139,7 +140,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?
 }
 
-/// Tries an inactive endpoint once an interval until it answers.
+/// Retries an inactive endpoint every `interval` until it accepts a connection.
 async fn retry(endpoints: Arc<Endpoints>, endpoint: usize, interval: Duration) {
     let address = &endpoints.list[endpoint].address;
     loop {
@@ -165,7 +166,7 @@ async fn retry(endpoints: Arc<Endpoints>, endpoint: usize, interval: Duration) {
 struct Endpoint {
     /// `host:port`.
     address: String,
-    /// Those with the lowest number come first. (RFC 2782)
+    /// Endpoints with lower numbers are preferred. (RFC 2782)
     priority: u16,
     /// Its share of the connections among those of the same priority, at least 1.
     weight: i64,
@@ -182,7 +183,7 @@ struct Endpoints {
     turns: Mutex<Vec<Turn>>,
 }
 
-/// Whether an endpoint answered when it was last tried, and how urgently it is its turn.
+/// Whether an endpoint accepted its last connection, and its round-robin credit.
 #[derive(Clone)]
 struct Turn {
     is_active: bool,
@@ -201,18 +202,18 @@ impl Endpoints {
     }
 
     fn turns(&self) -> std::sync::MutexGuard<'_, Vec<Turn>> {
-        self.turns.lock().expect("nobody panics with it")
+        self.turns.lock().expect("no holder panics")
     }
 
-    /// The next active endpoint that is not among `tried`. Inactive ones have their turn when no other is left: one that
-    /// is back is found by the first client, not after the delay.
+    /// Selects the next endpoint that is not in `tried`. Inactive endpoints are tried last, so a client can reach a
+    /// recovered endpoint before the retry delay has passed.
     fn next(&self, tried: &[usize]) -> Option<usize> {
         let mut turns = self.turns();
         let rank = |turns: &[Turn], endpoint: usize| (!turns[endpoint].is_active, self.list[endpoint].priority);
         let untried = (0..self.list.len()).filter(|endpoint| !tried.contains(endpoint));
         let best = untried.clone().map(|endpoint| rank(&turns, endpoint)).min()?;
         let candidates: Vec<usize> = untried.filter(|&endpoint| rank(&turns, endpoint) == best).collect();
-        // Each earns its weight, and who has most pays for all: smooth weighted round robin.
+        // Smooth weighted round-robin: each candidate gains its weight, and the one with the most credit loses the sum.
         candidates.iter().for_each(|&endpoint| turns[endpoint].credit += self.list[endpoint].weight);
         let next = candidates.iter().copied().rev().max_by_key(|&endpoint| turns[endpoint].credit)?;
         turns[next].credit -= candidates.iter().map(|&endpoint| self.list[endpoint].weight).sum::<i64>();
@@ -223,7 +224,7 @@ impl Endpoints {
         self.turns()[endpoint].is_active
     }
 
-    /// Whether that was news.
+    /// Sets the endpoint's state, and returns whether it changed.
     fn set_active(&self, endpoint: usize, active: bool) -> bool {
         std::mem::replace(&mut self.turns()[endpoint].is_active, active) != active
     }

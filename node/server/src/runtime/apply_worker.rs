@@ -1,4 +1,4 @@
-//! The applier's worker, and what readers and watchers see of it.
+//! The applier's worker, and the state that it shares with readers and watchers.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
 use super::{Observer, deadline, since, spawn};
 
-/// What the applier shows to readers, watchers and those who wait for one of its jobs.
+/// The state that the applier shares with readers, watchers and callers waiting for a background job.
 pub(super) struct ReadSide<S> {
     pub(super) published: RwLock<Arc<Published<S>>>,
     pub(super) disk_bytes: AtomicU64,
@@ -25,9 +25,9 @@ pub(super) struct ReadSide<S> {
     pub(super) watchers: Mutex<watch::Counts>,
     /// No row below this revision is left on disk.
     pub(super) compacted: tokio::sync::watch::Sender<Revision>,
-    /// They wait for the next verification.
+    /// Callers waiting for the next verification.
     pub(super) verifying: Mutex<Vec<oneshot::Sender<Result<(), BackendError>>>>,
-    /// They wait for the next defragmentation.
+    /// Callers waiting for the next defragmentation.
     pub(super) defragmenting: Mutex<Vec<oneshot::Sender<Result<(), BackendError>>>>,
 }
 
@@ -57,15 +57,16 @@ pub(super) struct ApplyWorker<B: Backends, S> {
     pub(super) epoch: Instant,
     pub(super) inputs: VecDeque<applier::Input>,
     pub(super) effects: applier::Effects<S>,
-    /// Physical compaction rests until then.
+    /// Physical compaction is paused until this time.
     pub(super) resume: Instant,
 }
 
-/// Physical compaction rests so many times as long as it has worked: entries wait while it works.
+/// Physical compaction pauses for this multiple of its working time, because it delays entries while it runs.
 const COMPACTION_REST: u32 = 3;
 
 impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
-    /// Gives physical compaction its share of the time, also of a long turn: it must keep up with any load.
+    /// Runs physical compaction for its share of the elapsed time. A long turn earns a larger share, so compaction
+    /// keeps up under any load.
     fn compact(&mut self, turn_began: Instant) -> Result<(), OpenError> {
         self.resume = self.resume.max(turn_began);
         while self.applier.has_work() {
@@ -138,7 +139,7 @@ where
         if let Some(job) = effects.defragment.take() {
             let read_side = Arc::clone(read_side);
             let waiting = std::mem::take(&mut *read_side.defragmenting.lock().expect("no holder panics"));
-            // Not joined: stopping the member does not wait for it, and an interrupted job leaves nothing half done.
+            // The thread is not joined, so it does not delay a stop. Interrupting the job is safe.
             drop(spawn("quorate-defrag", move || {
                 let result = job();
                 if let Ok(disk_bytes) = &result {

@@ -1,8 +1,8 @@
-//! A worker without a thread: whoever brings an item to an idle worker gives it its turn, and whoever finds it busy
-//! leaves the item and continues. (Flat combining, Hendler et al. 2010)
+//! Runs a worker without a dedicated thread. A caller that submits an item to an idle worker runs the worker's turn. A
+//! caller that finds the worker busy queues its item and continues. (Flat combining, Hendler et al. 2010)
 //!
-//! Handing a request to another thread and its answer back costs two wake-ups. Here the caller steps the driver itself,
-//! and does what arrives meanwhile in one more turn.
+//! Passing a request to another thread and getting the answer back costs two wake-ups. Here the caller steps the driver
+//! itself, and handles items that arrive in the meantime in an additional turn.
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use super::worker::Worker;
 pub(super) struct Combiner<W: Worker> {
     worker: Mutex<W>,
     queue: Mutex<Waiting<W::Item>>,
-    /// What [`Worker::is_busy`] said after the last turn.
+    /// The result of [`Worker::is_busy`] after the last turn.
     is_busy: AtomicBool,
     timer: Mutex<Timer>,
     changed: Condvar,
@@ -47,8 +47,8 @@ impl<W: Worker> Combiner<W> {
         }
     }
 
-    /// Brings items that must not wait. Returns the output of the turns that this call has given; if another caller is
-    /// giving turns already, that one gets it.
+    /// Submits urgent items, and returns the output of the turns that this call ran. If another caller is already
+    /// running turns, that caller gets the output.
     pub(super) fn send(&self, items: impl IntoIterator<Item = W::Item>) -> W::Output {
         let mut queue = self.queue.lock().expect("no holder of this lock panics");
         queue.items.extend(items);
@@ -57,27 +57,27 @@ impl<W: Worker> Combiner<W> {
         self.run()
     }
 
-    /// Brings an item, and gives no turn: [`Combiner::flush`] must follow. Unless it is urgent, it waits for the next urgent
-    /// one while the worker is busy.
+    /// Queues an item without running a turn, so [`Combiner::flush`] must follow. While the worker is busy, an item
+    /// that is not urgent waits for the next urgent item.
     pub(super) fn add(&self, item: W::Item, is_urgent: bool) {
         let mut queue = self.queue.lock().expect("no holder of this lock panics");
         queue.items.push(item);
         queue.is_urgent |= is_urgent;
     }
 
-    /// Like [`Combiner::send`], for the items that were added.
+    /// Runs turns for the queued items if they are due, and returns the output.
     pub(super) fn flush(&self) -> W::Output {
         if self.is_due() { self.run() } else { W::Output::default() }
     }
 
-    /// Whether items wait for a turn. The worker says that it is no longer busy before it asks this a last time.
+    /// Returns whether queued items need a turn. `run` updates `is_busy` before its last call of this function.
     fn is_due(&self) -> bool {
         let queue = self.queue.lock().expect("no holder of this lock panics");
         !queue.items.is_empty() && (queue.is_urgent || !self.is_busy.load(Ordering::SeqCst))
     }
 
-    /// Gives the worker turns until no urgent item is left. If another caller is giving it a turn, that one looks into
-    /// the queue again afterwards.
+    /// Runs turns until no urgent item remains. If another caller is running a turn, that caller rechecks the queue
+    /// afterwards.
     fn run(&self) -> W::Output {
         let mut items = Vec::new();
         let mut output = W::Output::default();
@@ -108,12 +108,12 @@ impl<W: Worker> Combiner<W> {
         timer.deadline = deadline;
         drop(timer);
         if is_earlier {
-            self.changed.notify_one(); // A later deadline is noticed when the earlier one has come.
+            self.changed.notify_one(); // A later deadline needs no wake-up: the timer sees it when it fires.
         }
     }
 
-    /// The timer thread's loop, until [`Combiner::close`]: gives the worker a turn whenever its deadline has come.
-    /// `deliver` is given what that leaves to do.
+    /// Runs a turn whenever the worker's deadline expires, until [`Combiner::close`] is called. Passes each turn's
+    /// output to `deliver`. This is the timer thread's loop.
     pub(super) fn run_timer(&self, deliver: impl Fn(W::Output)) {
         let mut timer = self.timer.lock().expect("no holder of this lock panics");
         while !timer.is_closed {
@@ -125,13 +125,13 @@ impl<W: Worker> Combiner<W> {
                 timer = self.timer.lock().expect("no holder of this lock panics");
                 continue;
             }
-            // A day stands for "for ever": the loop goes around.
+            // Without a deadline, sleep for a day and loop again.
             let left = left.unwrap_or(Duration::from_secs(86_400));
             timer = self.changed.wait_timeout(timer, left).expect("no holder of this lock panics").0;
         }
     }
 
-    /// A turn after the one under way, although nothing has arrived.
+    /// Waits for the current turn, and then runs another even if the queue is empty.
     fn wait_and_run(&self) -> W::Output {
         drop(self.worker.lock().expect("no holder of this lock panics"));
         self.run()
@@ -143,7 +143,7 @@ impl<W: Worker> Combiner<W> {
         self.changed.notify_one();
     }
 
-    /// The worker, between turns.
+    /// Calls `body` with the worker, between two turns.
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut W) -> R) -> R {
         body(&mut self.worker.lock().expect("no holder of this lock panics"))
     }

@@ -1,5 +1,5 @@
-//! The driver's worker: it steps consensus through everything that waits, and hands the effects to those who carry them
-//! out.
+//! The driver's worker. It steps consensus through all queued items, and passes the effects to the log, the applier,
+//! peers and clients.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use super::queue::Queue;
 use super::worker::{DriverItem, LogItem, Wakeups, Worker};
 use super::{Observer, Peers, deadline, since};
 
-/// Tells others about this member's condition.
+/// The channels on which the member publishes its status.
 pub(super) struct StatusSenders {
-    /// What consensus says of itself.
+    /// The Raft status.
     pub(super) raft: watch::Sender<raft::Status>,
-    /// The state is wrong or lost: nothing is to be read from it.
+    /// Whether the state has diverged or is lost. If so, it must not be read.
     pub(super) is_diverged: watch::Sender<bool>,
-    /// The cluster has excluded this incarnation.
+    /// Whether the cluster has excluded this incarnation.
     pub(super) is_excluded: watch::Sender<bool>,
-    /// What the member does with clients.
+    /// Whether clients are served.
     pub(super) gate: watch::Sender<Gate>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct DriverWorker {
     effects: Effects,
     /// The last write handed to the log, until it is persisted.
     writing: Option<WriteId>,
-    /// The last rollback that the observer was told of.
+    /// The last rollback reported to the observer.
     rollback: Option<raft::Rollback>,
     is_stopped: bool,
 }
@@ -93,7 +93,8 @@ impl Worker for DriverWorker {
         if self.is_stopped { None } else { deadline(self.epoch, self.due) }
     }
 
-    /// A command that is proposed while the log is written would wait for the log anyway. Here it joins a larger batch.
+    /// A command proposed during a log write would have to wait for that write anyway. Deferring it makes the next
+    /// batch larger.
     fn is_busy(&self) -> bool {
         self.writing.is_some() && !self.is_stopped
     }
@@ -158,7 +159,7 @@ impl DriverWorker {
         }
         let is_diverged = effects.diverged.is_some() || effects.is_excluded;
         if is_diverged || effects.is_repaired {
-            self.status.is_diverged.send_replace(is_diverged); // Before anybody is answered.
+            self.status.is_diverged.send_replace(is_diverged); // Publish this before sending any response.
         }
         for (id, result) in effects.responses.drain(..) {
             self.observer.answered(result.is_err());
@@ -196,12 +197,12 @@ impl DriverWorker {
         }
     }
 
-    /// The cluster has excluded this incarnation.
+    /// Publishes that the cluster has excluded this incarnation.
     pub(super) fn exclude(&self) {
         self.status.is_excluded.send_replace(true);
     }
 
-    /// Takes no more items. What was handed to the log and the applier is still done.
+    /// Stops accepting items. The log and the applier still finish their queued work.
     pub(super) fn stop(&mut self) {
         self.is_stopped = true;
         self.answers.clear();

@@ -1,4 +1,4 @@
-//! The log's worker: everything that waits is written in one piece and synced once.
+//! The log's worker. It writes all queued records together and syncs them once.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use quorate_member::wal::Wal;
 use super::Observer;
 use super::worker::{DriverItem, LogItem, Worker};
 
-/// After so long without a write the log is marked, see [`LogWriter::mark`].
+/// The log is marked after it has been idle for this long. See [`LogWriter::mark`].
 const LOG_IDLE: Duration = Duration::from_millis(100);
 
 pub(super) struct LogWorker<D> {

@@ -1,4 +1,4 @@
-//! A queue between threads: many senders, and one receiver that takes everything there at once.
+//! A multi-producer, single-consumer queue whose receiver takes all queued items at once.
 
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -19,9 +19,9 @@ struct Shared<T> {
 #[derive(Debug)]
 struct State<T> {
     items: Vec<T>,
-    /// The receiver sleeps: only then waking it is worth a system call.
+    /// Whether the receiver is sleeping. Senders skip the wake-up system call otherwise.
     is_asleep: bool,
-    /// It wakes by then although nothing arrives. Noted while it is awake, too.
+    /// When the receiver must wake even if no item arrives. This is also recorded while it is awake.
     wake_at: Option<Instant>,
     is_closed: bool,
 }
@@ -43,7 +43,7 @@ impl<T> Queue<T> {
         self.send_all(std::iter::once(item));
     }
 
-    /// Likewise, several.
+    /// Adds several items and wakes the receiver.
     pub(super) fn send_all(&self, items: impl IntoIterator<Item = T>) {
         let mut state = self.lock();
         state.items.extend(items);
@@ -60,7 +60,7 @@ impl<T> Queue<T> {
         self.wake_if(self.lock(), |state| !state.items.is_empty());
     }
 
-    /// Ends the receiver's wait by `deadline`, the present one or the next, although nothing arrives.
+    /// Makes the receiver's current or next wait end by `deadline`, even if no item arrives.
     pub(super) fn wake_by(&self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else { return };
         let mut state = self.lock();
@@ -83,26 +83,25 @@ impl<T> Queue<T> {
         self.shared.state.lock().expect("no holder of this lock panics")
     }
 
-    /// Nothing more comes. The receiver gets what is there, and learns that afterwards.
+    /// Closes the queue. The receiver gets the remaining items before it sees that the queue is closed.
     pub(super) fn close(&self) {
         self.lock().is_closed = true;
         self.shared.arrived.notify_one();
     }
 
-    /// Waits like [`Queue::wait`] and moves everything there to the empty `into`.
+    /// Waits like [`Queue::wait`], and moves all queued items to `into`, which must be empty.
     pub(super) fn receive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         let is_open = self.wait(deadline);
         self.take(into);
         is_open
     }
 
-    /// Moves what is there to the empty `into`.
+    /// Moves all queued items to `into`, which must be empty.
     pub(super) fn take(&self, into: &mut Vec<T>) {
         mem::swap(&mut self.lock().items, into);
     }
 
-    /// Waits until an item is there or `deadline` (`None`: for ever) has come. False once the queue is closed and
-    /// empty.
+    /// Waits for an item or until `deadline`, if there is one. Returns false once the queue is closed and empty.
     pub(super) fn wait(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.lock();
         state.wake_at = [state.wake_at, deadline].into_iter().flatten().min();
@@ -116,7 +115,7 @@ impl<T> Queue<T> {
                 return false;
             }
             state.is_asleep = true;
-            // A day stands for "for ever": the loop goes around.
+            // Without a deadline, sleep for a day and loop again.
             let left = left.unwrap_or(Duration::from_secs(86_400));
             state = self.shared.arrived.wait_timeout(state, left).expect("no holder of this lock panics").0;
             state.is_asleep = false;

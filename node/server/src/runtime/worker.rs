@@ -1,4 +1,4 @@
-//! What the workers of a member have in common, and what they hand to each other.
+//! The [`Worker`] trait, and the items that workers pass to each other.
 
 use std::time::Instant;
 
@@ -9,18 +9,18 @@ use quorate_core::replica::{Request, Response};
 use quorate_member::driver::Event;
 use tokio::sync::oneshot;
 
-/// Owns one of the member's machines and does what waits in its queue. Two things run a worker: a
+/// Owns one of the member's state machines and processes its queue. A worker is run by a
 /// [`Combiner`](super::combiner::Combiner) or a [`WorkerThread`](super::worker_thread::WorkerThread).
 pub(super) trait Worker: Send {
-    /// What waits in its queue.
+    /// The type of queued items.
     type Item: Send;
-    /// What a turn leaves to others.
+    /// The work that a turn produces for other workers.
     type Output: Default;
 
-    /// Does everything in `items`, and what time demands. The turn begins at `now`, which is not before any earlier one.
+    /// Processes all `items` and any expired timers. `now` is the start of the turn, and never decreases.
     fn turn(&mut self, now: Instant, items: &mut Vec<Self::Item>, output: &mut Self::Output);
 
-    /// When the next turn is due at the latest, whatever arrives.
+    /// Returns the latest time for the next turn, even if no item arrives.
     fn deadline(&self) -> Option<Instant>;
 
     /// Whether deferrable items should wait for the next urgent one.
@@ -28,17 +28,17 @@ pub(super) trait Worker: Send {
         false
     }
 
-    /// Does what may wait until the output of the last turn was delivered.
+    /// Does work that can wait until the last turn's output has been delivered.
     fn clean_up(&mut self) {}
 
-    /// Nothing comes any more.
+    /// Called once after the last turn.
     fn finish(&mut self) {}
 }
 
 /// An item for the driver.
 pub(super) enum DriverItem {
     Event(Event),
-    /// A client's request, and who waits for the answer.
+    /// A client's request, and the channel for its response.
     Request(Request, oneshot::Sender<Result<Response, Error>>),
 }
 

@@ -1,8 +1,9 @@
-//! A worker that waits for a device, with its queue and a thread of its own. A caller may stand in for the thread.
+//! Runs a worker that blocks on disk I/O, with a queue and a dedicated thread. A caller may run a turn instead of the
+//! thread.
 //!
-//! Under load the thread is awake, and works on everything that has arrived during its last turn. With little load it
-//! sleeps. Then waking it for one small write, and being woken with the result, costs more than the write: a caller
-//! that would only wait for the thread takes the turn itself, if nobody else is at it ([`WorkerThread::try_turn`]).
+//! Under load, the thread stays awake and processes everything that arrived during its last turn. Under light load it
+//! sleeps, and the two wake-ups for a small write cost more than the write itself. A caller that would only wait for
+//! the thread therefore runs the turn itself if the worker is idle. See [`WorkerThread::try_turn`].
 
 use std::sync::{Mutex, TryLockError};
 use std::time::{Duration, Instant};
@@ -10,8 +11,8 @@ use std::time::{Duration, Instant};
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
 
-/// After a turn that took longer, the next one is left to the thread: callers should not be held up by a device that
-/// stalls, and compared to that a wake-up is cheap.
+/// After a turn that took longer than this, the next turn is left to the thread. This keeps a stalled disk from
+/// blocking callers, and a wake-up is cheap in comparison.
 const CALLER_TURN_MAX: Duration = Duration::from_millis(10);
 
 /// A worker with its queue. Its thread calls [`WorkerThread::run`].
@@ -40,7 +41,7 @@ impl<T: Send> WorkerThread<T> {
         self.queue.send(item);
     }
 
-    /// Wakes the thread for items that were added without that.
+    /// Wakes the thread for items that were queued without a wake-up.
     pub(super) fn wake(&self) {
         self.queue.wake();
     }
@@ -56,8 +57,8 @@ impl<T: Send> WorkerThread<T> {
         }
     }
 
-    /// Takes a turn on the caller's thread and gives what `deliver` gave. `None`, and nothing was done, if somebody
-    /// else is at it, or if turns take long at the moment.
+    /// Runs a turn on the caller's thread, and returns the result of `deliver`. Does nothing and returns `None` if
+    /// another turn is running or the last turn was slow.
     pub(super) fn try_turn<R: Default>(&self, deliver: impl FnOnce(&mut Vec<DriverItem>) -> R) -> Option<R> {
         let mut state = match self.state.try_lock() {
             Ok(state) => state,

@@ -1,4 +1,4 @@
-//! Log lines in etcd's format: level, ts, caller, msg, then fields. As JSON, or for a console.
+//! Writes log lines in etcd's format, as JSON or for a console: `level`, `ts`, `caller`, `msg`, and then other fields.
 //!
 //! An error with the field `is_fatal = true` gets etcd's level `fatal`, which start scripts search for.
 
@@ -35,12 +35,13 @@ pub enum LogFormat {
 /// Starts logging. Call once.
 ///
 /// # Errors
-/// One line that names the output that cannot be opened.
+/// Returns a one-line message that names the output that cannot be opened.
 ///
 /// # Panics
 /// If logging was started before.
 pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
-    // Of libraries only the storage engine's errors: it tells them nowhere else.
+    // The only library messages logged are the storage engine's errors, because it does not report them in any other
+    // way.
     let filter = Targets::new()
         .with_target("quorate", level)
         .with_target("fjall", Level::ERROR)
@@ -51,7 +52,7 @@ pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(
     Ok(())
 }
 
-/// The same for a program that needs no options: JSON on stderr.
+/// Starts logging as JSON on stderr, for programs without logging options.
 ///
 /// # Panics
 /// If logging was started before.
@@ -106,7 +107,7 @@ fn line(format: LogFormat, level: &str, ts: &str, caller: &str, fields: Fields) 
     line
 }
 
-/// The file and its folder. (zap: ShortCallerEncoder)
+/// Shortens a path to its last directory and file name. (zap: `ShortCallerEncoder`)
 fn short(file: &str) -> &str {
     file.rmatch_indices('/').nth(1).map_or(file, |(at, _)| &file[at + 1..])
 }
@@ -116,7 +117,7 @@ const TIMESTAMP: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
 
 fn timestamp(time: OffsetDateTime) -> String {
-    time.format(TIMESTAMP).expect("every part is there")
+    time.format(TIMESTAMP).expect("the time has all components")
 }
 
 #[derive(Debug, Default)]
@@ -125,7 +126,7 @@ struct Fields {
     rest: Map<String, Value>,
     /// The process exits because of this error.
     is_fatal: bool,
-    /// It was logged by a library that uses the crate `log`, in this file.
+    /// Whether the event comes from a library that uses the `log` crate. If so, `library_file` is its source location.
     is_of_library: bool,
     library_file: String,
 }

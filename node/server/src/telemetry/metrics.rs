@@ -17,12 +17,12 @@ use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 pub use self::calls::{ClientVersions, MethodMetrics, RequestMetrics, StartedCall};
 pub(crate) use self::process::process_metrics;
 
-/// How much is measured. (etcd: `--metrics`)
+/// The level of detail of the metrics. (etcd: `--metrics`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
-    /// What alerts and dashboards need.
+    /// The metrics that alerts and dashboards need.
     Basic,
-    /// Also the duration of calls: a histogram for each method.
+    /// The basic metrics, plus a latency histogram for each gRPC method.
     Extensive,
 }
 
@@ -60,7 +60,7 @@ macro_rules! metrics {
             registry: Registry,
             methods: BTreeMap<&'static str, Arc<MethodMetrics>>,
             requests: Vec<Option<RequestMetrics>>,
-            /// Calls by the version of the client's library.
+            /// Call counts by client library version.
             pub client_versions: ClientVersions,
             $(#[doc = $help] pub $field: kind!($kind),)*
         }
@@ -82,169 +82,169 @@ macro_rules! metrics {
 }
 
 metrics! {
-    /// Whether a leader is known: 1 or 0.
+    /// Whether this member knows a leader (1) or not (0).
     has_leader: gauge("etcd_server_has_leader"),
-    /// Whether this member leads: 1 or 0.
+    /// Whether this member is the leader (1) or not (0).
     is_leader: gauge("etcd_server_is_leader"),
-    /// Whether this member is a learner: 1 or 0.
+    /// Whether this member is a learner (1) or not (0).
     is_learner: gauge("etcd_server_is_learner"),
-    /// Leaders that this member has seen come.
+    /// Number of leader changes that this member has seen.
     leader_changes: counter("etcd_server_leader_changes_seen_total"),
-    /// Heartbeats that this member sent late as the leader.
+    /// Number of heartbeats that this member sent late as the leader.
     late_heartbeats: counter("etcd_server_heartbeat_send_failures_total"),
-    /// Promotions of learners.
+    /// Number of successful learner promotions.
     promotions: counter("etcd_server_learner_promote_successes"),
-    /// Refused promotions of learners.
+    /// Number of failed learner promotions.
     promotion_failures: counters("etcd_server_learner_promote_failures", &["Reason"]),
-    /// The commit index.
+    /// Index of the last committed log entry.
     proposals_committed: gauge("etcd_server_proposals_committed_total"),
-    /// The applied index.
+    /// Index of the last applied log entry.
     proposals_applied: gauge("etcd_server_proposals_applied_total"),
-    /// Proposals of clients that wait for their outcome.
+    /// Number of client proposals waiting for their result.
     proposals_pending: gauge("etcd_server_proposals_pending"),
-    /// Proposals of clients that were given up.
+    /// Number of client proposals that failed or timed out in consensus.
     proposals_failed: counter("etcd_server_proposals_failed_total"),
-    /// Read indexes that were given up.
+    /// Number of read index requests that failed or timed out.
     read_indexes_failed: counter("etcd_server_read_indexes_failed_total"),
-    /// Read indexes that took more than half a second.
+    /// Number of read index requests that took longer than 500 ms.
     slow_read_indexes: counter("etcd_server_slow_read_indexes_total"),
-    /// Batches and reads that took longer than --warning-apply-duration.
+    /// Number of apply batches and reads that took longer than --warning-apply-duration.
     slow_applies: counter("etcd_server_slow_apply_total"),
-    /// How long this member took to apply the batch with a request of its own clients.
+    /// Time to apply the batch that contained a request from one of this member's clients.
     apply_durations: histograms("etcd_server_apply_duration_seconds", 0.0001, 20, &["version", "op", "success"]),
-    /// Whether a snapshot is being received and taken over: 1 or 0.
+    /// Whether a snapshot is being received and installed (1) or not (0).
     snapshot_apply_in_progress: gauge("etcd_server_snapshot_apply_in_progress_total"),
-    /// The quota of history in bytes; -1 if there is none.
+    /// Storage quota in bytes, or -1 if there is no quota.
     quota_bytes: gauge("etcd_server_quota_backend_bytes"),
-    /// Whether a feature gate is on: 1 or 0.
+    /// Whether a feature gate is enabled (1) or not (0).
     features: gauges("etcd_server_feature_enabled", &["name", "stage"]),
-    /// Good answers of /health.
+    /// Number of successful /health checks.
     health_success: counter("etcd_server_health_success"),
-    /// Bad answers of /health.
+    /// Number of failed /health checks.
     health_failures: counter("etcd_server_health_failures"),
-    /// The last result of a check of /livez or /readyz: 1 or 0.
+    /// Whether the last run of a /livez or /readyz check succeeded (1) or failed (0).
     health_check: gauges("etcd_server_healthcheck", &["type", "name"]),
-    /// Checks of /livez and /readyz.
+    /// Number of /livez and /readyz checks, by result.
     health_checks: counters("etcd_server_healthchecks_total", &["type", "name", "status"]),
 
-    /// Syncs of the write-ahead log.
+    /// Latency of write-ahead log syncs.
     wal_fsync: durations("etcd_disk_wal_fsync_duration_seconds"),
-    /// Writes to the write-ahead log, without the sync.
+    /// Latency of write-ahead log writes, excluding the sync.
     wal_write: durations("etcd_disk_wal_write_duration_seconds"),
     /// Bytes written to the write-ahead log.
     wal_write_bytes: gauge("etcd_disk_wal_write_bytes_total"),
-    /// How long a batch of entries took to be applied and committed to the backend.
+    /// Time to apply a batch of entries and commit it to the backend.
     backend_commit: durations("etcd_disk_backend_commit_duration_seconds"),
-    /// How long sending the whole state to a client took.
+    /// Time to send a snapshot to a client.
     backend_snapshot: histogram("etcd_disk_backend_snapshot_duration_seconds", 0.01, 17),
-    /// Whether space is being given back: 1 or 0.
+    /// Whether a defragmentation is running (1) or not (0).
     defrag_inflight: gauge("etcd_disk_defrag_inflight"),
-    /// Defragmentations of the backend.
+    /// Duration of backend defragmentations.
     defrag: histogram("etcd_disk_backend_defrag_duration_seconds", 0.1, 13),
-    /// How long receiving a snapshot of another member took.
+    /// Time to receive a snapshot from another member.
     snapshot_save: histogram("etcd_snap_db_save_total_duration_seconds", 0.1, 10),
 
-    /// Keys written.
+    /// Number of keys written.
     puts: counter("etcd_mvcc_put_total"),
-    /// Keys removed.
+    /// Number of keys deleted.
     deletes: counter("etcd_mvcc_delete_total"),
-    /// Transactions that changed several keys.
+    /// Number of transactions that changed several keys.
     txns: counter("etcd_mvcc_txn_total"),
-    /// Snapshots and chunked ranges that are being read.
+    /// Number of snapshots and chunked ranges being read.
     open_reads: gauge("etcd_mvcc_db_open_read_transactions"),
-    /// Bytes of the backend on disk.
+    /// Size of the backend on disk, in bytes.
     db_bytes: gauge("etcd_mvcc_db_total_size_in_bytes"),
-    /// Logical bytes of history.
+    /// Logical size of all retained revisions, in bytes.
     db_bytes_in_use: gauge("etcd_mvcc_db_total_size_in_use_in_bytes"),
-    /// Hashes of the whole state.
+    /// Duration of Hash calls.
     hash: histogram("etcd_mvcc_hash_duration_seconds", 0.01, 15),
-    /// Hashes of the keys at a revision.
+    /// Duration of HashKV calls.
     hash_kv: histogram("etcd_mvcc_hash_rev_duration_seconds", 0.01, 15),
 
-    /// The store's revision.
+    /// Current revision of the store.
     revision: gauge("etcd_debugging_mvcc_current_revision"),
-    /// The revision of the last compaction; -1 before the first.
+    /// Revision of the last compaction, or -1 before the first.
     compact_revision: gauge("etcd_debugging_mvcc_compact_revision"),
-    /// The revision of users and roles.
+    /// Current revision of users and roles.
     auth_revision: gauge("etcd_debugging_auth_revision"),
-    /// Keys that exist.
+    /// Number of keys in the store.
     keys: gauge("etcd_debugging_mvcc_keys_total"),
-    /// Bytes of all keys and values written since the start.
+    /// Bytes of keys and values written since startup.
     put_bytes: gauge("etcd_debugging_mvcc_total_put_size_in_bytes"),
-    /// Rows removed by compactions.
+    /// Number of rows removed by compactions.
     compacted_rows: counter("etcd_debugging_mvcc_db_compaction_keys_total"),
-    /// When the last compaction has ended, in Unix seconds; 0 if none has since the start.
+    /// Unix time at which the last compaction finished, or 0 if none has finished since startup.
     last_compaction: gauge("etcd_debugging_mvcc_db_compaction_last"),
-    /// How long a batch with a slice of a compaction took, in milliseconds.
+    /// Duration of apply batches that included compaction work, in milliseconds.
     compaction_pause: histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", 1.0, 13),
-    /// How long a compaction took until the last row was removed, in milliseconds.
+    /// Time from the start of a compaction until its last row is removed, in milliseconds.
     compaction: histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", 100.0, 14),
-    /// Open watch streams.
+    /// Number of open watch streams.
     watch_streams: gauge("etcd_debugging_mvcc_watch_stream_total"),
-    /// Watchers.
+    /// Number of watchers.
     watchers: gauge("etcd_debugging_mvcc_watcher_total"),
-    /// Watchers that are behind.
+    /// Number of watchers that are behind the current revision.
     slow_watchers: gauge("etcd_debugging_mvcc_slow_watcher_total"),
-    /// Events given to watch streams.
+    /// Number of events passed to watch streams.
     events: counter("etcd_debugging_mvcc_events_total"),
-    /// Events that wait for their watch stream.
+    /// Number of events waiting to be sent to clients.
     pending_events: gauge("etcd_debugging_mvcc_pending_events_total"),
-    /// How long responses with events waited for the client's connection.
+    /// Time that watch responses with events waited for the client's connection.
     watch_send: durations("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds"),
-    /// The same, divided by the number of events.
+    /// Time that watch responses waited for the client's connection, divided by their number of events.
     watch_send_per_event: durations("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds"),
-    /// How long responses without events waited for the client's connection.
+    /// Time that watch responses without events waited for the client's connection.
     watch_control: durations("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds"),
-    /// Leases granted.
+    /// Number of leases granted.
     leases_granted: counter("etcd_debugging_lease_granted_total"),
-    /// Leases renewed by clients of this member.
+    /// Number of lease renewals by clients of this member.
     leases_renewed: counter("etcd_debugging_lease_renewed_total"),
-    /// Leases revoked or expired.
+    /// Number of leases revoked or expired.
     leases_revoked: counter("etcd_debugging_lease_revoked_total"),
-    /// Leases that have expired while this member led.
+    /// Number of leases that expired while this member was the leader.
     leases_expired: counter("etcd_debugging_server_lease_expired_total"),
     /// TTLs of granted leases, in seconds.
     lease_ttl: histogram("etcd_debugging_lease_ttl_total", 1.0, 24),
-    /// Alarms that are on.
+    /// Active alarms, by member and type.
     alarms: gauges("etcd_debugging_server_alarms", &["server_id", "alarm_type"]),
 
-    /// Whether there is a connection to a peer: 1 or 0.
+    /// Whether this member is connected to a peer (1) or not (0).
     active_peers: gauges("etcd_network_active_peers", &["Local", "Remote"]),
-    /// Whether a member belongs to the cluster: 1 or 0.
+    /// Whether a member belongs to the cluster (1) or not (0).
     known_peers: gauges("etcd_network_known_peers", &["Local", "Remote"]),
-    /// Connections to a peer that were lost.
+    /// Number of lost connections to a peer.
     disconnected_peers: counters("etcd_network_disconnected_peers_total", &["Local", "Remote"]),
-    /// Bytes from a peer.
+    /// Bytes received from a peer.
     peer_received_bytes: counters("etcd_network_peer_received_bytes_total", &["From"]),
-    /// Messages of a peer that could not be read.
+    /// Number of messages from a peer that could not be decoded.
     peer_received_failures: counters("etcd_network_peer_received_failures_total", &["From"]),
-    /// Bytes to a peer.
+    /// Bytes sent to a peer.
     peer_sent_bytes: counters("etcd_network_peer_sent_bytes_total", &["To"]),
-    /// Messages to a peer that were dropped.
+    /// Number of messages to a peer that were dropped.
     peer_sent_failures: counters("etcd_network_peer_sent_failures_total", &["To"]),
-    /// From a probe of a peer to its answer.
+    /// Round-trip time to a peer.
     peer_round_trip: histograms("etcd_network_peer_round_trip_time_seconds", 0.0001, 16, &["To"]),
-    /// Snapshots being sent to a peer.
+    /// Number of snapshots being sent to a peer.
     snapshots_sending: gauges("etcd_network_snapshot_send_inflights_total", &["To"]),
-    /// Snapshots sent to a peer.
+    /// Number of snapshots sent to a peer.
     snapshots_sent: counters("etcd_network_snapshot_send_success", &["To"]),
-    /// Snapshots to a peer that were given up.
+    /// Number of snapshot transfers to a peer that were abandoned.
     snapshot_send_failures: counters("etcd_network_snapshot_send_failures", &["To"]),
-    /// How long sending a snapshot to a peer took.
+    /// Time to send a snapshot to a peer.
     snapshot_send: histograms("etcd_network_snapshot_send_total_duration_seconds", 0.1, 10, &["To"]),
-    /// Snapshots being received from a peer.
+    /// Number of snapshots being received from a peer.
     snapshots_receiving: gauges("etcd_network_snapshot_receive_inflights_total", &["From"]),
-    /// Snapshots received from a peer.
+    /// Number of snapshots received from a peer.
     snapshots_received: counters("etcd_network_snapshot_receive_success", &["From"]),
-    /// Snapshots of a peer that were given up.
+    /// Number of snapshot transfers from a peer that were abandoned.
     snapshot_receive_failures: counters("etcd_network_snapshot_receive_failures", &["From"]),
-    /// How long receiving a snapshot of a peer took.
+    /// Time to receive a snapshot from a peer.
     snapshot_receive: histograms("etcd_network_snapshot_receive_total_duration_seconds", 0.1, 10, &["From"]),
-    /// Answers of /metrics.
+    /// Number of /metrics scrapes.
     scrapes: counters("promhttp_metric_handler_requests_total", &["code"]),
 }
 
-/// Metrics of what this server does not have, which stay at 0: etcd's servers have them, and tools expect the names.
+/// Metrics of etcd components that Quorate does not have. They are always 0, and exist because tools expect the names.
 const ABSENT_COUNTERS: [&str; 3] = [
     "etcd_debugging_store_expires_total",
     "etcd_debugging_store_watch_requests_total",
@@ -269,7 +269,8 @@ const ABSENT_HISTOGRAMS: [&str; 9] = [
     "etcd_snap_fsync_duration_seconds",
 ];
 
-/// etcd's feature gates, their stages, and whether what they stand for is on here, whatever the flag says.
+/// etcd's feature gates, their stages, and whether Quorate has the feature. `--feature-gates` does not change these
+/// values.
 const FEATURES: [(&str, &str, bool); 11] = [
     ("AllAlpha", "ALPHA", false),
     ("AllBeta", "BETA", false),
@@ -285,8 +286,7 @@ const FEATURES: [(&str, &str, bool); 11] = [
 ];
 
 impl Metrics {
-    /// The metrics of the member with this ID. `methods` are the paths that are served, each with its `grpc_type`:
-    /// which of its sides are streams.
+    /// Creates the metrics of `member`. `methods` lists the path and `grpc_type` label of each gRPC method.
     ///
     /// # Panics
     /// If two methods have the same path.
@@ -316,37 +316,37 @@ impl Metrics {
         metrics
     }
 
-    /// The metrics of the method at `path`, if it has any.
+    /// Returns the metrics of the method at `path`, or `None` if the method is not measured.
     #[must_use]
     pub fn find_method(&self, path: &str) -> Option<&Arc<MethodMetrics>> {
         self.methods.get(path)
     }
 
-    /// The metrics of the method at `path`.
+    /// Returns the metrics of the method at `path`.
     ///
     /// # Panics
-    /// If the metrics were made without this method.
+    /// Panics if `path` was not passed to [`Metrics::new`].
     #[must_use]
     pub fn method(&self, path: &str) -> Arc<MethodMetrics> {
         Arc::clone(&self.methods[path])
     }
 
-    /// The durations of requests to the method at this place among those that the metrics were made with; `None` if
-    /// etcd measures none for it.
+    /// Returns the latency metrics for index `method` of the list passed to [`Metrics::new`], or `None` if etcd does
+    /// not measure that method.
     #[must_use]
     pub fn requests(&self, method: usize) -> Option<&RequestMetrics> {
         self.requests[method].as_ref()
     }
 
-    /// Everything in Prometheus' text format, with the process' own figures.
+    /// Renders all metrics, including the process metrics, in Prometheus text format.
     ///
     /// # Panics
-    /// Never: writing to memory cannot fail.
+    /// Never panics in practice, because writing to memory cannot fail.
     #[must_use]
     pub fn render(&self) -> String {
         self.scrapes.with_label_values(&["200"]).inc();
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("memory takes everything");
+        TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("writing to memory cannot fail");
         let text = String::from_utf8(text).expect("the format is text");
         text + &process_metrics()
     }
@@ -360,7 +360,7 @@ pub fn observe(histogram: &Histogram, duration: Duration) {
     histogram.observe(duration.as_secs_f64());
 }
 
-/// Makes and registers metrics. All names are different constants, so nothing here can fail.
+/// Creates and registers metrics. The names are distinct constants, so registration cannot fail.
 struct Registrar<'a>(&'a Registry);
 
 impl Registrar<'_> {
@@ -405,7 +405,7 @@ impl Registrar<'_> {
     }
 }
 
-/// A histogram whose bounds begin with `first`, each twice the one before.
+/// Returns options for a histogram whose bucket bounds start at `first` and double each time.
 fn doubling(name: &str, help: &str, first: f64, buckets: usize) -> HistogramOpts {
     let buckets = prometheus::exponential_buckets(first, 2.0, buckets).expect("the bounds ascend");
     HistogramOpts::new(name, help).buckets(buckets)

@@ -1,23 +1,23 @@
-//! What takes too long: from when on it is logged, and how often.
+//! Thresholds and rate limiting for warnings about slow operations.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Spans of time that are logged if they are exceeded.
+/// The durations above which an operation is logged as slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowLimits {
-    /// For applying a batch of entries, and for a read. (etcd: --warning-apply-duration)
+    /// The threshold for applying a batch of entries, and for a read. (etcd: `--warning-apply-duration`)
     pub apply: Duration,
-    /// For any unary call. (etcd: --warning-unary-request-duration)
+    /// The threshold for any unary call. (etcd: `--warning-unary-request-duration`)
     pub request: Duration,
 }
 
-/// For a sync of the log.
+/// A log sync that takes longer than this is logged.
 pub const SYNC_MAX: Duration = Duration::from_secs(1);
-/// For a read index.
+/// A read index request that takes longer than this is logged.
 pub const READ_INDEX_MAX: Duration = Duration::from_millis(500);
 
-/// Limits how often lines of one kind are logged: when a disk stalls, thousands of requests are slow at once.
+/// Rate-limits one kind of log line, because a stalled disk makes thousands of requests slow at once.
 #[derive(Debug, Default)]
 pub struct Throttle(Mutex<Second>);
 
@@ -31,7 +31,8 @@ struct Second {
 impl Throttle {
     const LINES_PER_SECOND: u32 = 10;
 
-    /// Whether another line may be logged at `now`; and if so, how many were omitted since the last one.
+    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines suppressed since the last
+    /// one.
     pub fn admit(&self, now: Instant) -> Option<u64> {
         let mut second = self.0.lock().expect("no holder panics");
         if second.began.is_none_or(|began| now.saturating_duration_since(began) >= Duration::from_secs(1)) {

@@ -1,4 +1,4 @@
-//! Spans of gRPC calls for OpenTelemetry, sent over OTLP. (etcd: `--enable-distributed-tracing`)
+//! Exports OpenTelemetry spans of gRPC calls over OTLP. (etcd: `--enable-distributed-tracing`)
 
 use std::time::Duration;
 
@@ -18,28 +18,29 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 use tonic::{Code, Status};
 
-/// Where spans go, and which are made.
+/// The collector and sampling settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// `host:port` of the collector.
     pub address: String,
     /// The name of the service in every span.
     pub service_name: String,
-    /// Which of its instances this is; may be empty.
+    /// The service instance ID. It may be empty.
     pub instance_id: String,
-    /// How many of a million calls have a span, if their client does not say. Its decision counts otherwise.
+    /// The number of calls per million that are sampled. If the client sends a sampling decision, that decision
+    /// applies.
     pub sampling_rate: u32,
 }
 
-/// Sends the spans of calls.
+/// Exports a span for each sampled call.
 #[derive(Clone)]
 pub struct Spans(SdkTracerProvider);
 
 impl Spans {
-    /// Connects once there is something to send. Call this in a tokio runtime.
+    /// Creates an exporter, which connects when it first has a span to send. Call this within a tokio runtime.
     ///
     /// # Errors
-    /// The address is none.
+    /// Fails if the collector's address is invalid.
     pub fn new(options: &Options) -> Result<Self, String> {
         let exporter =
             SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", options.address)).build();
@@ -61,7 +62,7 @@ impl Spans {
         Ok(Self(provider))
     }
 
-    /// `routes` with a span for each call.
+    /// Wraps `routes` to create a span for each call.
     pub fn trace(&self, routes: Router) -> Router {
         let tracer = self.0.tracer("quorate");
         routes.layer(middleware::from_fn(move |request: Request, next: Next| {
@@ -70,15 +71,15 @@ impl Spans {
         }))
     }
 
-    /// Sends what is left, if the collector takes it soon.
+    /// Flushes the remaining spans, waiting at most 500 ms for the collector.
     pub async fn stop(self) {
         const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-        // Waits for a thread of the library.
+        // The shutdown blocks on the exporter's thread.
         let _ = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
     }
 }
 
-/// The span of a call. It continues the client's. (W3C: `traceparent`)
+/// Starts the span of a call, continuing the client's trace if there is one. (W3C: `traceparent`)
 fn start(tracer: &SdkTracer, request: &Request) -> Span {
     let client = TraceContextPropagator::new().extract(&Headers(request.headers()));
     let method = request.uri().path().trim_start_matches('/').to_owned();
@@ -87,7 +88,7 @@ fn start(tracer: &SdkTracer, request: &Request) -> Span {
     tracer.build_with_context(span, &client)
 }
 
-/// Ends the span with the call, whoever ends it.
+/// Ends `span` when the call finishes or is cancelled.
 fn until_end(response: Response, span: Span) -> Response {
     let mut call = Call { span, status: Status::cancelled("") };
     // A call that fails before its first reply has its status in the headers.
@@ -105,7 +106,7 @@ fn until_end(response: Response, span: Span) -> Response {
     })
 }
 
-/// A call with its span. Dropped before its status is known, it was cancelled.
+/// A call and its span. If it is dropped before its status is known, the call counts as cancelled.
 struct Call {
     span: Span,
     status: Status,

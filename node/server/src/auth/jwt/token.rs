@@ -1,6 +1,7 @@
-//! Reads tokens by the rules of golang-jwt, which etcd uses. Other programs sign tokens too.
+//! Decodes tokens by the rules of golang-jwt, which etcd uses. The rules matter because other programs also sign
+//! tokens.
 //!
-//! `jsonwebtoken::decode` has other rules. For example, it takes `"exp": null` for a token that never expires.
+//! `jsonwebtoken::decode` behaves differently. For example, it treats `"exp": null` as a token that never expires.
 
 use base64::Engine as _;
 use base64::engine::GeneralPurpose;
@@ -53,7 +54,7 @@ fn object(part: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
 }
 
-/// The second that a claim names: `Some(None)` if the claim is absent or exactly 0, and `None` if it is not a time.
+/// Parses a time claim. Returns `Some(None)` if the claim is absent or exactly 0, and `None` if it is not a valid time.
 fn time(claim: Option<&Value>) -> Option<Option<u64>> {
     let Some(claim) = claim else { return Some(None) };
     let seconds = claim.as_f64().filter(|seconds| *seconds < LAST_SECOND)?;

@@ -1,4 +1,4 @@
-//! What the applier has done: how much, how long it took, and a log line if that was long.
+//! Records the applier's throughput and latency, and logs slow batches.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -19,9 +19,9 @@ use crate::telemetry::slow::{SlowLimits, Throttle};
 pub(super) struct AppliedReporter {
     limits: SlowLimits,
     throttle: Throttle,
-    /// For each of [`KINDS`]. They are added to the shared ones once a batch.
+    /// One local histogram for each of [`KINDS`]. They are flushed to the shared metrics once per batch.
     durations: [LocalHistogram; KINDS.len()],
-    /// The last compaction, and since when its rows are being removed.
+    /// The revision of the last compaction. `compacting` is when the removal of its rows began.
     compacted: Revision,
     compacting: Option<Instant>,
 }
@@ -31,7 +31,7 @@ const KINDS: [&str; 9] =
     ["Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm", "Other", "Failed"];
 const FAILED: usize = KINDS.len() - 1;
 
-/// The place of a result in [`KINDS`]. What has failed does not say what it was.
+/// Returns the index of a result in [`KINDS`]. An error does not identify its request, so all errors share one kind.
 fn kind(result: &Result<Outcome, Error>) -> usize {
     match result {
         Ok(Outcome::Put(_)) => 0,
@@ -56,7 +56,7 @@ impl AppliedReporter {
         Self { limits, throttle: Throttle::default(), durations, compacted: Revision(-1), compacting: None }
     }
 
-    /// A turn of the applier took so long.
+    /// Records a turn of the applier.
     pub(super) fn turn(
         &mut self,
         metrics: &Metrics,
@@ -126,7 +126,7 @@ impl AppliedReporter {
         );
     }
 
-    /// All rows that compactions have made unneeded are gone.
+    /// Records that all rows made obsolete by compaction have been removed.
     pub(super) fn compacted(&mut self, metrics: &Metrics) {
         let Some(since) = self.compacting.take() else { return }; // The member has just started.
         metrics.compaction.observe(since.elapsed().as_secs_f64() * 1000.0);

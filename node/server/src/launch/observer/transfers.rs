@@ -1,4 +1,4 @@
-//! Snapshots on their way from and to other members.
+//! Metrics of snapshot transfers between members.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -8,16 +8,16 @@ use quorate_core::replica::{Input, SnapshotId};
 
 use crate::telemetry::metrics::{Metrics, observe};
 
-/// When each transfer under way began.
+/// The start time of each transfer in progress.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    /// By receiver. A member is sent one snapshot at a time: another one takes the place of one that was given up.
+    /// Keyed by receiver. A member receives one snapshot at a time, so a new transfer replaces an abandoned one.
     outgoing: BTreeMap<NodeId, (SnapshotId, Instant)>,
     incoming: Option<(SnapshotId, Instant)>,
 }
 
 impl Transfers {
-    /// The applier tells the driver this. `now` is only asked if there is a transfer.
+    /// Processes the applier's reports to the driver. Calls `now` only if a report concerns a transfer.
     pub(super) fn turn(&mut self, metrics: &Metrics, now: impl Fn() -> Instant, reports: &[Input]) {
         for input in reports {
             match input {

@@ -1,4 +1,4 @@
-//! Founding members from the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
+//! Discovers the initial members from a domain's `_etcd-server-ssl._tcp` and `_etcd-server._tcp` SRV records.
 
 use std::net::SocketAddr;
 
@@ -18,8 +18,8 @@ pub(crate) enum SrvError {
     NotListed { name: String },
 }
 
-/// The members as `--initial-cluster` would list them. The one that is reached where `advertised` leads to is `name`; the
-/// others have numbers until they tell their names.
+/// Returns the members in the format of `--initial-cluster`. The record that resolves to an `advertised` address is
+/// given `name`. The other members are numbered until they publish their names.
 pub(crate) async fn founders(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, SrvError> {
     let (mut members, mut errors, mut unnamed) = (Vec::new(), Vec::new(), 0);
     for Offer { scheme, service, records } in offers("etcd-server", suffix, domain).await {

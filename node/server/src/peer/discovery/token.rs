@@ -1,5 +1,5 @@
-//! Founding members that find each other through another cluster: each puts its URLs under a token there, and waits until
-//! as many have done so as the cluster is to have.
+//! Discovers the initial members through another cluster. Each member registers its URLs under a shared token, and
+//! waits until the expected number of members have registered.
 //!
 //! ```text
 //! /_etcd/registry/<token>/_config/size        how many members there will be
@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tracing::{info, warn};
 
-/// The cluster that keeps the token, and how to reach it.
+/// The discovery token and the connection settings of the cluster that stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each is the flag --discovery-... of its name")]
 pub struct Registry {
@@ -34,7 +34,7 @@ pub struct Registry {
     pub is_secure: bool,
     pub files: Files,
     pub trust: Trust,
-    /// Name and password.
+    /// The user name and password.
     pub user: Option<(String, String)>,
 }
 
@@ -53,14 +53,14 @@ pub(crate) enum RegistryError {
     Tls(#[from] TlsError),
 }
 
-/// Between two looks at who has come.
+/// The interval between checks for new registrations.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two attempts to reach the registry.
+/// The maximum delay between attempts to reach the registry.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 impl Registry {
-    /// Registers a member, and waits for the others. Returns all of them as `--initial-cluster` would list them.
+    /// Registers a member and waits for the others. Returns all members in the format of `--initial-cluster`.
     pub(crate) async fn join(&self, member: NodeId, name: &str, urls: &[Url]) -> Result<String, RegistryError> {
         let prefix = format!("/_etcd/registry/{}", self.token);
         let members = format!("{prefix}/members");
@@ -83,7 +83,7 @@ impl Registry {
         loop {
             let registered = self.get(&members, true).await?;
             if registered.len() >= size {
-                // If more have come at the same time, the first ones are the members.
+                // If too many members registered concurrently, the earliest ones form the cluster.
                 let texts = registered[..size].iter().map(|kv| String::from_utf8_lossy(&kv.value).trim().to_owned());
                 return Ok(texts.collect::<Vec<_>>().join(","));
             }
@@ -95,7 +95,7 @@ impl Registry {
         }
     }
 
-    /// The value of `key`, or of all keys that begin with it, the oldest first.
+    /// Reads `key`, or all keys with that prefix, oldest first.
     async fn get(&self, key: &str, is_prefix: bool) -> Result<Vec<KeyValue>, RegistryError> {
         let mut range_end = key.as_bytes().to_vec();
         *range_end.last_mut().expect("the key is not empty") += 1;
@@ -120,7 +120,7 @@ impl Registry {
         self.ask(async |mut client, token| client.put(with_token(request.clone(), token)).await.map(drop)).await
     }
 
-    /// Asks one endpoint after the other, until one answers. Fails only if a later attempt would fail as well.
+    /// Tries the endpoints in turn until one answers. Fails only on errors that a retry cannot fix.
     async fn ask<T>(
         &self,
         call: impl AsyncFn(KvClient<Channel>, Option<String>) -> Result<T, Status>,

@@ -1,4 +1,4 @@
-//! Calls that pass through: the bytes of requests and replies, headers and trailers as they are.
+//! Forwards calls without decoding them. Messages, headers and trailers pass through unchanged.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -55,7 +55,8 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
     Response::from_parts(parts, Body::new(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Status>)))))
 }
 
-/// The request with its message, unless that is too large. Only server reflection has streams of requests here.
+/// Buffers the request's message, or fails if it is too large. Server reflection streams its requests, so it is not
+/// buffered.
 async fn whole(request: Request, bytes_max: usize) -> Result<axum::http::Request<tonic::body::Body>, Status> {
     if request.uri().path().starts_with("/grpc.reflection.") {
         return Ok(request.map(tonic::body::Body::new));
@@ -101,10 +102,10 @@ pub(super) fn token(metadata: &MetadataMap) -> Option<Token> {
     text("token").map(Token::from).or_else(bearer)
 }
 
-/// `message` for a member, with the client's metadata: its token, whether it wants a leader, its deadline.
+/// Builds a request to a member with the client's metadata, such as its token, leader requirement and deadline.
 pub(super) fn onward<T>(metadata: &MetadataMap, message: T) -> tonic::Request<T> {
     let mut metadata = metadata.clone();
-    // Of the connection to the client.
+    // These headers apply only to the connection with the client.
     for name in ["accept-encoding", "grpc-accept-encoding", "grpc-encoding", "content-length"] {
         metadata.remove(name);
     }
@@ -125,11 +126,11 @@ pub(super) async fn log_call(request: Request, next: axum::middleware::Next) -> 
 struct Messages<B> {
     body: B,
     bytes_max: usize,
-    /// How the error begins.
+    /// The start of the error message.
     what: &'static str,
-    /// The begun prefix of the next message: a flag and the length.
+    /// The bytes received so far of the next message's prefix.
     prefix: Vec<u8>,
-    /// What is left of the current message.
+    /// The number of bytes remaining in the current message.
     rest: usize,
 }
 
@@ -187,7 +188,7 @@ where
     }
 }
 
-/// The body of a member's reply. If it breaks off, the client is told a status.
+/// The body of a member's reply. If it is cut off, the client receives an error status.
 struct Reply(Messages<Incoming>);
 
 impl HttpBody for Reply {

@@ -1,4 +1,5 @@
-//! Plain HTTP of the proxy: health and metrics, its own and a member's.
+//! The proxy's plain HTTP endpoints. As in etcd, `/health` and `/metrics` describe the cluster, and `/proxy/health` and
+//! `/proxy/metrics` describe the proxy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +44,13 @@ enum Unhealthy {
 }
 
 impl Proxy {
-    /// Reads a key as clients do. An error is its text.
+    /// Reads a key through the proxy as a health check.
     async fn test_read(&self) -> Result<(), Unhealthy> {
         const TIMEOUT: Duration = Duration::from_secs(1);
         let request = pb::RangeRequest { key: "a".into(), limit: 1, ..Default::default() };
         match timeout(TIMEOUT, self.range(MetadataMap::new(), request)).await {
             Ok(Ok(_)) => Ok(()),
-            // Authentication is on, and nothing else is wrong.
+            // The read failed only because authentication is enabled, so the cluster is healthy.
             Ok(Err(status)) if is_refused(&status) => Ok(()),
             Ok(Err(status)) => Err(Unhealthy::Read(status)),
             Err(_) => Err(Unhealthy::ReadTimeout),
@@ -83,7 +84,7 @@ async fn proxy_health(State(proxy): State<Arc<Proxy>>) -> Response {
     answer(if read.is_ok() { proxy.test_watch().await } else { read })
 }
 
-/// (etcd's body and status)
+/// Builds a health response with etcd's body and status.
 fn answer(health: Result<(), Unhealthy>) -> Response {
     let content_type = [(header::CONTENT_TYPE, PLAIN)];
     match health {

@@ -1,4 +1,4 @@
-//! Keep-alives of leases. Those for one lease that arrive while the member is asked share the next request.
+//! Lease keep-alives. Keep-alives for the same lease that arrive while a request is in flight share the next request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,11 +21,11 @@ use crate::task;
 
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
-/// A lease, and what a member knows of those who keep it alive: their tokens, and whether they want a leader. It may refuse
-/// one and not the other.
+/// A lease ID with the client's tokens and leader requirement. Only clients with equal keys share a request, because a
+/// member may accept one client and reject another.
 type Key = (i64, [Vec<u8>; 3]);
 
-/// Clients that wait for the next request for their lease, while one is under way.
+/// The clients waiting for the next request for their lease while an earlier request is in flight.
 type Waiting = BTreeMap<Key, Vec<oneshot::Sender<Answer>>>;
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl Proxy {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.keep_alives.0.lock().expect("nobody panics with it")
+        self.keep_alives.0.lock().expect("no holder panics")
     }
 
     pub(super) async fn keep_alive(self: &Arc<Self>, metadata: &MetadataMap, id: i64) -> Answer {
@@ -84,14 +84,15 @@ impl Proxy {
             is_first
         };
         if is_first {
-            // Not part of this call: others wait for the answer even if its client goes.
+            // Use a separate task, because other clients need the answer even if this client disconnects.
             let (proxy, metadata) = (Arc::clone(self), metadata.clone());
             task::spawn(async move { proxy.keep_alive_for_all(&metadata, key).await });
         }
         answer.await.map_err(|_| Status::unavailable("etcdserver: server stopped"))?
     }
 
-    /// Asks a member for as long as clients wait. Each gets an answer to a request that was made after its own.
+    /// Sends keep-alives while clients are waiting. Each client gets the answer to a request sent after its own
+    /// arrived.
     async fn keep_alive_for_all(&self, metadata: &MetadataMap, key: Key) {
         loop {
             let clients = {
@@ -122,7 +123,7 @@ impl Proxy {
     }
 }
 
-/// What is left of a lease, with the keys of the namespace.
+/// Serves `LeaseTimeToLive`, translating the lease's keys into the proxy's namespace.
 pub(super) async fn time_to_live(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let answer = |metadata, message: pb::LeaseTimeToLiveRequest| async move {
         let mut reply = proxy.lease().lease_time_to_live(onward(&metadata, message)).await?.into_inner();
@@ -132,5 +133,5 @@ pub(super) async fn time_to_live(State(proxy): State<Arc<Proxy>>, request: Reque
     unary(request, MESSAGE_BYTES_MAX, answer).await
 }
 
-/// More than any request about a lease has.
+/// A size limit that no valid lease request reaches.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Ranges and writes: with the namespace's prefix, and from the cache where a request allows it.
+//! Proxies ranges and writes. It adds the namespace prefix, and serves ranges from the cache if the request allows it.
 
 use std::sync::Arc;
 
@@ -135,7 +135,7 @@ handlers! {
     txn: pb::TxnRequest => txn;
 }
 
-/// A range in chunks. These are never cached; etcd's proxy refuses such calls.
+/// Serves `RangeStream`, which is never cached. etcd's proxy rejects this call.
 pub(super) async fn range_stream(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let codec = ProstCodec::<pb::RangeStreamResponse, pb::RangeRequest>::default();
     let mut grpc = messages(codec, proxy.send_bytes_max, request.headers());

@@ -1,4 +1,4 @@
-//! The proxy as a member: what clients are told of the cluster, and the key that names this proxy to others.
+//! The proxy's `MemberList` method, and the registration through which proxies find each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use super::Proxy;
 use super::forward::{onward, unary};
 
-/// What a proxy says of itself to clients and to other proxies.
+/// The address that a proxy advertises to clients and to other proxies.
 #[derive(Clone, Debug)]
 pub(super) struct Advertised {
     /// Where clients reach this proxy.
@@ -25,11 +25,11 @@ pub(super) struct Advertised {
     pub(super) registry: Option<Registry>,
 }
 
-/// (etcd: `--resolver-prefix`, `--resolver-ttl`)
+/// The key prefix under which proxies register. (etcd: `--resolver-prefix`, `--resolver-ttl`)
 #[derive(Clone, Debug)]
 pub(super) struct Registry {
     pub(super) prefix: String,
-    /// Seconds.
+    /// The TTL of the registration's lease, in seconds.
     pub(super) ttl: i64,
 }
 
@@ -44,7 +44,8 @@ pub(super) async fn list(State(proxy): State<Arc<Proxy>>, request: Request) -> R
 }
 
 impl Proxy {
-    /// The registered proxies or, if there are none, this one. The cluster's members if this proxy has no URL. (etcd)
+    /// Lists the registered proxies, or only this proxy if none are registered. If this proxy has no advertised URL,
+    /// lists the cluster's members. (etcd)
     async fn members(
         &self,
         metadata: &MetadataMap,
@@ -67,7 +68,7 @@ impl Proxy {
     }
 
     async fn registered(&self, prefix: &str) -> Result<Vec<pb::Member>, Status> {
-        // The keys begin with the prefix and a slash; a zero is the next byte.
+        // `0` is the byte after `/`, so this range covers all keys under the prefix.
         let (key, range_end) = (Bytes::from(format!("{prefix}/")), Bytes::from(format!("{prefix}0")));
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
         let reply = self.range(MetadataMap::new(), request).await?;
@@ -118,7 +119,7 @@ fn member(name: String, url: String) -> pb::Member {
     pb::Member { name, client_ur_ls: vec![url], ..Default::default() }
 }
 
-/// The member of a registry's value, as etcd's client library writes it.
+/// Parses a registration in the format of etcd's client library.
 fn registered_member(value: &[u8]) -> Option<pb::Member> {
     let endpoint: Value = serde_json::from_slice(value).ok()?;
     let metadata: Value = serde_json::from_str(endpoint["Metadata"].as_str().unwrap_or("{}")).ok()?;

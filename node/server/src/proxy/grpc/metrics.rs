@@ -1,4 +1,4 @@
-//! Metrics of the proxy itself, with etcd's names.
+//! The proxy's own metrics, under etcd's names.
 
 use std::sync::Mutex;
 
@@ -42,11 +42,11 @@ impl Metrics {
         }
     }
 
-    /// In Prometheus' text format.
+    /// Renders the metrics in Prometheus text format.
     pub(super) fn render(&self, savings: Savings, cached_replies: usize) -> String {
         self.watchers_coalescing.set(savings.watchers.try_into().unwrap_or(i64::MAX));
         self.cache_keys.set(cached_replies.try_into().unwrap_or(i64::MAX));
-        let events = self.events_coalescing.lock().expect("nobody panics with it");
+        let events = self.events_coalescing.lock().expect("no holder panics");
         events.inc_by(savings.responses.saturating_sub(events.get()));
         let mut text = TextEncoder::new().encode_to_string(&self.registry.gather()).expect("all metrics have names");
         text.push_str(&crate::telemetry::metrics::process_metrics());

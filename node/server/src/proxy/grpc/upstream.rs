@@ -1,4 +1,4 @@
-//! The members behind the proxy: one connection to each, kept open, and calls go to them in turn.
+//! The proxy's connections to members. It keeps one connection open to each, and distributes calls round-robin.
 
 use std::future::Future;
 use std::io;
@@ -26,7 +26,7 @@ use crate::task;
 /// How long an attempt to connect may take, and how long a call waits for a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// etcd's clients repeat a write after this error alone: it was surely not sent.
+/// etcd's clients retry a write only after this error, because it guarantees that the request was not sent.
 const UNREACHABLE: &str = "there is no connection available";
 
 /// Why an endpoint cannot be used. Each variant contains the endpoint.
@@ -59,15 +59,15 @@ pub(super) struct Dial {
     pub(super) connector: Connector,
     /// Whether endpoints without a scheme are reached with TLS.
     pub(super) is_secure: bool,
-    /// How often to ping a member; `None` is never.
+    /// The interval between pings to a member. `None` disables pings.
     pub(super) ping_interval: Option<Duration>,
-    /// When to give up on a ping.
+    /// How long to wait for the answer to a ping.
     pub(super) ping_timeout: Duration,
     /// Whether to ping while there are no calls.
     pub(super) pings_idle: bool,
 }
 
-/// The members. As a service it sends a request to one of them.
+/// The members behind the proxy. As a [`Service`], it sends each request to one of them.
 #[derive(Clone)]
 pub(super) struct Upstream(Arc<Inner>);
 
@@ -85,7 +85,7 @@ struct Inner {
 #[derive(Default)]
 struct Members {
     list: Vec<Member>,
-    /// Whose turn it is.
+    /// The round-robin counter.
     next: u64,
 }
 
@@ -95,20 +95,20 @@ struct Member {
 }
 
 impl Upstream {
-    /// Connects to `endpoints`, and goes on doing so in the background.
+    /// Starts background tasks that connect to `endpoints` and reconnect when necessary.
     ///
     /// # Errors
-    /// A line for the user: an endpoint that is no address.
+    /// Fails if an endpoint is not a valid address.
     pub(super) fn new(dial: Dial, endpoints: &[String]) -> Result<Self, EndpointError> {
         let upstream = Self(Arc::new(Inner { dial, members: Mutex::default(), connected: watch::Sender::new(()) }));
         upstream.set_endpoints(endpoints)?;
         Ok(upstream)
     }
 
-    /// Replaces the members. Calls that run on a member that is left out are not interrupted.
+    /// Replaces the endpoints. Calls in progress on a removed endpoint are not interrupted.
     ///
     /// # Errors
-    /// As [`Upstream::new`].
+    /// Fails if an endpoint is not a valid address.
     pub(super) fn set_endpoints(&self, endpoints: &[String]) -> Result<(), EndpointError> {
         let urls: Vec<Uri> = endpoints.iter().map(|it| url(it, self.0.dial.is_secure)).collect::<Result<_, _>>()?;
         let mut members = self.members();
@@ -128,7 +128,7 @@ impl Upstream {
     }
 
     fn members(&self) -> MutexGuard<'_, Members> {
-        self.0.members.lock().expect("nobody panics with it")
+        self.0.members.lock().expect("no holder panics")
     }
 
     /// Connects to a member again whenever its connection ends, for as long as it is in the list.
@@ -186,7 +186,7 @@ impl Upstream {
             .map_err(io::Error::other)?;
         // A member that is still starting accepts the connection but sends nothing. It must not be given calls.
         greeting.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
-        // Calls tell why it ended.
+        // Ignore the connection's error, because the affected calls report it.
         Ok((connection, async move { drop(driver.await) }))
     }
 
@@ -230,8 +230,8 @@ impl Upstream {
         timeout(CONNECT_TIMEOUT, found).await.map_err(|_| Status::unavailable(UNREACHABLE))
     }
 
-    /// Sends `request` to the next member, and to another one if it did not leave. The status is of the connection: what
-    /// a member answers is in the response.
+    /// Sends `request` to the next member, and retries on another member if it could not be sent. An `Err` describes a
+    /// connection failure. A member's own errors are in the response.
     pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, Status> {
         loop {
             let (url, mut connection) = self.connection(request.extensions().get().copied()).await?;
@@ -249,16 +249,16 @@ impl Upstream {
         }
     }
 
-    /// The body of a GET request to a member that is connected.
+    /// Sends a GET request to a connected member.
     pub(super) async fn get(&self, path: &'static str) -> Result<Response<Incoming>, GetError> {
         let (url, _) = self.connection(None).await.map_err(GetError::NoMember)?;
         let request = Request::get(path).header("host", url.authority().expect("every URL has one").as_str());
-        let request = request.body(Body::empty()).expect("the path is one");
+        let request = request.body(Body::empty()).expect("the path is valid");
 
         if url.scheme_str() == Some("https") {
             return self.send(request).await.map_err(GetError::Send);
         }
-        // Without TLS, etcd takes HTTP/2 for gRPC.
+        // Use HTTP/1.1, because etcd treats plaintext HTTP/2 as gRPC.
         let stream: TokioIo<_> = self.0.dial.connector.clone().call(url).await.map_err(GetError::Connect)?;
         let handshake = hyper::client::conn::http1::handshake(stream).await;
         let (mut connection, driver) = handshake.map_err(GetError::Http)?;
@@ -272,9 +272,9 @@ pub(super) fn lost(error: &dyn std::error::Error) -> Status {
     Status::unavailable(format!("the connection to the member is lost: {error}"))
 }
 
-/// Whether a call failed since its connection broke: the member may have executed it.
+/// Returns whether a call failed because its connection broke. In that case, the member may have executed it.
 pub(super) fn is_lost(status: &Status) -> bool {
-    // tonic gives a status a source if it stands for an error of the transport, such as a reply that breaks off.
+    // tonic sets a source on statuses that represent transport errors, such as a truncated reply.
     status.message().starts_with("the connection to the member is lost: ")
         || std::error::Error::source(status).is_some_and(|source| source.is::<hyper::Error>())
 }
@@ -284,7 +284,7 @@ pub(super) async fn with_failover<T, F>(call: impl Fn() -> F) -> Result<T, Statu
 where
     F: Future<Output = Result<T, Status>>,
 {
-    /// More than a cluster has members.
+    /// Larger than the number of members in any realistic cluster.
     const RETRIES_MAX: usize = 8;
     for _ in 0..RETRIES_MAX {
         match call().await {

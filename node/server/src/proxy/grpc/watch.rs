@@ -76,7 +76,7 @@ impl WatchDriver {
     }
 
     fn streams(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock().expect("nobody panics with it")
+        self.streams.lock().expect("no holder panics")
     }
 
     pub(super) fn savings(&self) -> Savings {

@@ -1,4 +1,4 @@
-//! Where log lines go. (etcd: `--log-outputs`)
+//! The destinations of log lines. (etcd: `--log-outputs`)
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use super::rotation::{RotatingFile, Rotation};
 
-/// One place for log lines.
+/// A destination for log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOutput {
     /// Standard error.
@@ -20,18 +20,18 @@ pub enum LogOutput {
     Stdout,
     /// systemd's journal.
     Journal,
-    /// A file, which grows or is replaced in time.
+    /// A file, with optional rotation.
     File(PathBuf, Option<Rotation>),
 }
 
-/// The one output that discards everything, whatever the others are. (etcd)
+/// If this output is listed, all logs are discarded, even if there are other outputs. (etcd)
 const NOWHERE: &str = "/dev/null";
 
 impl LogOutput {
-    /// Reads the parts of `--log-outputs`. `rotation` is `--log-rotation-config-json`, if rotation is enabled.
+    /// Parses the values of `--log-outputs`. `rotation` is `--log-rotation-config-json` if rotation is enabled.
     ///
     /// # Errors
-    /// etcd's texts.
+    /// Returns etcd's error message if the outputs conflict or the rotation settings are invalid.
     pub fn parse(outputs: &[String], rotation: Option<&str>) -> Result<Vec<Self>, String> {
         if let [_, _, ..] = outputs
             && let Some(alone) = outputs.iter().find(|it| ["default", "systemd/journal"].contains(&it.as_str()))
@@ -115,7 +115,7 @@ impl Outputs {
     /// Opens all of `outputs`.
     ///
     /// # Errors
-    /// One line that names the output.
+    /// Fails if any output cannot be opened.
     pub(super) fn open(outputs: &[LogOutput]) -> Result<Self, OpenError> {
         outputs.iter().map(LogOutput::open).collect::<Result<_, _>>().map(Self)
     }
@@ -133,21 +133,21 @@ impl<'a> MakeWriter<'a> for Outputs {
     }
 }
 
-/// Takes one line.
+/// Writes one line to all outputs.
 pub(super) struct LineWriter<'a> {
     outputs: &'a Outputs,
     level: Level,
 }
 
 impl Write for LineWriter<'_> {
-    /// Never fails. A line that no output takes, since a disk is full or the journal is gone, goes to stderr.
+    /// Never fails. If no output accepts the line, for example because the disk is full, the line goes to stderr.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut is_written = false;
         for output in &self.outputs.0 {
             is_written |= output.write(self.level, line).is_ok();
         }
         if !is_written {
-            let _ = io::stderr().write_all(line); // There is nobody left to tell.
+            let _ = io::stderr().write_all(line); // There is nowhere left to report a failure.
         }
         Ok(line.len())
     }
@@ -160,7 +160,7 @@ impl Write for LineWriter<'_> {
 /// systemd's journal, by its native protocol.
 struct Journal {
     socket: UnixDatagram,
-    /// How the journal names this program.
+    /// The program's name in the journal.
     identifier: String,
 }
 
@@ -185,7 +185,7 @@ impl Journal {
     }
 }
 
-/// An entry's fields: `NAME=value`, or `NAME`, the length and the value if it may have more lines.
+/// Encodes a journal entry. A field is `NAME=value`, or the name, length and value if the value may contain newlines.
 fn journal_entry(identifier: &str, level: Level, line: &[u8]) -> Vec<u8> {
     let message = line.trim_ascii_end();
     // (syslog's severities)

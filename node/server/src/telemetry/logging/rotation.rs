@@ -1,4 +1,4 @@
-//! A log file that is replaced when it is full. Old ones have lumberjack's names, which etcd's operators know.
+//! Log file rotation. Rotated files are named as in lumberjack, the library that etcd uses.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -15,15 +15,15 @@ use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
-/// When the file is replaced and what happens to old ones. (etcd: `--log-rotation-config-json`)
+/// When to rotate the log file, and how long to keep old files. (etcd: `--log-rotation-config-json`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// The size at which the file is replaced, in MiB; 0 is 100.
+    /// The size in MiB at which the file is rotated. 0 means 100.
     maxsize: u32,
-    /// Days after which old files are deleted; 0 is never.
+    /// The age in days at which old files are deleted. 0 means never.
     maxage: u32,
-    /// How many old files are kept; 0 is all.
+    /// The number of old files to keep. 0 means all.
     maxbackups: usize,
     /// Whether names of old files have local time instead of UTC.
     localtime: bool,
@@ -41,10 +41,10 @@ pub(super) enum RotationError {
 }
 
 impl Rotation {
-    /// Reads a JSON object. Fields may have any case, as in Go.
+    /// Parses a JSON object. Field names are case-insensitive, as in Go.
     ///
     /// # Errors
-    /// etcd's texts.
+    /// Fails if `text` is not JSON or a field has the wrong type.
     pub(super) fn parse(text: &str) -> Result<Self, RotationError> {
         let value: Value = serde_json::from_str(text).map_err(RotationError::Syntax)?;
         let value = match value {
@@ -59,7 +59,7 @@ impl Rotation {
     }
 }
 
-/// The file that is written now.
+/// The current log file.
 pub(super) struct RotatingFile {
     file: File,
     bytes: u64,
@@ -70,13 +70,13 @@ pub(super) struct RotatingFile {
 }
 
 impl RotatingFile {
-    /// Goes on with the file at `path`. Creates it and its folder if they are not there.
+    /// Opens the file at `path` for appending. Creates the file and its directory if necessary.
     pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let names = Names::new(path)?;
         fs::create_dir_all(&names.directory)?;
         let file = open(path)?;
         let bytes = file.metadata()?.len();
-        // Known only while the process has a single thread. UTC is as good if it is not.
+        // The local offset is only available while the process has a single thread, so fall back to UTC.
         let local = || UtcOffset::current_local_offset().unwrap_or(UtcOffset::UTC);
         let offset = if rotation.localtime { local() } else { UtcOffset::UTC };
         let file = Self { file, bytes, names, rotation, offset };
@@ -87,7 +87,7 @@ impl RotatingFile {
     /// Appends `line`, to a new file if this one would get too large.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let bytes = line.len() as u64;
-        // A full disk may refuse a new file. The old one is still there then.
+        // Rotation can fail on a full disk. In that case, keep writing to the old file.
         if self.bytes > 0 && self.bytes + bytes > self.rotation.bytes_max() {
             let _ = self.rotate();
         }
@@ -105,7 +105,7 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// Compresses and deletes old files, on a thread of its own: that may take long.
+    /// Compresses and deletes old files. This can be slow, so it runs on a separate thread.
     fn tidy(&self) {
         static TIDYING: Mutex<()> = Mutex::new(());
         let (rotation, names) = (self.rotation, self.names.clone());
@@ -115,7 +115,7 @@ impl RotatingFile {
         let now = OffsetDateTime::now_utc().to_offset(self.offset);
         let tidy = move || {
             let _one_at_a_time = TIDYING.lock();
-            let _ = names.tidy(rotation, now); // It is tried again after the next rotation.
+            let _ = names.tidy(rotation, now); // A failure is retried after the next rotation.
         };
         let _ = std::thread::Builder::new().name("quorate-log-files".to_owned()).spawn(tidy);
     }
@@ -152,10 +152,10 @@ impl Names {
     }
 
     fn old(&self, now: OffsetDateTime) -> String {
-        format!("{}{}{}", self.prefix, now.format(TIME).expect("every part is there"), self.extension)
+        format!("{}{}{}", self.prefix, now.format(TIME).expect("the time has all components"), self.extension)
     }
 
-    /// When the file called `name` was replaced, if it is an old version.
+    /// Returns the rotation time in `name`, or `None` if it is not the name of a rotated file.
     fn time(&self, name: &str) -> Option<PrimitiveDateTime> {
         let name = name.strip_suffix(COMPRESSED).unwrap_or(name);
         let time = name.strip_prefix(&self.prefix)?.strip_suffix(&self.extension)?;
@@ -188,7 +188,8 @@ impl Names {
     }
 }
 
-/// Replaces the file at `path` by a compressed one, which a crash leaves incomplete beside it at worst.
+/// Replaces the file at `path` with a compressed copy. At worst, a crash leaves an incomplete copy next to the
+/// original.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);

@@ -1,4 +1,4 @@
-//! Metrics of gRPC calls, and of the requests in them.
+//! Metrics of gRPC calls and request latency.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -25,7 +25,7 @@ pub struct MethodMetrics {
 }
 
 impl MethodMetrics {
-    /// A call has started. Its client waits until `deadline`.
+    /// Records the start of a call. `deadline` is the client's deadline.
     #[must_use]
     pub fn start(self: &Arc<Self>, deadline: Option<Instant>) -> StartedCall {
         self.started.inc();
@@ -33,21 +33,21 @@ impl MethodMetrics {
         StartedCall { method: Arc::clone(self), started, deadline, is_handled: false }
     }
 
-    /// A message of this many bytes was received.
+    /// Records a received message of `bytes` bytes.
     pub fn received(&self, bytes: usize) {
         self.received.inc();
         self.received_bytes.inc_by(bytes as u64);
     }
 
-    /// A message of this many bytes was sent.
+    /// Records a sent message of `bytes` bytes.
     pub fn sent(&self, bytes: usize) {
         self.sent.inc();
         self.sent_bytes.inc_by(bytes as u64);
     }
 }
 
-/// A call that has started. If it is dropped before it is [handled](Self::handled), it counts as cancelled: the client
-/// has gone, or its deadline has passed.
+/// A call in progress. If it is dropped before it is [handled](Self::handled), it counts as cancelled, or as
+/// `DeadlineExceeded` if its deadline has passed.
 #[derive(Debug)]
 pub struct StartedCall {
     method: Arc<MethodMetrics>,
@@ -58,14 +58,14 @@ pub struct StartedCall {
 }
 
 impl StartedCall {
-    /// The call has ended with this code.
+    /// Records that the call finished with `code`.
     pub fn handled(mut self, code: Code) {
         self.count(code);
     }
 
     fn count(&mut self, code: Code) {
         self.is_handled = true;
-        // A call whose deadline passes is dropped like one whose client has gone.
+        // An expired deadline drops the call just as a disconnect does, so check the time to tell them apart.
         let is_late = code == Code::Cancelled && self.deadline.is_some_and(|deadline| deadline <= Instant::now());
         let code = if is_late { Code::DeadlineExceeded } else { code };
         self.method.handled[code as usize].inc();
@@ -136,21 +136,23 @@ const RANGE: &str = "Range";
 const TXN: &str = "Txn";
 const READ_ONLY_TXN: &str = "ReadonlyTxn";
 
-/// What requests to one method took, from the message to the reply. (etcd: `etcd_server_request_duration_seconds`)
+/// The latency of one method, from request to reply. (etcd: `etcd_server_request_duration_seconds`)
 #[derive(Debug)]
 pub struct RequestMetrics {
     all: HistogramVec,
     kind: &'static str,
-    /// Of failed requests, and of successful ones. One for failures exists from the first of them on.
+    /// The latency of failed and of successful requests. The series for failures is created at the first failure.
     durations: [OnceLock<Histogram>; 2],
-    /// The same for txns that only read.
+    /// The latency of failed and of successful read-only transactions.
     read_only: [OnceLock<Histogram>; 2],
-    /// Of ranges: how many there were, and how long failed and successful ones took once nothing had to be waited for.
+    /// For ranges only: their count, and the read time of failed and successful ranges, excluding the wait for
+    /// consensus.
     ranges: Option<(IntCounter, [Histogram; 2])>,
 }
 
 impl RequestMetrics {
-    /// A request took so long, and `reading` of that to make the reply. `is_read`: it was not proposed.
+    /// Records a request that took `took` in total, of which `reading` was spent building the reply. `is_read` means
+    /// that the request was not proposed.
     pub fn observe(&self, is_read: bool, is_success: bool, took: Duration, reading: Duration) {
         if let Some((count, durations)) = &self.ranges {
             count.inc();
@@ -165,8 +167,8 @@ impl RequestMetrics {
     }
 }
 
-/// Calls by the version that the client's library names. A client may send anything, so only 3.0 to 3.99 have a series
-/// of their own.
+/// Counts calls by the version that the client library reports. A client can send any string, so only versions 3.0 to
+/// 3.99 get their own series.
 #[derive(Debug)]
 pub struct ClientVersions {
     all: IntCounterVec,
@@ -188,7 +190,7 @@ impl ClientVersions {
         versions
     }
 
-    /// A call with these headers has begun.
+    /// Counts a call with these headers.
     pub fn count(&self, headers: &HeaderMap, is_stream: bool) {
         let minor = match headers.get("client-api-version").map(|version| version.as_bytes()) {
             Some([b'3', b'.', ones @ b'0'..=b'9']) => usize::from(ones - b'0'),

@@ -1,4 +1,4 @@
-//! Figures of this process, from /proc, under the names that Go programs give them.
+//! Process metrics from `/proc`, under the names that Go programs use.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -18,7 +18,7 @@ impl Stat {
     fn read() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-        // Those that are no number or negative are not used.
+        // Fields that are negative or not numeric become 0. None of them is used.
         Self(fields.split_whitespace().map(|field| field.parse().unwrap_or(0)).collect())
     }
 
@@ -27,13 +27,13 @@ impl Stat {
     }
 }
 
-/// The number behind `name` in a file with lines of names and numbers.
+/// Returns the number after `name` in a file of name-value lines.
 fn number(file: &str, name: &str) -> u64 {
     let line = file.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// The figures in Prometheus' text format.
+/// Renders the process metrics in Prometheus text format.
 pub(crate) fn process_metrics() -> String {
     let mut text = String::new();
     let mut put = |name: &str, kind: &str, help: &str, value: &dyn std::fmt::Display| {
@@ -74,7 +74,7 @@ pub(crate) fn process_metrics() -> String {
     text
 }
 
-/// Names of the Go runtime that dashboards read. There is no garbage collector, so what is about it is 0.
+/// Adds the Go runtime metrics that dashboards read. Quorate has no garbage collector, so those metrics are 0.
 fn put_go(
     put: &mut impl FnMut(&str, &str, &str, &dyn std::fmt::Display),
     stat: &Stat,
@@ -118,7 +118,7 @@ fn put_go(
     put("go_gc_gomemlimit_bytes", "gauge", "Always the maximum, because there is no limit.", &i64::MAX);
 }
 
-/// When this process has started, in Unix seconds with hundredths.
+/// The process's start time in Unix seconds, with two decimal places.
 static START: LazyLock<String> = LazyLock::new(|| {
     let system = fs::read_to_string("/proc/stat").unwrap_or_default();
     let ticks = rustix::param::clock_ticks_per_second();
