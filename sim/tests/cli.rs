@@ -1,4 +1,4 @@
-//! The command itself: what it refuses, and how it ends.
+//! Tests of the `quorate-sim` program: invalid input, output and exit codes.
 
 use std::fs;
 use std::path::PathBuf;
@@ -237,11 +237,12 @@ fn a_run_without_a_violation_has_a_page_and_no_curve() {
 #[test]
 fn a_build_that_does_not_count_marks_says_so() {
     refused(&["--seeds", "0..1", "--require-marks"], "--features marks");
+    refused(&["campaign", "0..1", "--require-marks"], "--features marks");
 }
 
 #[cfg(not(feature = "mutants"))]
 #[test]
-fn a_build_that_cannot_plant_mistakes_says_so() {
+fn a_build_without_mutants_says_so() {
     refused(&["mutants"], "--features mutants");
 }
 
@@ -256,11 +257,11 @@ fn an_unknown_mutant_is_refused() {
 fn the_kill_matrix_refuses_mutants_in_checkers() {
     refused(
         &["mutants", "W12", "j01"],
-        "J01 is a mistake in a checker, which no seed can show: `cargo test -p quorate-jepsen",
+        "J01 is a bug in a checker, so no seed can detect it: run `cargo test -p quorate-jepsen",
     );
     refused(
         &["mutants", "O01"],
-        "O01 is a mistake in a checker, which no seed can show: `cargo test --release -p quorate-sim",
+        "O01 is a bug in a checker, so no seed can detect it: run `cargo test --release -p quorate-sim",
     );
 }
 
@@ -307,7 +308,7 @@ fn a_printed_schedule_gives_the_same_run() {
 
 #[test]
 fn the_changes_of_a_schedule_file_are_printed() {
-    // In another order than it is printed.
+    // The simulator prints these lines in a different order.
     let lines = [
         "set clients-follow=script",
         "set clients=4",
@@ -349,4 +350,57 @@ fn progress_is_printed_as_lines_if_there_is_no_terminal() {
     assert_eq!(output.status.code(), Some(0));
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains("2 of 2 seeds in ") && text.contains("0 failed"), "{text}");
+}
+
+#[test]
+fn a_campaign_refuses_invalid_arguments() {
+    refused(&["campaign", "5..5"], "is empty");
+    refused(&["campaign", "many"], "write it as A..B");
+    refused(&["campaign", "--shard", "1"], "write it as I/N");
+    refused(&["campaign", "--shard", "2/2"], "I must be less than N");
+    refused(&["campaign", "--shard", "0/0"], "I must be less than N");
+    refused(&["campaign", "--minutes", "soon"], "invalid value 'soon'");
+    refused(&["campaign", "--code", "../other"], "expected a letter or digit");
+    let path = file("not-a-directory", "");
+    refused(&["campaign", "--code", "a", "--ledger", path.to_str().expect("UTF-8")], "creating the ledger");
+    fs::remove_file(path).expect("just written");
+}
+
+#[test]
+fn a_campaign_resumes_from_its_ledger_and_repeats_a_damaged_piece() {
+    let ledger = std::env::temp_dir().join(format!("quorate-sim-{}-campaign", std::process::id()));
+    // The range has two pieces of one seed each.
+    let campaign = |more: &[&str]| {
+        let common = ["campaign", "49..51", "--duration", "10", "--code", "a", "--ledger"];
+        let output = run(&[&common[..], &[ledger.to_str().expect("UTF-8")], more].concat());
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+        assert_eq!(output.status.code(), Some(0), "{stdout}{stderr}");
+        (stdout, stderr)
+    };
+    let counters = |text: &str| -> Vec<String> {
+        text.lines().filter(|line| line.starts_with("  ") && !line.contains("CPU")).map(str::to_owned).collect()
+    };
+
+    assert_eq!(campaign(&["--shard", "2/3"]).0, "seeds 49..51, shard 2/3: nothing to do\n");
+    assert!(campaign(&["--shard", "1/2"]).0.contains("seeds 49..51, shard 1/2, code a\n"));
+    let (text, _) = campaign(&["--minutes", "0"]);
+    assert!(text.ends_with("1 of these seeds were run before, on the same code\n1 seeds left: the time was up\n"));
+    let (complete, warnings) = campaign(&["--minutes", ""]);
+    assert!(complete.ends_with("\n1 of these seeds were run before, on the same code\n"), "{complete}");
+    assert!(complete.contains("\n  seeds                                     2\n"), "{complete}");
+    assert_eq!(warnings, "");
+
+    for other in [["--code", "b"], ["--duration", "11"]] {
+        let (text, _) = campaign(&[&other[..], &["--minutes", "0"]].concat());
+        assert!(text.ends_with("nothing to do\n"), "{other:?} must not reuse the results: {text}");
+    }
+
+    let piece = ledger.join("a+10s/50..51");
+    let text = fs::read_to_string(&piece).expect("the piece was recorded");
+    fs::write(&piece, text.replace("\"seeds\": 1", "\"seeds\": 9")).expect("a temporary file");
+    let (repeated, warnings) = campaign(&[]);
+    assert!(warnings.contains("50..51, so its seeds must run again: the checksum does not match"), "{warnings}");
+    assert_eq!(counters(&repeated), counters(&complete));
+    assert!(campaign(&[]).0.ends_with("2 of these seeds were run before, on the same code\n"));
+    fs::remove_dir_all(ledger).expect("the campaign created it");
 }

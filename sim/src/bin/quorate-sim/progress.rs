@@ -1,15 +1,15 @@
-//! The progress of a run of many seeds, on standard error: a bar on a terminal, otherwise a line every 30 seconds.
-//! Failures are printed at once.
+//! Shows the progress of `--seeds` on standard error: a bar on a terminal, and otherwise a line every 30 seconds.
+//! Failures are printed immediately.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Seconds from one line to the next.
+/// The seconds between two progress lines.
 const LINE_INTERVAL: u64 = 30;
 
-/// The progress of some number of seeds.
+/// The progress of a range of seeds. All threads share one value.
 pub(crate) struct Progress {
     bar: ProgressBar,
     is_terminal: bool,
@@ -19,10 +19,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Progress of `seeds` seeds, none of which is done.
+    /// Starts to show the progress of this many seeds.
     pub(crate) fn new(seeds: u64) -> Self {
         let style = "{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left {msg}";
-        let style = ProgressStyle::with_template(style).expect("the template is right");
+        let style = ProgressStyle::with_template(style).expect("the template is valid");
         let bar = ProgressBar::new(seeds).with_style(style);
         Self {
             bar,
@@ -32,26 +32,26 @@ impl Progress {
         }
     }
 
-    /// One more seed is done.
+    /// Counts a finished seed.
     pub(crate) fn done(&self) {
         self.bar.inc(1);
         let (now, due) = (self.bar.elapsed().as_secs(), self.due.load(Ordering::Relaxed));
         let is_due = !self.is_terminal && now >= due;
-        // Of the threads that find it due, one prints the line.
+        // If several threads see that a line is due, only one of them prints it.
         if is_due && self.due.compare_exchange(due, now + LINE_INTERVAL, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.print();
         }
     }
 
-    /// A seed failed with this message.
-    pub(crate) fn failed(&self, seed: u64, what: &str) {
+    /// Counts a failed seed, and prints the first line of `message`.
+    pub(crate) fn failed(&self, seed: u64, message: &str) {
         let number = self.failed.fetch_add(1, Ordering::Relaxed) + 1;
         self.bar.set_message(format!("({number} failed)"));
-        let line = what.lines().next().unwrap_or_default();
+        let line = message.lines().next().unwrap_or_default();
         self.bar.suspend(|| eprintln!("seed {seed} FAILED: {line}"));
     }
 
-    /// All seeds are done.
+    /// Removes the bar, or prints the last progress line.
     pub(crate) fn finish(&self) {
         if !self.is_terminal {
             self.print();

@@ -1,0 +1,194 @@
+//! The command line. `--help` and `docs/reference/quorate-sim.md` are both generated from these definitions.
+
+use std::num::ParseIntError;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, Parser, Subcommand};
+
+use crate::campaign::plan::Shard;
+use crate::seeds::Seeds;
+
+/// The highest first seed of a kill matrix. More seeds follow it than a matrix can ever run.
+const FROM_MAX: u64 = u64::MAX / 2;
+
+const EXIT_CODES: &str = "The exit code is 0 if all checks passed, 1 if a check failed, and 2 if the command line is \
+                          invalid or a file cannot be used.";
+
+/// Run Quorate clusters in a deterministic simulation, inject faults, and check the guarantees
+#[derive(Debug, Parser)]
+#[command(name = "quorate-sim", version, after_help = EXIT_CODES)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+    /// Run one seed, and print its statistics and trace hash
+    #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
+    pub(crate) seed: Option<u64>,
+    /// Run the seeds from A up to but not including B, and stop at the first failure
+    #[arg(long, value_name = "A..B")]
+    pub(crate) seeds: Option<Seeds>,
+    /// With `--seeds`, run this many seeds in parallel
+    #[arg(long, default_value_t = 1, conflicts_with = "seed")]
+    pub(crate) jobs: usize,
+    /// Check determinism: run each seed twice, and print the first event that differs
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// With `--seeds`, continue after a failure, and list all failed seeds at the end
+    #[arg(long, conflicts_with = "seed")]
+    pub(crate) keep_going: bool,
+    /// Fail if a required coverage mark (a rare branch of the code) was never reached. Needs a build with
+    /// `--features marks`
+    #[arg(long)]
+    pub(crate) require_marks: bool,
+    /// With `--seeds`, fail if the checker gives up on the histories of more than this many runs. The default is one
+    /// per 1,000 seeds, and at least one
+    #[arg(long, value_name = "RUNS", conflicts_with = "seed")]
+    pub(crate) undecided_max: Option<u64>,
+    /// With `--seed`, print every event
+    #[arg(long, conflicts_with = "seeds")]
+    pub(crate) log: bool,
+    /// With `--seed`, print the schedule (settings, faults and any client script) and exit without running it
+    #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "causality"])]
+    pub(crate) print_schedule: bool,
+    /// With `--seed`, run the schedule in this file instead of the generated one. `--print-schedule` shows the format
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) schedule: Option<PathBuf>,
+    /// If the run of `--seed` fails, search for a shorter run that fails in the same way, and write its schedule to
+    /// this file
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) shrink: Option<PathBuf>,
+    /// Stop the `--shrink` search after this many CPU seconds. To resume it, pass its file to `--schedule`
+    #[arg(long, value_name = "SECONDS", default_value_t = 120.0, value_parser = positive_seconds)]
+    #[arg(requires = "shrink", conflicts_with = "seeds")]
+    pub(crate) shrink_cpu: f64,
+    /// With `--seed`, write the run to this file as an HTML page. If `--shrink` found a shorter run, the page shows
+    /// that run
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) report: Option<PathBuf>,
+    /// If the run of `--seed` fails, find the time at which the failure became likely. This replays the run up to
+    /// several points, continues from each with new random choices, and counts the failures
+    #[arg(long, conflicts_with = "seeds")]
+    pub(crate) causality: bool,
+    /// Stop the `--causality` search after this many CPU seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = positive_seconds)]
+    #[arg(requires = "causality", conflicts_with = "seeds")]
+    pub(crate) causality_cpu: f64,
+    /// Enable this mutant (a deliberately planted bug), for example R41. Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) mutant: Option<String>,
+    /// Stop faults and client operations after this many simulated seconds, from 10 to 86400. The default is 60, or
+    /// the setting in the schedule
+    #[arg(long, value_name = "SECONDS", value_parser = duration())]
+    pub(crate) duration: Option<u64>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a large range of seeds, split across machines and resumable
+    ///
+    /// A campaign runs the seeds in pieces of 50, and checks the first tenth of each piece for determinism. It records
+    /// each finished piece in a ledger, so a later campaign on the same code skips that piece. If a piece's ledger file
+    /// is damaged, the campaign prints a warning and runs the piece again.
+    ///
+    /// If a seed fails, the campaign writes an HTML report to the ledger directory and stops. The last line of its
+    /// output is the command that reproduces the failure. A campaign also fails if it tested too little, because rare
+    /// events were too infrequent or the checker gave up on too many histories.
+    ///
+    /// `ci/sim.sh` builds the simulator with `--features marks` and runs this command.
+    #[command(args_override_self = true)]
+    Campaign(CampaignArguments),
+    /// Run one piece of a campaign. Only `campaign` starts this command
+    #[command(hide = true)]
+    CampaignPiece(PieceArguments),
+    /// Enable each mutant in turn, and show which oracle detects it and after how many seeds
+    ///
+    /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
+    Mutants(MutantsArguments),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CampaignArguments {
+    /// The seeds from A up to but not including B
+    #[arg(value_name = "A..B", default_value = "0..200")]
+    pub(crate) seeds: Seeds,
+    /// Run only shard I of N, counting from 0. Shards do not communicate, so each can run on a different machine
+    #[arg(long, value_name = "I/N", default_value = "0/1")]
+    pub(crate) shard: Shard,
+    /// Start no new piece after this many minutes, and print how many seeds are left
+    #[arg(long, value_name = "M", value_parser = minutes)]
+    pub(crate) minutes: Option<Duration>,
+    /// Record the finished pieces in a subdirectory of this directory
+    #[arg(long, value_name = "DIR", default_value = "target/sim")]
+    pub(crate) ledger: PathBuf,
+    /// A name for this version of the code, such as a commit. The campaign reuses only results that were recorded
+    /// under the same name. The default is a hash of the executable
+    #[arg(long, value_name = "NAME", value_parser = code)]
+    pub(crate) code: Option<String>,
+    /// Fail if the whole shard has run and a required coverage mark was never reached. Without this flag, such marks
+    /// are only listed. Needs a build with `--features marks`
+    #[arg(long)]
+    pub(crate) require_marks: bool,
+    /// Run this many seeds in parallel. The default is the number of cores
+    #[arg(long)]
+    pub(crate) jobs: Option<usize>,
+    /// Stop faults and client operations after this many simulated seconds, from 10 to 86400. The default is 60
+    #[arg(long, value_name = "SECONDS", value_parser = duration())]
+    pub(crate) duration: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PieceArguments {
+    pub(crate) seeds: Seeds,
+    /// The ledger's subdirectory for this campaign.
+    #[arg(long)]
+    pub(crate) directory: PathBuf,
+    #[arg(long)]
+    pub(crate) jobs: usize,
+    #[arg(long, value_parser = duration())]
+    pub(crate) duration: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MutantsArguments {
+    /// The mutants to enable. The default is all mutants that a seed can detect
+    pub(crate) names: Vec<String>,
+    /// Start at this seed
+    #[arg(long, value_name = "SEED", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=FROM_MAX))]
+    pub(crate) from: u64,
+    /// Detect each mutant this many times, each time with new seeds, and show the median
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    pub(crate) tries: u64,
+    /// Give up on a mutant after its tries have used this many CPU seconds in total
+    #[arg(long, value_name = "SECONDS", default_value_t = 600.0, value_parser = positive_seconds)]
+    pub(crate) cpu: f64,
+    /// Record the tries in this file. Skip the tries that the same executable has already recorded with the same
+    /// `--from` and `--cpu`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ledger: Option<PathBuf>,
+}
+
+fn duration() -> RangedU64ValueParser {
+    clap::value_parser!(u64).range(10..=86_400)
+}
+
+fn positive_seconds(text: &str) -> Result<f64, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds: &f64| seconds.is_finite() && *seconds > 0.0);
+    seconds.ok_or("expected a number of seconds greater than 0")
+}
+
+/// Parses a time limit. An empty value means no limit, so that a script can pass a variable that is not set.
+fn minutes(text: &str) -> Result<Duration, ParseIntError> {
+    if text.is_empty() {
+        return Ok(Duration::MAX);
+    }
+    Ok(Duration::from_secs(text.parse::<u64>()?.saturating_mul(60)))
+}
+
+/// Accepts only simple names, because the name becomes a directory in the ledger.
+fn code(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
+    is_valid.then(|| text.to_owned()).ok_or("expected a letter or digit, followed by letters, digits, '-', '_' or '.'")
+}

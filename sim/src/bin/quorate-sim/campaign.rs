@@ -1,0 +1,72 @@
+//! The `campaign` subcommand: runs a large range of seeds in pieces, and checks the totals of the whole range.
+//!
+//! [`plan`] splits the range into pieces and shards. [`piece`] runs each piece in a child process, which stores a
+//! [`tally`] in the [`ledger`]. [`summary`] adds up the tallies, including those of earlier campaigns, and checks them.
+
+mod ledger;
+pub(crate) mod piece;
+pub(crate) mod plan;
+mod progress;
+mod summary;
+mod tally;
+
+use std::io::Write;
+use std::num::NonZero;
+use std::path::Path;
+use std::{env, fs, thread};
+
+use anyhow::Context as _;
+use quorate_sim::trace::Digest;
+
+use crate::arguments::CampaignArguments;
+use crate::marks;
+use ledger::Ledger;
+use piece::Launcher;
+use progress::Progress;
+use summary::Summary;
+
+/// Runs a campaign, and returns whether all seeds passed and they tested enough.
+pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+    let &CampaignArguments { seeds, shard, duration, require_marks, .. } = arguments;
+    if require_marks {
+        marks::ensure_counted()?;
+    }
+    let program = env::current_exe().context("finding the simulator's executable")?;
+    let code = arguments.code.clone().map_or_else(|| hash_of(&program), Ok)?;
+    let ledger = Ledger::create(&arguments.ledger, &code, duration)?;
+    let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
+    let launcher = Launcher { program: &program, ledger: &ledger, jobs, duration };
+
+    let mut progress = Progress::new(seeds, shard);
+    let mut summary = Summary::new();
+    for piece in plan::pieces(seeds, shard) {
+        let recorded = ledger.read(piece).unwrap_or_else(|error| {
+            eprintln!("quorate-sim: ignoring {}, so its seeds must run again: {error}", ledger.path(piece).display());
+            None
+        });
+        if let Some(tally) = recorded {
+            summary.add(piece, &tally);
+            summary.seeds_reused += piece.count();
+        } else if arguments.minutes.is_some_and(|limit| progress.elapsed() >= limit) {
+            summary.seeds_left += piece.count();
+        } else {
+            let Some(tally) = launcher.run(piece, out)? else { return Ok(false) };
+            summary.add(piece, &tally);
+            progress.piece_passed(piece, out)?;
+        }
+    }
+    progress.finish(out)?;
+
+    if summary.is_empty() {
+        writeln!(out, "seeds {seeds}, shard {shard}: nothing to do")?;
+        return Ok(true);
+    }
+    writeln!(out, "seeds {seeds}, shard {shard}, code {code}")?;
+    Ok(summary.print(require_marks, out)?)
+}
+
+/// Identifies the code by its executable, because any part of the program can change what a seed does.
+fn hash_of(program: &Path) -> anyhow::Result<String> {
+    let bytes = fs::read(program).with_context(|| format!("reading {}", program.display()))?;
+    Ok(format!("{:016x}", Digest::default().bytes(&bytes).get()))
+}

@@ -1,0 +1,135 @@
+//! Runs one piece of a campaign in a child process.
+//!
+//! There are two reasons for a separate process. Coverage marks and CPU time are counted per process. And if a seed
+//! overflows the stack or exhausts memory, the campaign survives to print the command that reproduces the crash.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context as _;
+use quorate_sim::run::cpu_seconds;
+
+use super::ledger::Ledger;
+use super::plan;
+use super::tally::Tally;
+use crate::arguments::PieceArguments;
+use crate::range::{Batch, Outcome};
+use crate::replay::Replay;
+use crate::seeds::Seeds;
+use crate::{EXIT_ERROR, EXIT_FAILED, marks, single};
+
+/// Starts the child processes of a campaign.
+pub(super) struct Launcher<'a> {
+    /// The simulator's executable.
+    pub(super) program: &'a Path,
+    pub(super) ledger: &'a Ledger,
+    pub(super) jobs: usize,
+    pub(super) duration: Option<u64>,
+}
+
+impl Launcher<'_> {
+    /// Runs `piece`, and returns its tally. Returns `None` if the piece failed, after the failure has been printed.
+    pub(super) fn run(&self, piece: Seeds, out: &mut impl Write) -> anyhow::Result<Option<Tally>> {
+        let mut directory = std::ffi::OsString::from("--directory=");
+        directory.push(&self.ledger.directory);
+        let mut command = Command::new(self.program);
+        command.args(["campaign-piece", &piece.to_string(), &format!("--jobs={}", self.jobs)]).arg(directory);
+        command.args(self.duration.map(|seconds| format!("--duration={seconds}")));
+        // The next seed needs the same memory again. Returning it to the kernel in between costs 10% of the time.
+        command.env("MIMALLOC_PURGE_DELAY", "-1");
+        let status = command.status().with_context(|| format!("starting {}", self.program.display()))?;
+
+        match status.code().and_then(|code| u8::try_from(code).ok()) {
+            Some(0) => {
+                let context = || format!("reading {}", self.ledger.path(piece).display());
+                self.ledger.read(piece).with_context(context)?.with_context(context).map(Some)
+            }
+            Some(EXIT_FAILED) => Ok(None),
+            Some(EXIT_ERROR) => anyhow::bail!("the campaign stopped at seeds {piece} because of the error above"),
+            _ => {
+                let replay = Replay { duration: self.duration, ..Replay::default() };
+                writeln!(out, "seeds {piece} FAILED: the simulator crashed ({status})")?;
+                writeln!(out, "again: {}", replay.range_command(piece))?;
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// The child process. Records the piece in the ledger if it passes, and otherwise prints the failure and returns
+/// `false`.
+pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+    let &PieceArguments { seeds, jobs, duration, .. } = arguments;
+    let ledger = Ledger { directory: arguments.directory.clone() };
+    let replay = Replay { duration, ..Replay::default() };
+
+    let all = Batch { seeds, replay, jobs, keep_going: false };
+    let outcome = all.run(None);
+    if !check(&all, &outcome, &ledger, out)? {
+        return Ok(false);
+    }
+    // Take the tally now, so that it does not include the marks and CPU time of the determinism check.
+    let tally = Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
+
+    let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
+    if !check(&sample, &sample.run(None), &ledger, out)? {
+        return Ok(false);
+    }
+    ledger.write(seeds, &tally)?;
+    Ok(true)
+}
+
+/// Returns whether all seeds passed. If not, prints the failures and writes the HTML report of the first one. The last
+/// line is then the command that reproduces the first failure.
+fn check(batch: &Batch<'_>, outcome: &Outcome, ledger: &Ledger, out: &mut impl Write) -> anyhow::Result<bool> {
+    let Some(first) = outcome.failures.first() else { return Ok(true) };
+    batch.print(outcome, out)?;
+    marks::print(false, out)?;
+    let page = ledger.page_path(first.seed);
+    match single::write_page(&batch.replay.generate(first.seed), &[], &page) {
+        Ok(()) => writeln!(out, "report: {}", page.display())?,
+        // The failed seed matters more than its report, so keep the exit code and the last line.
+        Err(error) => eprintln!("quorate-sim: {error:#}"),
+    }
+    writeln!(out, "again: {}", batch.replay.seed_command(first.seed))?;
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use quorate_sim::check::Violation;
+
+    use super::*;
+    use crate::range::Failure;
+
+    const AGAIN: &str = "again: cargo run --release -p quorate-sim --";
+
+    #[test]
+    fn a_failure_ends_with_the_report_and_the_command_of_the_first_seed() {
+        let root = env::temp_dir().join(format!("quorate-sim-{}-failed-piece", process::id()));
+        let ledger = Ledger::create(&root, "code", None).unwrap();
+        let replay = Replay { duration: Some(10), ..Replay::default() };
+        let batch = Batch { seeds: Seeds { from: 0, to: 50 }, replay, jobs: 1, keep_going: false };
+        let failure =
+            |seed| Failure { seed, violation: Some(Violation::new("assertion", "oops")), is_nondeterministic: false };
+        let outcome = Outcome { failures: vec![failure(3), failure(4)], ..Outcome::default() };
+        let printed = || {
+            let mut out = Vec::new();
+            assert!(!check(&batch, &outcome, &ledger, &mut out).unwrap());
+            String::from_utf8(out).unwrap()
+        };
+
+        let (page, again) = (root.join("code/seed-3.html"), format!("{AGAIN} --seed 3 --duration 10\n"));
+        let text = printed();
+        assert!(text.contains("seed 3 FAILED: ") && text.contains("seed 4 FAILED: "), "{text}");
+        assert!(text.ends_with(&format!("report: {}\n{again}", page.display())), "{text}");
+        assert!(page.exists());
+
+        fs::remove_dir_all(&root).unwrap();
+        let text = printed();
+        assert!(text.ends_with(&again) && !text.contains("report: "), "the report cannot be written: {text}");
+    }
+}

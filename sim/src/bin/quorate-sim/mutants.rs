@@ -1,0 +1,66 @@
+//! `--mutant` and the `mutants` subcommand. Both report an error in a build without the `mutants` feature.
+
+#[cfg(not(feature = "mutants"))]
+pub(crate) use disabled::{plant, run};
+#[cfg(feature = "mutants")]
+pub(crate) use enabled::{plant, run};
+
+#[cfg(feature = "mutants")]
+mod enabled {
+    use std::io::Write;
+    use std::path::Path;
+
+    use anyhow::Context as _;
+    use quorate_core::mutant::Mutant;
+    use quorate_sim::mutants::{Effort, Ledger, matrix};
+
+    use crate::arguments::MutantsArguments;
+
+    fn find(name: &str) -> anyhow::Result<Mutant> {
+        let found = Mutant::ALL.iter().find(|mutant| mutant.id().eq_ignore_ascii_case(name));
+        found.copied().with_context(|| format!("unknown mutant {name}"))
+    }
+
+    /// Enables the mutant with this ID for the whole process.
+    pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
+        quorate_core::mutant::plant(Some(find(name)?));
+        Ok(())
+    }
+
+    /// Prints the kill matrix, and returns whether every mutant was detected.
+    pub(crate) fn run(arguments: &MutantsArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+        let MutantsArguments { names, from, tries, cpu, ledger } = arguments;
+        let mut chosen = names.iter().map(|name| find(name)).collect::<anyhow::Result<Vec<Mutant>>>()?;
+        if let Some(mutant) = chosen.iter().find(|mutant| mutant.is_in_checker()) {
+            anyhow::bail!(
+                "{} is a bug in a checker, so no seed can detect it: run `{}` to see the tests that do",
+                mutant.id(),
+                mutant.test_command()
+            );
+        }
+        if chosen.is_empty() {
+            chosen = Mutant::ALL.iter().copied().filter(|mutant| !mutant.is_in_checker()).collect();
+        }
+        let path = ledger.as_deref();
+        let context = || format!("opening the ledger {}", path.unwrap_or(Path::new("")).display());
+        let mut ledger = Ledger::open(path).with_context(context)?;
+        Ok(matrix(&chosen, Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu }, &mut ledger, out)?)
+    }
+}
+
+#[cfg(not(feature = "mutants"))]
+mod disabled {
+    use std::io::Write;
+
+    use crate::arguments::MutantsArguments;
+
+    const NO_MUTANTS: &str = "this build contains no mutants: rebuild with `--features mutants`";
+
+    pub(crate) fn plant(_: &str) -> anyhow::Result<()> {
+        anyhow::bail!(NO_MUTANTS)
+    }
+
+    pub(crate) fn run(_: &MutantsArguments, _: &mut impl Write) -> anyhow::Result<bool> {
+        anyhow::bail!(NO_MUTANTS)
+    }
+}

@@ -1,0 +1,135 @@
+//! `--seeds`: runs a range of seeds on several threads. A campaign runs its pieces with the same code.
+
+use std::io::{self, Write};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_sim::check::Violation;
+use quorate_sim::report::Totals;
+use quorate_sim::run::run as simulate;
+
+use crate::arguments::Arguments;
+use crate::progress::Progress;
+use crate::replay::Replay;
+use crate::seeds::Seeds;
+use crate::{determinism, limits, marks};
+
+/// Runs `seeds`, and returns whether all of them passed and the range tested enough.
+pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> io::Result<bool> {
+    let batch = Batch { seeds, replay: Replay::new(arguments), jobs: arguments.jobs, keep_going: arguments.keep_going };
+    let count = seeds.count();
+    let progress = Progress::new(count);
+    let outcome = batch.run(Some(&progress));
+    progress.finish();
+    batch.print(&outcome, out)?;
+
+    let mut passed = marks::print(arguments.require_marks, out)? && outcome.failures.is_empty();
+    if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
+        let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
+        writeln!(out, "FAILED: of {count} histories {undecided} could not be checked, that of seed {first} first")?;
+        passed = false;
+    }
+    // A range that stopped at a failure is expected to have few rare events.
+    if passed {
+        for (label, events) in outcome.totals.rare() {
+            if limits::is_too_rare(events, count) {
+                writeln!(out, "FAILED: only {events} {label} in {count} seeds: the simulation no longer tests them")?;
+                passed = false;
+            }
+        }
+    }
+    Ok(passed)
+}
+
+/// A range of seeds, and how to run it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Batch<'a> {
+    pub(crate) seeds: Seeds,
+    pub(crate) replay: Replay<'a>,
+    /// The number of threads. 0 is treated as 1.
+    pub(crate) jobs: usize,
+    /// Whether to start more seeds after one has failed.
+    pub(crate) keep_going: bool,
+}
+
+/// The combined results of a [`Batch`].
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(crate) totals: Totals,
+    /// The seeds that failed, in ascending order.
+    pub(crate) failures: Vec<Failure>,
+    /// The seeds whose history the checker gave up on, in ascending order.
+    pub(crate) undecided: Vec<u64>,
+}
+
+/// A seed that violated a guarantee, was nondeterministic, or both.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) seed: u64,
+    pub(crate) violation: Option<Violation>,
+    pub(crate) is_nondeterministic: bool,
+}
+
+impl Batch<'_> {
+    /// Runs the seeds, and reports each one to `progress` as it finishes.
+    pub(crate) fn run(&self, progress: Option<&Progress>) -> Outcome {
+        let next = AtomicU64::new(self.seeds.from);
+        // Unlike `fetch_add`, this stops at the end of the range, so the counter cannot wrap around to seed 0.
+        let advance = |seed: u64| (seed < self.seeds.to).then(|| seed + 1);
+        let outcome = Mutex::new(Outcome::default());
+        let work = || {
+            while let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
+                let (totals, failure) = self.run_seed(seed);
+                if failure.is_some() && !self.keep_going {
+                    next.store(self.seeds.to, Ordering::Relaxed);
+                }
+                if let Some(progress) = progress {
+                    if let Some(Failure { violation, .. }) = &failure {
+                        let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
+                        progress.failed(seed, &text);
+                    }
+                    progress.done();
+                }
+                let mut outcome = outcome.lock().expect("no thread panics while it holds the lock");
+                outcome.totals.add(&totals);
+                outcome.failures.extend(failure);
+                outcome.undecided.extend((totals.undecided > 0).then_some(seed));
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..self.seeds.count().min(self.jobs.max(1) as u64) {
+                scope.spawn(work);
+            }
+        });
+        let mut outcome = outcome.into_inner().expect("no thread panics while it holds the lock");
+        outcome.failures.sort_by_key(|failure| failure.seed);
+        outcome.undecided.sort_unstable();
+        outcome
+    }
+
+    fn run_seed(&self, seed: u64) -> (Totals, Option<Failure>) {
+        let setup = self.replay.generate(seed);
+        let report = simulate(setup.clone(), false);
+        let is_nondeterministic = self.replay.check && simulate(setup, false).hash != report.hash;
+        let violation = report.violation.map(|(violation, _)| violation);
+        let has_failed = is_nondeterministic || violation.is_some();
+        (report.totals, has_failed.then_some(Failure { seed, violation, is_nondeterministic }))
+    }
+
+    /// Prints the totals, and each failure with the command that reproduces it.
+    pub(crate) fn print(&self, outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
+        writeln!(out, "seeds {}\n{}", self.seeds, outcome.totals)?;
+        for Failure { seed, violation, is_nondeterministic } in &outcome.failures {
+            if let Some(violation) = violation {
+                writeln!(out, "seed {seed} FAILED: {violation}")?;
+            }
+            if *is_nondeterministic {
+                writeln!(out, "seed {seed} FAILED: two runs of it differ")?;
+                let setup = self.replay.generate(*seed);
+                determinism::compare_again(|| simulate(setup.clone(), true), out)?;
+            }
+            writeln!(out, "again: {}", self.replay.seed_command(*seed))?;
+        }
+        Ok(())
+    }
+}

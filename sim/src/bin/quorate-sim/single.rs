@@ -1,0 +1,172 @@
+//! `--seed`: runs one seed, and explains a failure with `--shrink`, `--causality` and `--report`.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_sim::causality::{Point, curve, plot};
+use quorate_sim::page::page;
+use quorate_sim::report::{Recording, Report};
+use quorate_sim::run::{run as simulate, run_recorded};
+use quorate_sim::shrink::{Shrunk, shrink};
+use quorate_sim::swarm::Setup;
+use quorate_sim::time::{MILLI, SECOND};
+use quorate_sim::{schedule, text_file, timeline};
+
+use crate::arguments::Arguments;
+use crate::replay::Replay;
+use crate::{determinism, marks};
+
+/// Runs `seed`, and returns whether all checks passed.
+pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
+    let replay = Replay::new(arguments);
+    let mut setup = replay.generate(seed);
+    if let Some(path) = &arguments.schedule {
+        setup = apply_schedule(setup, path)?;
+    }
+    if arguments.print_schedule {
+        write!(out, "{}", setup.file())?;
+        return Ok(true);
+    }
+    // A run can take a long time, so report an unwritable output file before it starts.
+    for path in arguments.shrink.iter().chain(&arguments.report) {
+        check_writable(path).with_context(|| format!("writing {}", path.display()))?;
+    }
+
+    let mut report = run_and_print(arguments, &setup, out)?;
+    let mut passed = marks::print(arguments.require_marks, out)?;
+    if let Some((violation, at)) = &report.violation {
+        writeln!(out, "FAILED at {} ms\n{violation}", at / MILLI)?;
+        passed = false;
+    }
+    if arguments.check {
+        passed &= determinism::compare(&report, &simulate(setup.clone(), true), out)?;
+    }
+    if !passed {
+        writeln!(out, "again: {}", replay.seed_command(seed))?;
+    }
+
+    if let Some(path) = &arguments.shrink
+        && let Some(shrunk) = shrink_and_print(&setup, &report, path, arguments.shrink_cpu, out)?
+    {
+        writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
+        report.violation = Some(shrunk.violation);
+        setup = shrunk.setup;
+    }
+    let points =
+        if arguments.causality { print_causality(&setup, &report, arguments.causality_cpu, out)? } else { Vec::new() };
+    if let Some(path) = &arguments.report {
+        write_page(&setup, &points, path)?;
+        writeln!(out, "report: {}", path.display())?;
+    }
+    Ok(passed)
+}
+
+/// Runs `setup` again to record its timeline, and writes the HTML report. `points` is the causality curve, if any.
+pub(crate) fn write_page(setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
+    let report = run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
+    let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
+    fs::write(path, page(setup, &report, timeline, points)).with_context(|| format!("writing {}", path.display()))
+}
+
+/// Returns `setup` with the changes from the schedule file at `path`.
+fn apply_schedule(setup: Setup, path: &Path) -> anyhow::Result<Setup> {
+    let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
+    let text = text.with_context(|| format!("reading {}", path.display()))?;
+    let file = schedule::parse(&text).with_context(|| format!("in {}", path.display()))?;
+    if let Some(other) = file.seed.filter(|other| *other != setup.seed) {
+        anyhow::bail!(
+            "{} was made for seed {other}: to use it with another seed, remove its `# seed {other}` line",
+            path.display()
+        );
+    }
+    setup.with(file).map_err(anyhow::Error::msg).with_context(|| format!("in {}", path.display()))
+}
+
+/// Checks that a file can be written at `path`, without changing an existing file or leaving a new one behind.
+fn check_writable(path: &Path) -> io::Result<()> {
+    match OpenOptions::new().append(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            OpenOptions::new().append(true).create_new(true).open(path)?;
+            fs::remove_file(path)
+        }
+        opened => opened.map(drop),
+    }
+}
+
+/// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
+fn run_and_print(arguments: &Arguments, setup: &Setup, out: &mut impl Write) -> io::Result<Report> {
+    #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
+    let began = std::time::Instant::now();
+    let report = simulate(setup.clone(), arguments.log || arguments.check);
+    let took = began.elapsed();
+    if arguments.log {
+        for line in report.log.iter().flatten() {
+            writeln!(out, "{line}")?;
+        }
+    }
+    writeln!(out, "seed {}\n  trace hash      {:016x}\n  events          {}", setup.seed, report.hash, report.events)?;
+    write!(out, "{}", report.totals)?;
+    writeln!(out, "  wall seconds    {:.3}", took.as_secs_f64())?;
+    Ok(report)
+}
+
+/// Searches for the smallest schedule that violates the same guarantee, writes it to `path`, and prints its timeline.
+/// Returns `None` if the run did not fail.
+fn shrink_and_print(
+    setup: &Setup,
+    report: &Report,
+    path: &Path,
+    cpu_seconds_max: f64,
+    out: &mut impl Write,
+) -> anyhow::Result<Option<Shrunk>> {
+    let write = |shrunk: &Shrunk| {
+        let Shrunk { setup, violation: (violation, at), .. } = shrunk;
+        let text = violation.to_string().replace('\n', "\n# ");
+        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.file(), at / MILLI))
+    };
+    let mut report_progress = |shrunk: &Shrunk| {
+        let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;
+        let (events, seconds) = (shrunk.events(), setup.duration / SECOND);
+        eprintln!("{events} events in {seconds} s, after {runs} runs and {cpu_seconds:.1} CPU s");
+        // Save the best result so far in case the search is interrupted. The final write reports any error.
+        let _ = write(shrunk);
+    };
+    let Some(shrunk) = shrink(setup.clone(), report, cpu_seconds_max, &mut report_progress) else {
+        writeln!(out, "nothing to shrink: every promise was kept")?;
+        return Ok(None);
+    };
+    write(&shrunk).with_context(|| format!("writing {}", path.display()))?;
+    let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds } = &shrunk;
+    let timeline =
+        run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() }).timeline.unwrap_or_default();
+    for line in timeline.lines(*at) {
+        writeln!(out, "{line}")?;
+    }
+    writeln!(out, "{:>12}  BROKEN     {violation}", timeline::seconds(*at))?;
+    let events = shrunk.events();
+    writeln!(out, "{events_before} events came down to {events}, in {runs} runs and {cpu_seconds:.1} CPU s")?;
+    Ok(Some(shrunk))
+}
+
+/// Plots how the probability of the failure grows during the run, and returns the points of the plot.
+fn print_causality(
+    setup: &Setup,
+    report: &Report,
+    cpu_seconds_max: f64,
+    out: &mut impl Write,
+) -> io::Result<Vec<Point>> {
+    let mut report_progress = |point: &Point| {
+        let Point { at, samples, failures } = point;
+        eprintln!("{failures} of {samples} futures from {} s fail", timeline::seconds(*at));
+    };
+    let Some(points) = curve(setup, report, cpu_seconds_max, &mut report_progress) else {
+        writeln!(out, "nothing was decided: every promise was kept")?;
+        return Ok(Vec::new());
+    };
+    if !points.is_empty() {
+        writeln!(out, "{}", plot(&points))?;
+    }
+    Ok(points)
+}
