@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ConfigError {
-    /// What is wrong.
+    /// The message for the user.
     pub message: String,
     /// 2 if the command line cannot be parsed (usage is printed), 1 if the configuration is invalid.
     pub exit_code: u8,

@@ -1,32 +1,98 @@
-//! Go's formats of numbers, durations and quoted strings: etcd's flags and etcdctl's output have them.
+//! Go's formats for numbers, durations and quoted strings, which etcd's flags and etcdctl's output use.
 
 mod duration;
 mod quote;
 
-pub use duration::{format_duration, parse_duration};
+use std::time::Duration;
+
+pub use duration::{DurationError, format_duration, try_parse_duration};
 pub use quote::{quote, unquote, unquote_prefix};
 
-/// A signed integer in `radix`, or Go's text for why it is none. Radix 0 stands for what Go's source code may say:
-/// `0x1f`, `0o17`, `017`, `0b1`, `1_000`.
+/// Why a number or a boolean cannot be parsed. It displays as the error of Go's package `strconv`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NumberError {
+    /// The input is malformed.
+    #[error("strconv.{function}: parsing {}: invalid syntax", quote(input.as_bytes()))]
+    Syntax {
+        /// The name of the Go function, such as `ParseInt`.
+        function: &'static str,
+        /// The text that was parsed.
+        input: String,
+    },
+    /// The number does not fit into its type.
+    #[error("strconv.{function}: parsing {}: value out of range", quote(input.as_bytes()))]
+    OutOfRange {
+        /// The name of the Go function, such as `ParseInt`.
+        function: &'static str,
+        /// The text that was parsed.
+        input: String,
+    },
+}
+
+/// Parses a signed integer in `radix`. Radix 0 accepts Go's integer literals: `0x1f`, `0o17`, `017`, `0b1`, `1_000`.
 ///
 /// # Errors
-/// The text of Go's `strconv.ParseInt`.
-pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
+/// The input is malformed or out of range.
+pub fn try_parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
     parse(text, radix, "ParseInt", i64::from_str_radix)
 }
 
-/// An unsigned integer in `radix`, as [`parse_int`] takes it, or Go's text for why it is none.
+/// Parses an unsigned integer in `radix`. Radix 0 accepts Go's integer literals.
 ///
 /// # Errors
-/// The text of Go's `strconv.ParseUint`.
-pub fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
+/// The input is malformed or out of range.
+pub fn try_parse_uint(text: &str, radix: u32) -> Result<u64, NumberError> {
     match text.starts_with('+') {
         true => Err(syntax_error("ParseUint", text)),
         false => parse(text, radix, "ParseUint", u64::from_str_radix),
     }
 }
 
-/// The text of an error of the system as Go has it, such as `no such file or directory`.
+/// Parses a boolean in any spelling that Go accepts.
+///
+/// # Errors
+/// The input is not one of these spellings.
+pub fn try_parse_bool(text: &str) -> Result<bool, NumberError> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(syntax_error("ParseBool", text)),
+    }
+}
+
+/// Calls [`try_parse_int`], and converts its error to text.
+///
+/// # Errors
+/// The message of Go's `strconv.ParseInt`.
+pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
+    try_parse_int(text, radix).map_err(|error| error.to_string())
+}
+
+/// Calls [`try_parse_uint`], and converts its error to text.
+///
+/// # Errors
+/// The message of Go's `strconv.ParseUint`.
+pub fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
+    try_parse_uint(text, radix).map_err(|error| error.to_string())
+}
+
+/// Calls [`try_parse_bool`], and converts its error to text.
+///
+/// # Errors
+/// The message of Go's `strconv.ParseBool`.
+pub fn parse_bool(text: &str) -> Result<bool, String> {
+    try_parse_bool(text).map_err(|error| error.to_string())
+}
+
+/// Calls [`try_parse_duration`], and converts its error to text.
+///
+/// # Errors
+/// The message of Go's `time.ParseDuration`.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    try_parse_duration(text).map_err(|error| error.to_string())
+}
+
+/// Formats an I/O error as Go does, for example `no such file or directory`.
 pub fn system_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" (os error ") {
@@ -35,24 +101,12 @@ pub fn system_error(error: &std::io::Error) -> String {
     }
 }
 
-/// A truth value in any of Go's spellings.
-///
-/// # Errors
-/// The text of Go's `strconv.ParseBool`.
-pub fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(syntax_error("ParseBool", text)),
-    }
-}
-
 fn parse<T>(
     text: &str,
     radix: u32,
-    function: &str,
+    function: &'static str,
     parse: fn(&str, u32) -> Result<T, std::num::ParseIntError>,
-) -> Result<T, String> {
+) -> Result<T, NumberError> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     let parsed = match radix {
         0 => {
@@ -62,14 +116,12 @@ fn parse<T>(
         radix => parse(text, radix),
     };
     parsed.map_err(|error| match error.kind() {
-        PosOverflow | NegOverflow => {
-            format!("strconv.{function}: parsing {}: value out of range", quote(text.as_bytes()))
-        }
+        PosOverflow | NegOverflow => NumberError::OutOfRange { function, input: text.to_owned() },
         _ => syntax_error(function, text),
     })
 }
 
-/// The digits of a number in source code, with its sign, and its radix.
+/// Splits a Go integer literal into its signed digits and its radix. Returns `None` if it is malformed.
 fn literal(text: &str) -> Option<(String, u32)> {
     let (sign, number) = text.split_at(usize::from(text.starts_with(['-', '+'])));
     let number = number.to_ascii_lowercase();
@@ -85,11 +137,11 @@ fn literal(text: &str) -> Option<(String, u32)> {
     is_separated.then(|| (format!("{sign}{}", digits.replace('_', "")), radix))
 }
 
-fn syntax_error(function: &str, text: &str) -> String {
-    format!("strconv.{function}: parsing {}: invalid syntax", quote(text.as_bytes()))
+fn syntax_error(function: &'static str, text: &str) -> NumberError {
+    NumberError::Syntax { function, input: text.to_owned() }
 }
 
-/// A byte count in units of 1000 with at most one decimal, as `20 kB` or `2.1 GB`.
+/// Formats a byte count in powers of 1000 with at most one decimal place, for example `20 kB` or `2.1 GB`.
 pub fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -100,7 +152,7 @@ pub fn format_size(bytes: u64) -> String {
         unit += 1;
         scale *= 1000;
     }
-    // Tenths, rounded half up; a value of ten or more is shown without them.
+    // Round half up to tenths. A value of ten or more is shown without a decimal place.
     let tenths = (u128::from(bytes) * 10 + scale / 2) / scale;
     match tenths < 100 {
         true => format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]),

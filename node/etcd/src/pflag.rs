@@ -1,108 +1,167 @@
-//! Flags as etcd's programs read them: `--name value`, `--name=value`, `-x value`, `-xvalue`, anywhere among the arguments.
-//! (Go: spf13/pflag)
+//! The flag syntax of etcdctl, etcdutl and etcd's proxies, which use the Go library spf13/pflag.
 //!
-//! The command lines of quoratectl and of the proxies, the request lines of `txn` and those of `watch -i` are all parsed here.
+//! A flag is written as `--name value`, `--name=value`, `-x value` or `-xvalue`, anywhere among the arguments. This
+//! module parses the command lines of quoratectl and the proxies, and the request lines of `txn` and `watch -i`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::go;
 
-/// What a flag's value looks like.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `true` or `false`; alone it means `true`, and it never takes the next argument.
+    /// `true` or `false`. The flag alone means `true`, and never consumes the next argument.
     Bool,
-    /// A signed number, as Go's source code may have it.
+    /// A signed 64-bit integer, written as a Go literal.
     Int,
-    /// One that is not negative.
+    /// An unsigned 64-bit integer, written as a Go literal.
     Uint,
-    /// One that is not negative and has 32 bits.
+    /// An unsigned 32-bit integer, written as a Go literal.
     Uint32,
-    /// A span of time in Go's notation.
+    /// A duration in Go's notation, such as `1m30s`.
     Duration,
-    /// Any text.
+    /// Any string.
     String,
-    /// Texts separated by commas; repeating the flag appends.
+    /// A comma-separated list. Repeating the flag appends to the list.
     Strings,
 }
 
-/// A flag that a command understands.
+impl Kind {
+    /// Returns pflag's name for this type.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Bool => "bool",
+            Self::Int => "int",
+            Self::Uint => "uint",
+            Self::Uint32 => "uint32",
+            Self::Duration => "duration",
+            Self::String => "string",
+            Self::Strings => "strings",
+        }
+    }
+}
+
+/// Why a command line cannot be parsed. Except for `NotUtf8`, the messages are pflag's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// The text after `--` is not a flag name.
+    #[error("bad flag syntax: --{0}")]
+    Syntax(String),
+    /// The command has no flag with this name.
+    #[error("unknown flag: --{0}")]
+    Unknown(String),
+    /// The command has no flag with this letter. The string is the whole argument without its dash.
+    #[error("unknown shorthand flag: '{0}' in -{1}")]
+    UnknownShorthand(char, String),
+    /// The flag with this name needs a value, but is the last argument.
+    #[error("flag needs an argument: --{0}")]
+    MissingValue(&'static str),
+    /// The flag with this letter needs a value, but is the last argument. The string is that argument without its dash.
+    #[error("flag needs an argument: '{0}' in -{1}")]
+    MissingShorthandValue(char, String),
+    /// A value does not match the type of its flag.
+    #[error("invalid argument {} for {} flag: {reason}", go::quote(value.as_bytes()), go::quote(flag.as_bytes()))]
+    InvalidValue {
+        /// The flag, as [`Flag::dashed`] formats it.
+        flag: String,
+        /// The value that was given.
+        value: String,
+        /// Why the value is invalid.
+        reason: ValueError,
+    },
+    /// A flag or its value is not UTF-8.
+    #[error("a flag is not UTF-8: {}", go::quote(.0))]
+    NotUtf8(Word),
+}
+
+/// Why a value does not match the type of its flag.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The flag needs a number or a boolean.
+    #[error(transparent)]
+    Number(#[from] go::NumberError),
+    /// The flag needs a duration.
+    #[error(transparent)]
+    Duration(#[from] go::DurationError),
+}
+
+/// The definition of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flag {
-    /// Without its dashes.
+    /// The name without leading dashes.
     pub name: &'static str,
-    /// The one-letter form, if it has one.
+    /// The one-letter shorthand, if there is one.
     pub short: Option<char>,
-    /// What its value looks like.
+    /// The type of the value.
     pub kind: Kind,
-    /// Its value when it is not given.
+    /// The default value, in command-line syntax.
     pub default: &'static str,
-    /// One line for the help text.
+    /// A one-line description for the help text.
     pub about: &'static str,
 }
 
 impl Flag {
-    /// A boolean that is false unless given.
+    /// Defines a boolean flag that defaults to false.
     pub const fn bool(name: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Bool, default: "false", about }
     }
 
-    /// A boolean that is true unless it is set to false.
+    /// Defines a boolean flag that defaults to true.
     pub const fn on(name: &'static str, about: &'static str) -> Flag {
         Flag { default: "true", ..Flag::bool(name, about) }
     }
 
-    /// A span of time.
+    /// Defines a duration flag.
     pub const fn duration(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Duration, default, about }
     }
 
-    /// A number.
+    /// Defines a signed integer flag.
     pub const fn int(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Int, default, about }
     }
 
-    /// A number that is not negative.
+    /// Defines an unsigned integer flag.
     pub const fn uint(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Uint, default, about }
     }
 
-    /// A number that is not negative and has 32 bits.
+    /// Defines an unsigned 32-bit integer flag.
     pub const fn uint32(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Uint32, default, about }
     }
 
-    /// Texts separated by commas.
+    /// Defines a flag that takes a comma-separated list.
     pub const fn strings(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::Strings, default, about }
     }
 
-    /// A text.
+    /// Defines a string flag.
     pub const fn string(name: &'static str, default: &'static str, about: &'static str) -> Flag {
         Flag { name, short: None, kind: Kind::String, default, about }
     }
 
-    /// The same flag with a one-letter form.
+    /// Adds a one-letter shorthand to this flag.
     pub const fn or(self, short: char) -> Flag {
         Flag { short: Some(short), ..self }
     }
 
-    fn check(&self, value: &str) -> Result<(), String> {
+    fn check(&self, value: &str) -> Result<(), ValueError> {
         match self.kind {
-            Kind::Bool => go::parse_bool(value).map(drop),
-            Kind::Int => go::parse_int(value, 0).map(drop),
-            Kind::Uint => go::parse_uint(value, 0).map(drop),
-            Kind::Uint32 => match go::parse_uint(value, 0)? > u64::from(u32::MAX) {
-                true => Err(format!("strconv.ParseUint: parsing {}: value out of range", go::quote(value.as_bytes()))),
-                false => Ok(()),
-            },
-            Kind::Duration => go::parse_duration(value).map(drop),
-            Kind::String | Kind::Strings => Ok(()),
+            Kind::Bool => _ = go::try_parse_bool(value)?,
+            Kind::Int => _ = go::try_parse_int(value, 0)?,
+            Kind::Uint => _ = go::try_parse_uint(value, 0)?,
+            Kind::Uint32 if go::try_parse_uint(value, 0)? > u64::from(u32::MAX) => {
+                return Err(go::NumberError::OutOfRange { function: "ParseUint", input: value.to_owned() }.into());
+            }
+            Kind::Duration => _ = go::try_parse_duration(value)?,
+            Kind::Uint32 | Kind::String | Kind::Strings => {}
         }
+        Ok(())
     }
 
-    /// The flag's name in messages: `-w, --write-out` or `--hex`.
+    /// Returns the flag's name as messages show it: `-w, --write-out` or `--hex`.
     pub fn dashed(&self) -> String {
         match self.short {
             Some(short) => format!("-{short}, --{}", self.name),
@@ -121,18 +180,29 @@ pub struct Args {
     /// Every value has been checked against its flag's kind.
     given: BTreeMap<&'static str, String>,
     positional: Vec<Word>,
-    /// The same as text.
+    /// The positional arguments, with invalid UTF-8 replaced.
     texts: Vec<String>,
     /// How many positional arguments precede `--`, if it was given.
     dash: Option<usize>,
 }
 
 impl Args {
-    /// Reads `raw` against the `flags` that are understood.
+    /// Calls [`try_parse`](Self::try_parse), and converts its error to text.
     ///
     /// # Errors
-    /// A line for the user: an unknown flag, a missing or a malformed value.
+    /// The message of a [`ParseError`].
     pub fn parse<'a>(flags: impl IntoIterator<Item = &'a Flag>, raw: &[impl AsRef<[u8]>]) -> Result<Args, String> {
+        Self::try_parse(flags, raw).map_err(|error| error.to_string())
+    }
+
+    /// Parses the arguments `raw` of a command that accepts `flags`.
+    ///
+    /// # Errors
+    /// A flag is unknown, or its value is missing or malformed.
+    pub fn try_parse<'a>(
+        flags: impl IntoIterator<Item = &'a Flag>,
+        raw: &[impl AsRef<[u8]>],
+    ) -> Result<Args, ParseError> {
         let flags: Vec<&Flag> = flags.into_iter().collect();
         let mut args = Args { defaults: flags.iter().map(|f| (f.name, f.default)).collect(), ..Args::default() };
         let mut rest = raw.iter().map(AsRef::as_ref);
@@ -157,21 +227,21 @@ impl Args {
         flags: &[&Flag],
         long: &str,
         rest: &mut impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ParseError> {
         let (name, inline) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (long, None),
         };
         if name.is_empty() || name.starts_with('-') {
-            return Err(format!("bad flag syntax: --{long}"));
+            return Err(ParseError::Syntax(long.to_owned()));
         }
-        let flag = flags.iter().find(|f| f.name == name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+        let flag = flags.iter().find(|f| f.name == name).ok_or_else(|| ParseError::Unknown(name.to_owned()))?;
         let value = match (inline, flag.kind) {
             (Some(value), _) => value.to_owned(),
             (None, Kind::Bool) => "true".to_owned(),
-            (None, _) => text(rest.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?)?.to_owned(),
+            (None, _) => text(rest.next().ok_or(ParseError::MissingValue(flag.name))?)?.to_owned(),
         };
-        self.set(flag, value)
+        self.try_set(flag, value)
     }
 
     fn shorts<'a>(
@@ -179,14 +249,14 @@ impl Args {
         flags: &[&Flag],
         letters: &str,
         rest: &mut impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ParseError> {
         let mut tail = letters;
         while let Some(letter) = tail.chars().next() {
             tail = &tail[letter.len_utf8()..];
             let flag = flags
                 .iter()
                 .find(|f| f.short == Some(letter))
-                .ok_or_else(|| format!("unknown shorthand flag: '{letter}' in -{letters}"))?;
+                .ok_or_else(|| ParseError::UnknownShorthand(letter, letters.to_owned()))?;
             let value = match (tail.strip_prefix('='), flag.kind) {
                 (None, Kind::Bool) => Some("true".to_owned()),
                 (None, _) if tail.is_empty() => rest.next().map(text).transpose()?.map(str::to_owned),
@@ -196,24 +266,24 @@ impl Args {
                     Some(value)
                 }
             };
-            let value = value.ok_or_else(|| format!("flag needs an argument: '{letter}' in -{letters}"))?;
-            self.set(flag, value)?;
+            let value = value.ok_or_else(|| ParseError::MissingShorthandValue(letter, letters.to_owned()))?;
+            self.try_set(flag, value)?;
         }
         Ok(())
     }
 
-    /// Gives `flag` a value, as its text on the command line would.
+    /// Sets `flag` as if `value` had been given on the command line.
     ///
     /// # Errors
-    /// A line for the user if `value` is malformed.
+    /// The message of a [`ParseError`], if `value` is malformed.
     pub fn set(&mut self, flag: &Flag, value: String) -> Result<(), String> {
-        flag.check(&value).map_err(|why| {
-            format!(
-                "invalid argument {} for {} flag: {why}",
-                go::quote(value.as_bytes()),
-                go::quote(flag.dashed().as_bytes())
-            )
-        })?;
+        self.try_set(flag, value).map_err(|error| error.to_string())
+    }
+
+    fn try_set(&mut self, flag: &Flag, value: String) -> Result<(), ParseError> {
+        if let Err(reason) = flag.check(&value) {
+            return Err(ParseError::InvalidValue { flag: flag.dashed(), value, reason });
+        }
         match self.given.get_mut(flag.name) {
             Some(before) if flag.kind == Kind::Strings => {
                 before.push(',');
@@ -224,12 +294,12 @@ impl Args {
         Ok(())
     }
 
-    /// Whether flag `name` was given, on the command line or by the environment.
+    /// Returns whether the flag `name` was set, on the command line or through [`set`](Self::set).
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// The value of `name`, or its default.
+    /// Returns the value of the flag `name`, or its default.
     pub fn string(&self, name: &str) -> &str {
         match self.given.get(name) {
             Some(value) => value,
@@ -237,27 +307,27 @@ impl Args {
         }
     }
 
-    /// The value of boolean flag `name`.
+    /// Returns the value of the boolean flag `name`.
     pub fn bool(&self, name: &str) -> bool {
         go::parse_bool(self.string(name)).expect("checked when it was set")
     }
 
-    /// The value of number flag `name`.
+    /// Returns the value of the signed integer flag `name`.
     pub fn int(&self, name: &str) -> i64 {
         go::parse_int(self.string(name), 0).expect("checked when it was set")
     }
 
-    /// The value of number flag `name` that is not negative.
+    /// Returns the value of the unsigned integer flag `name`.
     pub fn uint(&self, name: &str) -> u64 {
         go::parse_uint(self.string(name), 0).expect("checked when it was set")
     }
 
-    /// The value of duration flag `name`.
+    /// Returns the value of the duration flag `name`.
     pub fn duration(&self, name: &str) -> Duration {
         go::parse_duration(self.string(name)).expect("checked when it was set")
     }
 
-    /// The values of list flag `name` that are not empty. Each may stand in double quotes.
+    /// Returns the non-empty items of the list flag `name`, without any double quotes around them.
     pub fn strings(&self, name: &str) -> Vec<String> {
         let values = self.string(name).split(',').map(|value| {
             let value = value.trim();
@@ -266,17 +336,17 @@ impl Args {
         values.filter(|value| !value.is_empty()).map(str::to_owned).collect()
     }
 
-    /// The arguments that are not flags, including all after `--`, as text: bytes that are none are replaced.
+    /// Returns the positional arguments, including everything after `--`. Invalid UTF-8 is replaced.
     pub fn positional(&self) -> &[String] {
         &self.texts
     }
 
-    /// The same as they were typed, for keys and values.
+    /// Returns the positional arguments as unmodified bytes. Use this for keys and values.
     pub fn words(&self) -> &[Word] {
         &self.positional
     }
 
-    /// The positional arguments before `--` and, if it was given, those after it.
+    /// Returns the positional arguments before `--`, and those after it if `--` was given.
     pub fn split_at_dash(&self) -> (&[Word], Option<&[Word]>) {
         match self.dash {
             Some(at) => (&self.positional[..at], Some(&self.positional[at..])),
@@ -285,7 +355,7 @@ impl Args {
     }
 }
 
-/// A line of help for each flag, sorted by name.
+/// Formats one line of help for each flag, sorted by name.
 pub fn help_lines<'a>(flags: impl IntoIterator<Item = &'a Flag>) -> String {
     let mut flags: Vec<&Flag> = flags.into_iter().collect();
     flags.sort_by_key(|flag| flag.name);
@@ -293,15 +363,7 @@ pub fn help_lines<'a>(flags: impl IntoIterator<Item = &'a Flag>) -> String {
         .into_iter()
         .map(|flag| {
             let short = flag.short.map_or("    ".to_owned(), |s| format!("-{s}, "));
-            let kind = match flag.kind {
-                Kind::Bool => "",
-                Kind::String => " string",
-                Kind::Strings => " strings",
-                Kind::Int => " int",
-                Kind::Uint => " uint",
-                Kind::Uint32 => " uint32",
-                Kind::Duration => " duration",
-            };
+            let kind = if flag.kind == Kind::Bool { String::new() } else { format!(" {}", flag.kind.name()) };
             (format!("  {short}--{}{kind}", flag.name), flag)
         })
         .collect();
@@ -315,9 +377,9 @@ pub fn help_lines<'a>(flags: impl IntoIterator<Item = &'a Flag>) -> String {
     lines.iter().map(|(text, flag)| format!("{text:width$}   {}{}\n", flag.about, default(flag))).collect()
 }
 
-/// Flags and their values are text.
-fn text(word: &[u8]) -> Result<&str, String> {
-    str::from_utf8(word).map_err(|_| format!("a flag is not UTF-8: {}", go::quote(word)))
+/// Decodes a flag or its value, which must be UTF-8.
+fn text(word: &[u8]) -> Result<&str, ParseError> {
+    str::from_utf8(word).map_err(|_| ParseError::NotUtf8(word.to_vec()))
 }
 
 #[cfg(test)]

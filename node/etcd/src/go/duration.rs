@@ -1,9 +1,29 @@
-//! Spans of time as Go writes and reads them: `1h2m3.5s`, `4.6ms`, `10µs`.
+//! Formats and parses durations as Go does: `1h2m3.5s`, `4.6ms`, `10µs`.
 
 use std::time::Duration;
 
 use super::quote;
 
+/// Why a duration cannot be parsed. It displays as the error of Go's `time.ParseDuration`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    /// The input is malformed or too large.
+    #[error("time: invalid duration {}", quote(.0.as_bytes()))]
+    Invalid(String),
+    /// A number in the input has no unit.
+    #[error("time: missing unit in duration {}", quote(.0.as_bytes()))]
+    MissingUnit(String),
+    /// A number in the input has a unit that Go does not know.
+    #[error("time: unknown unit {} in duration {}", quote(unit.as_bytes()), quote(input.as_bytes()))]
+    UnknownUnit {
+        /// The unknown unit.
+        unit: String,
+        /// The text that was parsed.
+        input: String,
+    },
+}
+
+/// The length of each unit in nanoseconds.
 const NANOS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -15,7 +35,7 @@ const NANOS: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// `duration` in its largest fitting unit below a second, else in hours, minutes and seconds.
+/// Formats `duration` in hours, minutes and seconds. Below one second, it uses the largest unit that fits.
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match nanos {
@@ -35,7 +55,7 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// `value / unit` with as many decimals as are not zero; `unit` is a power of ten.
+/// Formats `value / unit` without trailing zeros. `unit` must be a power of ten.
 fn decimal(value: u128, unit: u128) -> String {
     let width = unit.ilog10() as usize;
     let fraction = format!("{:0width$}", value % unit);
@@ -45,12 +65,12 @@ fn decimal(value: u128, unit: u128) -> String {
     }
 }
 
-/// A span written as numbers with units; negative ones count as zero, which is what every flag makes of them.
+/// Parses a sequence of numbers with units. A negative duration becomes zero, because flags treat both alike.
 ///
 /// # Errors
-/// The text of Go's `time.ParseDuration`.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text.as_bytes()));
+/// The input is malformed, or exceeds Go's maximum of about 292 years.
+pub fn try_parse_duration(text: &str) -> Result<Duration, DurationError> {
+    let invalid = || DurationError::Invalid(text.to_owned());
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     if unsigned == "0" {
         return Ok(Duration::ZERO);
@@ -68,11 +88,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             return Err(invalid());
         }
         if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {}", quote(text.as_bytes())));
+            return Err(DurationError::MissingUnit(text.to_owned()));
         }
         let Some(&(_, nanos)) = NANOS.iter().find(|(name, _)| *name == unit) else {
-            let (unit, text) = (quote(unit.as_bytes()), quote(text.as_bytes()));
-            return Err(format!("time: unknown unit {unit} in duration {text}"));
+            return Err(DurationError::UnknownUnit { unit: unit.to_owned(), input: text.to_owned() });
         };
         total = scaled(number, nanos).and_then(|n| total.checked_add(n)).ok_or_else(invalid)?;
         rest = tail;
@@ -80,7 +99,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(if text.starts_with('-') { Duration::ZERO } else { Duration::from_nanos(total) })
 }
 
-/// `number` (digits with at most one point) times `unit`, its fraction cut off.
+/// Multiplies the decimal `number` by `unit`, rounding down. Returns `None` if the result exceeds `i64::MAX`.
 fn scaled(number: &str, unit: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole = if whole.is_empty() { 0 } else { whole.parse::<u64>().ok()? };
@@ -95,6 +114,7 @@ fn scaled(number: &str, unit: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::parse_duration;
     use super::*;
 
     #[test]

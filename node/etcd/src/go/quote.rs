@@ -1,6 +1,6 @@
 //! Go's quoted strings (`%q`): double quotes with escapes, or backquotes around raw text.
 
-/// `bytes` in double quotes; what is not printable UTF-8 is escaped.
+/// Puts `bytes` in double quotes, and escapes everything that is not printable UTF-8.
 pub fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
@@ -33,18 +33,18 @@ fn push_char(c: char, out: &mut String) {
     }
 }
 
-/// Whether Go prints `c` as it is: letters, marks, numbers, symbols, and of the blanks only the ASCII one.
+/// Returns whether Go prints `c` unescaped. It does so for letters, marks, numbers, symbols and the ASCII space.
 fn is_printable(c: char) -> bool {
     if c.is_whitespace() && c != ' ' {
         return false;
     }
-    // Behind a letter, the standard library escapes exactly what has no shape: a combining mark has one.
+    // `escape_debug` escapes unprintable characters, but also a leading combining mark. So put a letter first.
     let mut word = String::from("a");
     word.push(c);
     !word.escape_debug().any(|e| e == '{') || c == '{'
 }
 
-/// The bytes meant by `text`, a whole quoted string of either kind; `None` if it is none.
+/// Decodes a string in double quotes or backquotes. Returns `None` unless `text` is exactly one valid quoted string.
 pub fn unquote(text: &str) -> Option<Vec<u8>> {
     match unquote_prefix(text)? {
         (bytes, "") => Some(bytes),
@@ -52,7 +52,8 @@ pub fn unquote(text: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Reads a quoted string at the start of `text`: its bytes and what follows it. `None` if none is there.
+/// Decodes the quoted string at the start of `text`, and returns its bytes and the remaining text. Returns `None` if
+/// `text` does not start with a valid quoted string.
 pub fn unquote_prefix(text: &str) -> Option<(Vec<u8>, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         let (inside, rest) = raw.split_once('`')?;
@@ -72,7 +73,7 @@ pub fn unquote_prefix(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Decodes one escape, its backslash already read, and returns what follows it.
+/// Decodes the escape sequence that follows a backslash into `bytes`, and returns the remaining text.
 fn unescape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     let kind = *text.as_bytes().first()?;
     let simple = match kind {
