@@ -206,8 +206,8 @@ fn bad_flags_end_a_proxy_with_their_names_and_values() {
         ),
         (&["grpc-proxy", "start", "--auto-tls", "--listen-cipher-suites=X"], "unexpected TLS cipher suite \"X\""),
         (&["grpc-proxy", "start", "--cert=no", "--key=no"], "open no: no such file or directory"),
-        (&["grpc-proxy", "start", "--metrics-addr=here"], "--metrics-addr=here: is no http or https URL"),
         (&["grpc-proxy", "start", "--endpoints=ftp://a:1"], "has an unsupported scheme"),
+        (&["grpc-proxy", "start", "--metrics-addr=here"], "--metrics-addr=here: must be an http or https URL"),
     ];
     for (args, text) in cases {
         let (code, _, stderr) = run(args, &[]);

@@ -12,40 +12,41 @@ use crate::config_error::ConfigError;
 /// One member of the initial cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its ID, derived from its URLs and the cluster's token.
+    /// The member ID, derived from the peer URLs and the cluster token.
     pub id: NodeId,
-    /// Its name in `--initial-cluster`.
+    /// The member's name in `--initial-cluster`.
     pub name: String,
-    /// Its peer URLs, sorted.
+    /// The member's peer URLs, sorted.
     pub peer_urls: Vec<Url>,
 }
 
-/// The members of a new cluster, and one of them.
+/// The members of a new cluster, as seen by the local member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// All of them, ascending by ID.
+    /// All members, sorted by ID.
     pub members: Vec<InitialMember>,
-    /// The one that is configured.
+    /// The ID of the local member.
     pub member: NodeId,
     /// The cluster's ID.
     pub cluster: ClusterId,
 }
 
 impl InitialCluster {
-    /// What a server reads from its flags `--name`, `--initial-cluster`, `--initial-cluster-token` and
+    /// Parses the values of `--name`, `--initial-cluster`, `--initial-cluster-token` and
     /// `--initial-advertise-peer-urls`.
     ///
     /// # Errors
-    /// A [`ConfigError`], as the server's.
+    /// A value is malformed, or `cluster` does not list `name` with the advertised URLs.
     pub fn parse(name: &str, cluster: &str, token: &str, advertise: &str) -> Result<Self, ConfigError> {
-        let advertised: Result<Vec<Url>, String> = parts(advertise).map(parse_url).collect();
-        Self::new(name, cluster, token, &advertised.map_err(ConfigError::invalid)?)
+        let advertised = parts(advertise).map(parse_url).collect::<Result<Vec<Url>, _>>()?;
+        Self::new(name, cluster, token, &advertised)
     }
 
-    /// The same with parsed URLs.
+    /// Parses the values of `--name`, `--initial-cluster` and `--initial-cluster-token` for a member that advertises
+    /// the peer URLs `advertised`.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse).
+    /// `cluster` is malformed, or does not list `name` with the advertised URLs.
     pub fn new(name: &str, cluster: &str, token: &str, advertised: &[Url]) -> Result<Self, ConfigError> {
         let members = initial_members(cluster, token)?;
         let member = own_member(&members, name, advertised)?;
@@ -53,7 +54,7 @@ impl InitialCluster {
     }
 }
 
-/// The members of `name=url,name=url,...`, ascending by ID.
+/// Parses `name=url,name=url,...`, and returns the members sorted by ID.
 ///
 /// # Errors
 /// An entry is malformed, or two members share a URL.
@@ -63,7 +64,7 @@ pub fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, Co
         let Some((name, url)) = part.split_once('=').filter(|(name, url)| !name.is_empty() && !url.is_empty()) else {
             return Err(ConfigError::invalid(format!("--initial-cluster: empty URL or name given in {part:?}")));
         };
-        by_name.entry(name).or_default().push(parse_url(url.trim()).map_err(ConfigError::invalid)?);
+        by_name.entry(name).or_default().push(parse_url(url.trim())?);
     }
     let mut members: Vec<InitialMember> = Vec::new();
     for (name, mut peer_urls) in by_name {
@@ -80,7 +81,7 @@ pub fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, Co
     Ok(members)
 }
 
-/// Whether these URLs lead to the same addresses: one list may have a name where the other has its address. (etcd)
+/// Returns whether two lists of URLs resolve to the same addresses. As in etcd, a host name matches its IP address.
 #[must_use]
 pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
     let port = |url: &Url| match url.address() {
@@ -96,14 +97,14 @@ pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
         }
     };
     let is_equal = |url: &Url, other: &Url| {
-        // Names are looked up only if that can help.
+        // Resolve names only if the scheme and the port already match.
         let may_be = url.is_secure() == other.is_secure() && port(url) == port(other);
         url == other || may_be && resolve(url).iter().any(|address| resolve(other).contains(address))
     };
     urls.len() == others.len() && urls.iter().all(|url| others.iter().any(|other| is_equal(url, other)))
 }
 
-/// This member's ID: its name must be in the cluster, with exactly the URLs it advertises.
+/// Returns the ID of the member `name`, which `cluster` must list with exactly the `advertised` URLs.
 ///
 /// # Errors
 /// The name is not in the cluster, or the URLs differ.
@@ -134,20 +135,21 @@ pub fn own_member(cluster: &[InitialMember], name: &str, advertised: &[Url]) -> 
     Ok(own.id)
 }
 
-/// The parts between commas. Templates leave empty ones at the end.
+/// Splits a comma-separated list. Empty items are skipped, because templates often leave a trailing comma.
 pub fn parts(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// A URL as people write it. Templates put a slash too many before or behind the address.
+/// Parses a URL. Extra slashes around the address are ignored, because templates often produce them.
 ///
 /// # Errors
-/// etcd's text.
-pub fn parse_url(text: &str) -> Result<Url, String> {
-    match text.split_once("://") {
+/// The URL is malformed. The message is etcd's.
+pub fn parse_url(text: &str) -> Result<Url, ConfigError> {
+    let url = match text.split_once("://") {
         Some((scheme @ ("http" | "https" | "HTTP" | "HTTPS"), rest)) => {
             format!("{scheme}://{}", rest.trim_matches('/')).parse()
         }
         _ => text.parse(),
-    }
+    };
+    url.map_err(|message: String| ConfigError::invalid(message))
 }

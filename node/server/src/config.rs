@@ -1,15 +1,18 @@
-//! The configuration of a member: etcd's flags and environment variables, parsed and checked as etcd does.
+//! The configuration of a member, parsed from etcd's flags, environment variables and configuration file.
 //!
-//! To add a flag, see the steps in `config/flags.rs`.
+//! `config/table.rs` defines the flags, and explains how to add one.
 
+mod definition;
 mod discovery;
 mod file;
 mod flags;
 mod from_flags;
 mod gates;
+mod help;
 mod host;
 mod invocation;
 mod legacy;
+pub(crate) mod table;
 mod tls;
 mod yaml;
 
@@ -23,7 +26,7 @@ use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
-pub use self::flags::{FLAGS_TEXT, USAGE_TEXT};
+pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::invocation::Invocation;
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
@@ -43,105 +46,105 @@ type HoldsMember = fn(&Path, Option<&Path>) -> bool;
 pub enum ClusterState {
     /// All members of `--initial-cluster` start without data.
     New,
-    /// The other members are running.
+    /// This member joins a running cluster.
     Existing,
 }
 
-/// The kind of tokens that users get for their passwords. (etcd: `--auth-token`)
+/// The type of token that users receive when they log in. (etcd: `--auth-token`)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthToken {
-    /// None.
+    /// No tokens are issued.
     None,
-    /// Simple ones: each names a session that every member knows.
+    /// Simple tokens. Each identifies a session that is replicated to all members.
     Simple,
-    /// Signed ones.
+    /// Signed JSON Web Tokens.
     Jwt(JwtOptions),
 }
 
-/// A complete and consistent configuration.
+/// The validated configuration of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This member's name.
     pub name: String,
-    /// The directory with all data of this member.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where the write-ahead log is, if not in the data directory. (etcd: `--wal-dir`)
+    /// The directory of the write-ahead log, if it is outside the data directory. (etcd: `--wal-dir`)
     pub wal_dir: Option<PathBuf>,
-    /// Whether the log is not synced. (etcd: `--unsafe-no-fsync`)
+    /// Whether syncing the write-ahead log is disabled. (etcd: `--unsafe-no-fsync`)
     pub is_unsafe_without_fsync: bool,
-    /// Whether memory is kept from being swapped to disk. (etcd: `--memory-mlock`)
+    /// Whether memory is locked to prevent swapping. (etcd: `--memory-mlock`)
     pub locks_memory: bool,
-    /// Defragment at the start if that gives back so many bytes.
+    /// The member defragments at startup if that would free at least this many bytes.
     pub defragment_threshold_bytes: Option<u64>,
-    /// URLs to serve clients on.
+    /// The URLs on which to listen for clients.
     pub listen_client_urls: Vec<Url>,
-    /// Client URLs that clients are told.
+    /// The client URLs that are published in the member list.
     pub advertise_client_urls: Vec<Url>,
-    /// URLs to serve peers on.
+    /// The URLs on which to listen for other members.
     pub listen_peer_urls: Vec<Url>,
-    /// Peer URLs that the other members are told.
+    /// The URLs that other members use to connect to this member.
     pub advertise_peer_urls: Vec<Url>,
-    /// This machine's address, if it is advertised for `0.0.0.0`.
+    /// This machine's address, if it was detected in order to advertise a `0.0.0.0` listener.
     pub default_host: Option<Ipv4Addr>,
-    /// The members of `--initial-cluster`, ascending by ID. This member is among them.
+    /// The members of `--initial-cluster`, sorted by ID. They include this member.
     pub initial_cluster: Vec<InitialMember>,
-    /// What tells this cluster from others with equal URLs.
+    /// The token that distinguishes this cluster from others with the same URLs.
     pub initial_cluster_token: String,
-    /// Who says which members found the cluster, if it is not the command line. Until then this member is the only one.
+    /// How to discover the initial members. Until discovery completes, `initial_cluster` contains only this member.
     pub discovery: Option<Discovery>,
     /// The ID of this member.
     pub member: NodeId,
     /// The ID of the cluster.
     pub cluster: ClusterId,
-    /// Bootstrap or join.
+    /// Whether a member without data bootstraps a cluster or joins one.
     pub state: ClusterState,
-    /// Whether a majority of the initial members is enough to begin a new cluster.
+    /// Whether a majority of the initial members is enough to bootstrap a new cluster.
     pub begins_with_majority: bool,
-    /// Whether this member goes on alone with its data. (etcd: `--force-new-cluster`)
+    /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)
     pub forces_new_cluster: bool,
-    /// Whether changes of the membership that risk the quorum are refused.
+    /// Whether membership changes that could cause a loss of quorum are rejected.
     pub strict_reconfig_check: bool,
-    /// The most learners the cluster may have.
+    /// The maximum number of learners in the cluster.
     pub learners_max: u32,
     /// The leader's interval between heartbeats.
     pub heartbeat: Duration,
-    /// Silence after which a follower campaigns.
+    /// How long a follower waits without hearing from the leader before it starts an election.
     pub election_timeout: Duration,
     /// The state is written to disk after this many applied entries, or earlier if they are large.
     pub snapshot_count: u64,
-    /// Entries kept in the log for slow followers.
+    /// The number of old entries kept in the log for slow followers.
     pub catchup_entries: u64,
-    /// Bytes of history the store may hold; `None` is no limit.
+    /// The size limit of the stored history, or `None` for no limit.
     pub quota_bytes: Option<u64>,
-    /// How much history is kept, if the leader compacts by itself.
+    /// How much history automatic compaction keeps, or `None` if it is disabled.
     pub auto_compaction: Option<AutoCompaction>,
-    /// How often everything on disk is read and its checksums verified.
+    /// How often the checksums of the data on disk are verified.
     pub scrub_interval: Duration,
-    /// How large requests may be.
+    /// The size limits of requests.
     pub limits: Limits,
-    /// The kind of tokens.
+    /// The type of authentication token.
     pub auth_token: AuthToken,
     /// An unused session expires after this long.
     pub auth_token_ttl: Duration,
-    /// The cost of hashing a password, 4 to 31.
+    /// The bcrypt cost for hashing passwords, from 4 to 31.
     pub bcrypt_cost: u32,
     /// How often an idle watcher with `progress_notify` gets a response.
     pub progress_interval: Duration,
-    /// URLs to serve plain HTTP on. The client URLs then serve only gRPC.
+    /// Separate URLs for HTTP requests. If there are any, the client URLs serve only gRPC.
     pub listen_client_http_urls: Vec<Url>,
-    /// URLs to serve metrics and health on, besides the client URLs.
+    /// Additional URLs that serve metrics and health checks.
     pub listen_metrics_urls: Vec<Url>,
-    /// How much is measured.
+    /// The level of detail of the metrics.
     pub metrics: Detail,
-    /// What is logged as slow.
+    /// The thresholds above which an operation is logged as slow.
     pub slow: SlowLimits,
-    /// Where spans of calls are sent, if they are.
+    /// The options for distributed tracing, or `None` if it is disabled.
     pub spans: Option<spans::Options>,
-    /// Options of plain HTTP.
+    /// The options for HTTP requests other than gRPC.
     pub plain: HttpOptions,
     /// Whether other processes may listen on the same ports. (etcd: `--socket-reuse-port`)
     pub reuses_ports: bool,
-    /// Limits and keepalive of clients' connections.
+    /// The limits and keepalive settings of client connections.
     pub tuning: Tuning,
     /// TLS on the client port.
     pub client_tls: Tls,
@@ -151,15 +154,15 @@ pub struct Config {
     pub log_level: tracing::Level,
     /// The format of log lines.
     pub log_format: LogFormat,
-    /// Where log lines go.
+    /// The destinations of log lines.
     pub log_outputs: Vec<LogOutput>,
-    /// The file that all of this was read from, if there is one. (etcd: `--config-file`)
+    /// The file that this configuration was read from, if any. (etcd: `--config-file`)
     pub config_file: Option<PathBuf>,
     /// Warnings to log once logging has started.
     pub warnings: Vec<String>,
 }
 
-/// etcd's quota when none is given.
+/// The default storage quota, which is the same as etcd's.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 
 #[cfg(test)]

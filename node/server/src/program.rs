@@ -1,4 +1,7 @@
-//! The `quorate` program: etcd's command line around [`launch`].
+//! The `quorate` program. It parses the command line, runs a member with [`launch`], and handles signals.
+
+#[cfg(test)]
+mod reference;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -23,8 +26,8 @@ use crate::{http, proxy};
 /// Runs the program with the arguments and the environment of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    // The heap of an idle member is small and scattered: in huge pages it takes four times the memory. If the system
-    // refuses, nothing else changes.
+    // An idle member's heap is small and scattered, so huge pages would quadruple its memory use. A failure to disable
+    // them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let args = argv::args(std::env::args_os().skip(1));
     let env = argv::variables(std::env::vars_os(), "ETCD_");
@@ -65,13 +68,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Says on stderr why the configuration cannot be used.
+/// Logs to stderr why the configuration is invalid.
 fn refuse(why: &str) {
     logging::start_on_stderr(Level::INFO);
     warn!(error = why, "failed to verify flags");
 }
 
-/// Whether the program was started by a link or copy named `etcd`.
+/// Returns whether the program was started through a link or copy named `etcd`.
 fn is_called_etcd() -> bool {
     std::env::args_os().next().is_some_and(|path| Path::new(&path).file_name() == Some("etcd".as_ref()))
 }
@@ -91,11 +94,11 @@ fn go_arch() -> &'static str {
     }
 }
 
-/// How the process ends.
+/// How the process exits.
 enum End {
-    /// With this exit code.
+    /// The process exits with this code.
     Code(ExitCode),
-    /// As if the signal had killed it.
+    /// The process exits as if this signal had killed it.
     Signal(SignalKind),
 }
 
@@ -104,7 +107,7 @@ fn serve(config: &Config) -> ExitCode {
         refuse(&why);
         return ExitCode::FAILURE;
     }
-    // After a failed assertion a member stops: that is an outage, but going on could lose data.
+    // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
         error!(error = panic.to_string(), "panic: this is a bug");
         std::process::abort();
@@ -123,15 +126,15 @@ fn serve(config: &Config) -> ExitCode {
     }
     if config.locks_memory {
         use rustix::mm::{MlockAllFlags, mlockall};
-        // Pages are locked once they are used: otherwise every thread would take its whole stack.
+        // Lock pages on first use. Otherwise every thread's whole stack would be allocated.
         if let Err(error) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
-            warn!(error = error.to_string(), "--memory-mlock failed: raise the limit of locked memory (ulimit -l)");
+            warn!(error = error.to_string(), "--memory-mlock failed: raise the locked-memory limit (ulimit -l)");
         }
     }
-    // One worker may be waiting for the disk, see `runtime`. Another one must serve meanwhile.
+    // Use at least two workers, because one may be blocked on the disk (see `runtime`).
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    // Threads that have read long lists keep the memory that these took until they end.
+    // Let idle threads exit soon, because a thread that has read a large range keeps that memory until it exits.
     runtime.worker_threads(workers).thread_keep_alive(Duration::from_secs(1)).enable_all();
     let runtime = match runtime.build() {
         Ok(runtime) => runtime,
@@ -141,7 +144,7 @@ fn serve(config: &Config) -> ExitCode {
         }
     };
     let end = runtime.block_on(run(config));
-    // Only streams of clients still run.
+    // Only client streams are still running.
     runtime.shutdown_timeout(Duration::from_millis(100));
     match end {
         End::Code(code) => code,
@@ -172,7 +175,7 @@ async fn run(config: &Config) -> End {
         "starting an etcd server"
     );
     let Ok(mut signals) = Signals::new() else {
-        error!(is_fatal = true, "discovery failed: signals cannot be received");
+        error!(is_fatal = true, "discovery failed: cannot install signal handlers");
         return End::Code(ExitCode::FAILURE);
     };
     let mut is_excluded = false;
@@ -200,31 +203,31 @@ async fn run(config: &Config) -> End {
     }
 }
 
-/// As a flag takes them.
+/// Formats `urls` as a comma-separated list.
 fn listed(urls: &[Url]) -> String {
     urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Says that the process stops because of `signal`, and how it is to end then.
+/// Notifies the service manager that the process is stopping, and returns the exit for `signal`.
 fn stopping(signal: SignalKind) -> End {
     notify(State::Stopping);
     End::Signal(signal)
 }
 
-/// Tells the service manager, if there is one.
+/// Reports `state` to the service manager, if there is one.
 fn notify(state: State) {
     if let Err(error) = service_manager::notify(state) {
         error!(error = error.to_string(), "failed to notify systemd for readiness");
     }
 }
 
-/// Serves until the process must end, and returns how. `None`: the cluster goes on without this incarnation, and the
-/// member must be launched again as if its disk had been lost.
+/// Serves until the process must exit, and returns how to exit. Returns `None` if the cluster has excluded this
+/// incarnation. The member must then be launched again as if it had lost its disk.
 async fn until_end(config: &Config, mut running: Running, signals: &mut Signals) -> Option<End> {
-    /// How long a removed member goes on, so that clients and peers learn from it that it was removed. (etcd)
+    /// How long a removed member keeps running, so that clients and peers learn of its removal. (etcd)
     const REMOVED_DELAY: Duration = Duration::from_secs(1);
     let ready = running.ready();
-    // Dropped, and so ended, when this function returns.
+    // These tasks are aborted when this function returns.
     let mut announcing = JoinSet::new();
     announcing.spawn(async move {
         ready.await;
@@ -238,7 +241,7 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
     let end = tokio::select! {
         signal = signals.next() => stopping(signal),
         () = excluded => {
-            warn!("the cluster goes on without this incarnation of the member, which stops serving and starts over");
+            warn!("the cluster has excluded this incarnation of the member, which stops serving and starts over");
             running.stop(Duration::ZERO).await;
             return None;
         }
@@ -247,7 +250,7 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
             let advice = "move it aside, and keep it until you have checked the data of the remaining members";
             warn!(data_dir, advice, "data-dir used by this member must be removed");
             if let Err(error) = running.mark_removed() {
-                warn!(error = error.to_string(), "the data directory cannot be marked");
+                warn!(error = error.to_string(), "failed to mark the data directory as removed");
             }
             tokio::time::sleep(REMOVED_DELAY).await;
             running.stop(handover_timeout(config.election_timeout)).await;

@@ -2,6 +2,7 @@
 
 mod command_line;
 mod discovery;
+pub(crate) mod flags;
 mod grpc;
 mod tcp;
 

@@ -1,4 +1,4 @@
-//! The flags `--discovery-*`.
+//! Reads and validates the `--discovery-*` flags.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use quorate_tls::{Files, Trust};
 use super::flags::Flags;
 use crate::peer::discovery::{Discovery, Registry};
 
-/// Who says which members found the cluster, unless the command line lists them.
+/// Returns the configured discovery method, or `None` if the members come from `--initial-cluster`.
 pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, ConfigError> {
     let (domain, token) = (flags.text("discovery-srv"), flags.text("discovery-token"));
     let endpoints = flags.list("discovery-endpoints");

@@ -1,7 +1,7 @@
-//! `--config-file`: the values of flags as YAML, or as JSON, which is a part of YAML.
+//! Reads `--config-file`, which sets flags in YAML or JSON. (etcd: `embed.Config`)
 //!
-//! A key is the name of its flag, so a new flag works in the file as well. Only a flag that stands in a section, or in no
-//! file at all, needs a line here. (etcd: `embed.Config`)
+//! A key has the name of its flag, so a new flag works in the file automatically. A flag needs an entry here only if
+//! its key is inside a section, or if the file must not set it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,13 +9,15 @@ use std::path::Path;
 use quorate_etcd::config_error::ConfigError;
 use quorate_system::bounded;
 
-use super::flags::{Flags, Kind};
-use super::yaml::{Node, parse};
+use super::definition::Kind;
+use super::flags::{Flags, ValueError};
+use super::table::find;
+use super::yaml::{Node, YamlError, parse};
 
 /// The size limit of the file in MiB. It is also the limit of a ConfigMap in Kubernetes.
 const MEBIBYTES_MAX: u32 = 1;
 
-/// Flags that stand in a section, by their path.
+/// The keys inside sections: the path of each key, and the flag that it sets.
 #[rustfmt::skip]
 const SECTIONS: &[(&str, &str)] = &[
     ("client-transport-security.allowed-cn", "client-cert-allowed-cn"),
@@ -59,17 +61,33 @@ const SECTIONS: &[(&str, &str)] = &[
 const WITHOUT_EFFECT: [&str; 2] =
     ["client-transport-security.skip-client-san-verification", "grpc-additional-server-options"];
 
-/// Flags that no file has.
+/// Flags that a file cannot set.
 const NOT_IN_FILES: [&str; 2] = ["config-file", "version"];
 
-/// Keys with a value that stands for their default in a file, but not on the command line. (etcd: configFromFile)
+/// Values that select their key's default in a file, but not on the command line. (etcd: configFromFile)
 const AS_DEFAULT: [(&str, &str); 4] =
     [("discovery-fallback", ""), ("initial-cluster-state", ""), ("proxy", ""), ("self-signed-cert-validity", "0")];
 
-/// Reads the flags in the file at `path`; also returns warnings.
+/// Why the contents of a configuration file are refused.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Yaml(#[from] YamlError),
+    #[error("expected keys with values, such as \"name: m1\", but found a list")]
+    RootIsList,
+    /// The field is the beginning of the text.
+    #[error("expected keys with values, such as \"name: m1\", but found {0:?}")]
+    RootIsText(String),
+    #[error("{key}: expected {expected}, but found {found}")]
+    WrongType { key: String, expected: &'static str, found: Node },
+    #[error("{key}: invalid value {value:?}: {reason}")]
+    InvalidValue { key: String, value: String, reason: ValueError },
+}
+
+/// Reads the flags in the file at `path`, and returns them with any warnings.
 ///
 /// # Errors
-/// The file cannot be read, or a value makes no sense; the text names both.
+/// The file is unreadable or invalid. The message names the file, and the line or the key.
 pub(super) fn read(path: &Path) -> Result<(Flags, Vec<String>), ConfigError> {
     let name = path.display();
     let bytes = bounded::read(path, MEBIBYTES_MAX).map_err(|error| match error.kind() {
@@ -79,7 +97,7 @@ pub(super) fn read(path: &Path) -> Result<(Flags, Vec<String>), ConfigError> {
     from_bytes(&bytes).map_err(|why| ConfigError::invalid(format!("{name}: {why}")))
 }
 
-fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), String> {
+fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), FileError> {
     let (root, warnings) = parse(bytes)?;
     let warnings = warnings.into_iter().map(|warning| format!("config file: {warning}")).collect();
     let mut reader = Reader { flags: Flags::default(), warnings };
@@ -87,11 +105,8 @@ fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), String> {
     match root {
         Node::Null => {}
         Node::Map(entries) => reader.read("", &entries)?,
-        Node::List(_) => return Err("it has no keys, as in \"name: m1\"".to_owned()),
-        Node::Scalar(text) => {
-            let begin: String = text.chars().take(40).collect();
-            return Err(format!("{begin:?} is no key with its value, as in \"name: m1\""));
-        }
+        Node::List(_) => return Err(FileError::RootIsList),
+        Node::Scalar(text) => return Err(FileError::RootIsText(text.chars().take(40).collect())),
     }
     Ok((reader.flags, reader.warnings))
 }
@@ -102,39 +117,39 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads the keys of the section `section`, whose name ends with a dot.
-    fn read(&mut self, section: &str, entries: &BTreeMap<String, Node>) -> Result<(), String> {
+    /// Reads the keys of one section. `section` is its path with a trailing dot, or empty for the top level.
+    fn read(&mut self, section: &str, entries: &BTreeMap<String, Node>) -> Result<(), FileError> {
         for (key, value) in entries {
-            // (Go's decoder of JSON overlooks the case.)
+            // Keys are case-insensitive, as in Go's JSON decoder.
             let key = format!("{section}{}", key.to_ascii_lowercase());
             let inner = format!("{key}.");
             if SECTIONS.iter().any(|(path, _)| path.starts_with(&inner)) {
                 match value {
                     Node::Null => {}
                     Node::Map(entries) => self.read(&inner, entries)?,
-                    value => return Err(format!("{key}: {value} has no keys")),
+                    value => return Err(FileError::WrongType { key, expected: "a map", found: value.clone() }),
                 }
                 continue;
             }
             match flag(&key) {
-                // Its value is enforced, so etcd does not check it in a file.
-                Some((name @ "v2-deprecation", _)) => self.flags.set(name, "write-only")?,
+                // etcd enforces the default, so it does not validate this value in a file.
+                Some((name @ "v2-deprecation", _)) => self.flags.set(name, "write-only").expect("it is the default"),
                 Some((name, _)) if matches!(value, Node::Scalar(text) if AS_DEFAULT.contains(&(name, text))) => {}
                 Some((name, kind)) => {
-                    if let Some(text) = text(value, kind).map_err(|why| format!("{key}: {why}"))? {
+                    if let Some(text) = text(&key, value, kind)? {
                         let set = match value {
                             Node::List(parts) if kind == Kind::Text => {
                                 self.flags.set_list(name, parts.iter().map(Node::to_string).collect())
                             }
                             _ => self.flags.set(name, &text),
                         };
-                        set.map_err(|why| format!("{key}: invalid value {text:?}: {why}"))?;
+                        set.map_err(|reason| FileError::InvalidValue { key, value: text, reason })?;
                     }
                 }
                 None if WITHOUT_EFFECT.contains(&key.as_str()) => {}
                 None => self.warnings.push(match SECTIONS.iter().find(|(_, name)| *name == key) {
-                    Some((path, _)) => format!("config file: {key} has no effect there, it belongs to {path}: {value}"),
-                    None => format!("config file: {key} is not known and has no effect: {value}"),
+                    Some((path, _)) => format!("config file: ignoring misplaced key {key} (use {path}): {value}"),
+                    None => format!("config file: ignoring unknown key {key}: {value}"),
                 }),
             }
         }
@@ -142,29 +157,30 @@ impl Reader {
     }
 }
 
-/// The flag with this path.
+/// Returns the name and the type of the flag that the key at `path` sets.
 fn flag(path: &str) -> Option<(&'static str, Kind)> {
     let name = match SECTIONS.iter().find(|(section, _)| *section == path) {
         Some((_, name)) => name,
         None if SECTIONS.iter().any(|(_, name)| *name == path) || NOT_IN_FILES.contains(&path) => return None,
         None => path,
     };
-    super::flags::kind(name)
+    find(name).map(|flag| (flag.name, flag.kind))
 }
 
-/// A value as the command line would have it. `None` leaves the default.
-fn text(value: &Node, kind: Kind) -> Result<Option<String>, String> {
+/// Converts the value of `key` to command-line syntax. Returns `None` if the flag keeps its default.
+fn text(key: &str, value: &Node, kind: Kind) -> Result<Option<String>, FileError> {
+    let wrong_type = |expected| FileError::WrongType { key: key.to_owned(), expected, found: value.clone() };
     let text = match value {
         Node::Null => return Ok(None),
         Node::Scalar(text) => text.clone(),
         Node::List(items) => {
             let texts = items.iter().map(|item| match item {
                 Node::Scalar(text) => Ok(text.as_str()),
-                _ => Err(format!("{value} is no list of texts")),
+                _ => Err(wrong_type("a list of strings")),
             });
             texts.collect::<Result<Vec<_>, _>>()?.join(",")
         }
-        Node::Map(_) => return Err(format!("{value} is no text")),
+        Node::Map(_) => return Err(wrong_type("a value")),
     };
     Ok(match kind {
         Kind::Urls if text.is_empty() => None,
@@ -174,15 +190,15 @@ fn text(value: &Node, kind: Kind) -> Result<Option<String>, String> {
             _ => text,
         }),
         Kind::Int | Kind::Uint | Kind::Uint32 => Some(whole_number(&text).unwrap_or(text)),
-        // A number of nanoseconds. Unlike etcd's, the file may also say `10m`.
+        // A plain number counts nanoseconds. Differs from etcd: a duration such as `10m` is also accepted.
         Kind::Duration => Some(whole_number(&text).map_or(text, |number| format!("{number}ns"))),
         _ => Some(text),
     })
 }
 
-/// A number without a fraction, also if it is written as `1e9`.
+/// Converts a whole number to decimal digits. It also accepts exponents, as in `1e9`.
 fn whole_number(text: &str) -> Option<String> {
-    if let Ok(number) = quorate_etcd::go::parse_int(text, 0) {
+    if let Ok(number) = quorate_etcd::go::try_parse_int(text, 0) {
         return Some(number.to_string());
     }
     let number = text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && number.abs() < 9e15)?;
@@ -198,7 +214,7 @@ mod tests {
     }
 
     fn refusal(text: &str) -> String {
-        from_bytes(text.as_bytes()).expect_err("the file must be refused")
+        from_bytes(text.as_bytes()).expect_err("the file must be refused").to_string()
     }
 
     #[test]
@@ -245,9 +261,9 @@ mod tests {
         assert_eq!(
             warnings,
             [
-                "config file: cert-file has no effect there, it belongs to client-transport-security.cert-file: c",
-                "config file: nmae is not known and has no effect: m1",
-                "config file: peer-transport-security.x is not known and has no effect: [...]",
+                "config file: ignoring misplaced key cert-file (use client-transport-security.cert-file): c",
+                "config file: ignoring unknown key nmae: m1",
+                "config file: ignoring unknown key peer-transport-security.x: [...]",
             ]
         );
     }
@@ -257,11 +273,14 @@ mod tests {
         assert_eq!(refusal("heartbeat-interval: abc"), "heartbeat-interval: invalid value \"abc\": parse error");
         assert_eq!(refusal("heartbeat-interval: 1.5"), "heartbeat-interval: invalid value \"1.5\": parse error");
         assert_eq!(refusal("pre-vote: maybe"), "pre-vote: invalid value \"maybe\": parse error");
-        assert_eq!(refusal("name: {a: b}"), "name: {...} is no text");
-        assert_eq!(refusal("name: [[a]]"), "name: [...] is no list of texts");
-        assert_eq!(refusal("client-transport-security: x"), "client-transport-security: x has no keys");
-        assert_eq!(refusal("- name"), "it has no keys, as in \"name: m1\"");
-        assert_eq!(refusal("// old\nname"), "\"// old name\" is no key with its value, as in \"name: m1\"");
+        assert_eq!(refusal("name: {a: b}"), "name: expected a value, but found {...}");
+        assert_eq!(refusal("name: [[a]]"), "name: expected a list of strings, but found [...]");
+        assert_eq!(refusal("client-transport-security: x"), "client-transport-security: expected a map, but found x");
+        assert_eq!(refusal("- name"), "expected keys with values, such as \"name: m1\", but found a list");
+        assert_eq!(
+            refusal("// old\nname"),
+            "expected keys with values, such as \"name: m1\", but found \"// old name\""
+        );
         assert!(refusal("name: \"a").starts_with("line "), "{}", refusal("name: \"a"));
     }
 }

@@ -28,7 +28,8 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
 impl Config {
     pub(super) fn from_flags(flags: &flags::Flags, holds_member: HoldsMember) -> Result<Self, ConfigError> {
-        gates::check_dependencies(flags.text("feature-gates")).map_err(ConfigError::invalid)?;
+        gates::check_dependencies(flags.text("feature-gates"))
+            .map_err(|error| ConfigError::invalid(error.to_string()))?;
         let name = flags.text("name").to_owned();
         let data_dir = match flags.text("data-dir") {
             "" => PathBuf::from(format!("{name}.etcd")),
@@ -40,7 +41,7 @@ impl Config {
         for url in [&listen_client_urls, &listen_peer_urls, &http_urls, &metrics_urls].into_iter().flatten() {
             url.check_bindable().map_err(ConfigError::invalid)?;
         }
-        // (etcd: a file may leave it out)
+        // As in etcd, a configuration file can omit the advertised URLs.
         if !flags.is_file && flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") {
             let text = "--advertise-client-urls is required when --listen-client-urls is set explicitly";
             return Err(ConfigError::invalid(text));
@@ -59,7 +60,7 @@ impl Config {
         };
         let (default_host, warnings) = match host::advertise([peers, clients], host::default_host) {
             Ok(host) => (host, vec![]),
-            Err(warning) => (None, vec![warning]),
+            Err(warning) => (None, vec![warning.to_string()]),
         };
         let discovery = discovery::discovery(flags)?;
         let initial_cluster = match flags.is_set("initial-cluster") && discovery.is_none() {
@@ -77,7 +78,7 @@ impl Config {
         };
         let wal_dir = Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new(""));
         let (member, state) = match own_member(&initial_cluster, &name, &advertise_peer_urls) {
-            // A member that has a log does not need `--initial-cluster`, and may have other URLs by now. (etcd)
+            // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
             Err(_) if holds_member(&data_dir, wal_dir.as_deref()) => (NodeId(0), ClusterState::Existing),
             own => (own?, state),
         };
@@ -161,7 +162,7 @@ impl Config {
                     None => return Err(ConfigError::invalid("auth: invalid auth options")),
                 },
             },
-            // (etcd: 0 is the default)
+            // As in etcd, 0 selects the default.
             auth_token_ttl: Duration::from_secs(match flags.uint("auth-token-ttl") {
                 0 => AUTH_TOKEN_TTL,
                 seconds => seconds,
@@ -177,7 +178,7 @@ impl Config {
                     limit => limit,
                 },
             },
-            // (etcd: everything else is basic)
+            // As in etcd, any other value means `basic`.
             metrics: if flags.text("metrics") == "extensive" { Detail::Extensive } else { Detail::Basic },
             spans: spans(flags)?,
             plain: HttpOptions {
@@ -191,7 +192,7 @@ impl Config {
             reuses_ports: flags.bool("socket-reuse-port"),
             tuning: Tuning {
                 streams_max: match flags.uint("max-concurrent-streams") {
-                    0 => u32::MAX, // (grpc-go: 0 is no limit)
+                    0 => u32::MAX, // As in grpc-go, 0 means no limit.
                     streams => u32::try_from(streams).expect("the flag has 32 bits"),
                 },
                 ping_interval: Some(flags.duration("grpc-keepalive-interval"))
@@ -219,17 +220,17 @@ impl Config {
     }
 }
 
-/// The largest `--max-request-bytes`: as a log entry a request takes up to two and a half times its bytes (a txn of
-/// tiny reads does), and something is sent along with it.
+/// The upper limit of `--max-request-bytes`. A request can grow 2.5 times when it is encoded as a log entry (the worst
+/// case is a transaction of tiny reads), and the message that carries the entry needs some room too.
 pub(super) const REQUEST_BYTES_MAX: u64 = codec::MESSAGE_BYTES_MAX as u64 / 3;
 
 /// The value of `--snapshot-count` if it is 0, which selects the default in etcd.
 const SNAPSHOT_COUNT: u64 = 100_000;
 
-/// Seconds. (etcd)
+/// The value of `--auth-token-ttl` if it is 0, in seconds.
 const AUTH_TOKEN_TTL: u64 = 300;
 
-/// The cost that etcd's library uses instead of an invalid one.
+/// The bcrypt cost that replaces an invalid one, as in etcd.
 pub(super) const BCRYPT_COST: u32 = 10;
 
 fn check_timing(heartbeat_ms: u64, election_ms: u64) -> Result<(), ConfigError> {
@@ -254,19 +255,21 @@ fn check_timing(heartbeat_ms: u64, election_ms: u64) -> Result<(), ConfigError> 
 /// How often the disk is scrubbed if `--corrupt-check-time` is 0.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// (etcd: parseCompactionRetention) A plain number is hours or, in revision mode, revisions. Anything else is a
-/// duration, whose nanoseconds are the number of revisions in revision mode.
+/// Parses the automatic compaction flags. (etcd: parseCompactionRetention)
+///
+/// A plain number counts hours in periodic mode, and revisions in revision mode. Any other value is a duration. In
+/// revision mode, its number of nanoseconds is used as the number of revisions.
 fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, ConfigError> {
     let retention = if retention.is_empty() { "0" } else { retention };
     let is_periodic = match mode {
         "periodic" => true,
         "revision" => false,
-        // etcd 3.4 and 3.5 start with this, and never compact.
+        // etcd 3.4 and 3.5 accept an empty mode, and then never compact.
         "" if retention.parse::<u64>().is_ok() => return Ok(None),
         "" => return Err(ConfigError::invalid("undefined auto-compaction-mode")),
         other => return Err(ConfigError::invalid(format!("unknown auto-compaction-mode {other:?}"))),
     };
-    let wrong = |why: String| ConfigError::invalid(format!("error parsing CompactionRetention: {why}"));
+    let wrong = |why: flags::ValueError| ConfigError::invalid(format!("error parsing CompactionRetention: {why}"));
     let number = retention.parse::<u64>().ok();
     let period = match number {
         Some(hours) => Duration::from_secs(hours.saturating_mul(3600)),
@@ -279,7 +282,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>
     Ok((revisions > 0).then(|| AutoCompaction::revisions(revisions)))
 }
 
-/// (etcd: `--enable-distributed-tracing`)
+/// Returns the tracing options, or `None` without `--enable-distributed-tracing`.
 fn spans(flags: &flags::Flags) -> Result<Option<spans::Options>, ConfigError> {
     if !flags.bool("enable-distributed-tracing") {
         return Ok(None);

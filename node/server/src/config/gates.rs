@@ -1,4 +1,4 @@
-//! `--feature-gates`: etcd's switches for what it tries out.
+//! Validates `--feature-gates`, etcd's switches for experimental features. No gate changes Quorate's behavior.
 
 use quorate_etcd::go;
 use quorate_etcd::initial_cluster::parts;
@@ -6,7 +6,7 @@ use quorate_etcd::initial_cluster::parts;
 const KNOWN: [&str; 11] = [
     "AllAlpha",
     "AllBeta",
-    // Members always compare their whole state. Damage on disk is found when the state is opened, and by scrubbing.
+    // Members always compare their states. Corruption on disk is detected at startup and by scrubbing.
     "CompactHashCheck",
     "InitialCorruptCheck",
     // Always on.
@@ -20,40 +20,45 @@ const KNOWN: [&str; 11] = [
     "StopGRPCServiceOnDefrag",
 ];
 
+/// Why the value of `--feature-gates` is refused. The messages are etcd's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum GateError {
+    #[error("missing bool value for {0}")]
+    MissingValue(String),
+    #[error("invalid value of {setting}, err: {reason}")]
+    InvalidValue { setting: String, reason: go::NumberError },
+    #[error("unrecognized feature gate: {0}")]
+    Unknown(String),
+    #[error("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint")]
+    MissingLeaseCheckpoint,
+}
+
 /// Checks the names and values of `NAME=true,NAME=false,...`.
-///
-/// # Errors
-/// etcd's text.
-pub(super) fn check(text: &str) -> Result<(), String> {
+pub(super) fn check(text: &str) -> Result<(), GateError> {
     for part in parts(text) {
-        let (name, value) = part.split_once('=').ok_or_else(|| format!("missing bool value for {part}"))?;
-        go::parse_bool(value.trim()).map_err(|why| format!("invalid value of {name}={value}, err: {why}"))?;
+        let (name, value) = part.split_once('=').ok_or_else(|| GateError::MissingValue(part.to_owned()))?;
+        go::try_parse_bool(value.trim())
+            .map_err(|reason| GateError::InvalidValue { setting: part.to_owned(), reason })?;
         if !KNOWN.contains(&name.trim()) {
-            return Err(format!("unrecognized feature gate: {name}"));
+            return Err(GateError::Unknown(name.to_owned()));
         }
     }
     Ok(())
 }
 
 /// Checks that no gate is on without a gate that it requires.
-///
-/// # Errors
-/// etcd's text.
-pub(super) fn check_dependencies(text: &str) -> Result<(), String> {
-    match is_on(text, "LeaseCheckpointPersist") && !is_on(text, "LeaseCheckpoint") {
-        true => {
-            Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
-                .to_owned())
-        }
-        false => Ok(()),
+pub(super) fn check_dependencies(text: &str) -> Result<(), GateError> {
+    if is_on(text, "LeaseCheckpointPersist") && !is_on(text, "LeaseCheckpoint") {
+        return Err(GateError::MissingLeaseCheckpoint);
     }
+    Ok(())
 }
 
-/// Whether a gate that is off by default is on. What is said of itself counts more than what is said of all.
+/// Returns whether `text` turns on an alpha gate. The gate's own setting overrides `AllAlpha`.
 fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| {
         let given = parts(text).filter_map(|part| part.split_once('=')).filter(|(given, _)| given.trim() == name);
-        given.last().and_then(|(_, value)| go::parse_bool(value.trim()).ok())
+        given.last().and_then(|(_, value)| go::try_parse_bool(value.trim()).ok())
     };
     last(gate).or_else(|| last("AllAlpha")).unwrap_or(false)
 }
@@ -64,7 +69,7 @@ mod tests {
 
     #[test]
     fn gates_are_checked_as_etcd_does() {
-        let refusal = |text: &str| check(text).and_then(|()| check_dependencies(text)).expect_err("it must be refused");
+        let refusal = |text: &str| check(text).and_then(|()| check_dependencies(text)).unwrap_err().to_string();
         assert_eq!(check("AllAlpha=true, CompactHashCheck=F,"), Ok(()));
         assert_eq!(refusal("AllAlpha"), "missing bool value for AllAlpha");
         assert_eq!(refusal("Nope=true"), "unrecognized feature gate: Nope");

@@ -1,20 +1,24 @@
-//! The address that a member advertises when it listens on all addresses and nobody says where it is reached.
+//! Chooses the address to advertise when a member listens on `0.0.0.0` and its advertised URL is the default.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use quorate_member::url::{Address, Url};
 
-/// URLs that a member listens on and those that it advertises for them.
+/// The listen URLs and the advertised URLs of the client port or the peer port.
 pub(super) struct Advertised<'a> {
     pub(super) listen: &'a [Url],
     pub(super) urls: &'a mut Vec<Url>,
-    /// What is advertised unless somebody says otherwise.
+    /// The default value of the flag for the advertised URLs.
     pub(super) default: &'static str,
 }
 
+/// The machine has no default route, or no IPv4 address on it. The field is the URL that remains advertised.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("failed to detect default host: advertising {0}, which other machines cannot reach")]
+pub(super) struct NoDefaultHost(&'static str);
+
 impl Advertised<'_> {
-    /// The port that others reach at this machine's address: the member listens on all of them, and advertises the
-    /// default.
+    /// Returns the listen port, if the member listens on `0.0.0.0` and advertises the default URL.
     fn port(&self) -> Option<u16> {
         match self.listen.first()?.address() {
             Address::Tcp { host, port } if host == "0.0.0.0" => {
@@ -25,24 +29,23 @@ impl Advertised<'_> {
     }
 }
 
-/// Advertises this machine's address for `0.0.0.0`. Gives it if that changed anything, and an error if it should have.
-/// (etcd: UpdateDefaultClusterFromName)
+/// Replaces the default advertised URL of each `0.0.0.0` listener with the address from `host`. Returns that address
+/// if it was used. (etcd: UpdateDefaultClusterFromName)
 pub(super) fn advertise<const N: usize>(
     all: [Advertised<'_>; N],
     host: impl Fn() -> Option<Ipv4Addr>,
-) -> Result<Option<Ipv4Addr>, String> {
+) -> Result<Option<Ipv4Addr>, NoDefaultHost> {
     let mut used = None;
     for advertised in all {
         let Some(port) = advertised.port() else { continue };
-        let failed = || format!("failed to detect default host: other machines do not reach {}", advertised.default);
-        let host = host().ok_or_else(failed)?;
+        let host = host().ok_or(NoDefaultHost(advertised.default))?;
         *advertised.urls = vec![format!("http://{host}:{port}").parse().expect("a host and a port")];
         used = Some(host);
     }
     Ok(used)
 }
 
-/// This machine's address on the network that leads everywhere else. (etcd: GetDefaultHost)
+/// Returns the IPv4 address of the interface that has the default route. (etcd: GetDefaultHost)
 pub(super) fn default_host() -> Option<Ipv4Addr> {
     let routes = std::fs::read_to_string("/proc/net/route").ok()?;
     let interface = default_interface(&routes)?;
@@ -52,7 +55,7 @@ pub(super) fn default_host() -> Option<Ipv4Addr> {
     })
 }
 
-/// The interface of the default route; the last one counts if there are several, as in etcd.
+/// Finds the interface of the default route in `/proc/net/route`. If there are several, the last wins, as in etcd.
 fn default_interface(routes: &str) -> Option<&str> {
     let found = routes.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -67,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_route_leads_to_no_place_in_particular() {
+    fn the_default_route_has_a_zero_destination_and_mask() {
         let header = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
         let local = "eth1\t0000A8C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
         let half = "tun0\t00000000\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0\n";
@@ -88,7 +91,9 @@ mod tests {
         };
         let host = Some(Ipv4Addr::new(192, 0, 2, 7));
         assert_eq!(of("https://0.0.0.0:1", DEFAULT, host), Ok((host, "http://192.0.2.7:1".to_owned())));
-        assert!(of("http://0.0.0.0:1", DEFAULT, None).unwrap_err().starts_with("failed to detect default host"));
+        assert!(
+            of("http://0.0.0.0:1", DEFAULT, None).unwrap_err().to_string().starts_with("failed to detect default host")
+        );
         for (listen, advertised) in [("http://0.0.0.0:1", "http://a:2379"), ("http://127.0.0.1:1", DEFAULT)] {
             assert_eq!(of(listen, advertised, host), Ok((None, advertised.to_owned())));
         }

@@ -8,21 +8,22 @@ use quorate_etcd::config_error::ConfigError;
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
 use super::{Config, HoldsMember, file, flags, legacy, tls};
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invocation {
-    /// Serve.
+    /// Start a member with this configuration.
     Serve(Box<Config>),
     /// Print the version.
     Version,
-    /// Print the flags.
+    /// Print the help text.
     Help,
 }
 
 impl Invocation {
-    /// Reads `args` (without the program's name) and the environment, without looking at the data directory.
+    /// Parses `args` (without the program's name) and the environment, without looking at the data directory.
     ///
-    /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies `holds_member`.
+    /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies
+    /// `holds_member`.
     pub(crate) fn parse_with(
         args: &[String],
         env: &BTreeMap<String, String>,
@@ -63,10 +64,10 @@ impl Invocation {
         })?;
         config.config_file = config_file;
         if u64::from(config.bcrypt_cost) != flags.uint("bcrypt-cost") {
-            warnings.push(format!("--bcrypt-cost is not in 4..31, using {BCRYPT_COST}"));
+            warnings.push(format!("--bcrypt-cost must be between 4 and 31, using {BCRYPT_COST}"));
         }
         if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
-            warnings.push(format!("--metrics={} is neither basic nor extensive, using basic", flags.text("metrics")));
+            warnings.push(format!("--metrics={} is not basic or extensive, using basic", flags.text("metrics")));
         }
         if flags.text("auto-compaction-mode").is_empty()
             && !["", "0"].contains(&flags.text("auto-compaction-retention"))
@@ -76,10 +77,10 @@ impl Invocation {
         }
         warnings.extend(request_bytes_warning(flags.uint("max-request-bytes")));
         if config.is_unsafe_without_fsync {
-            warnings.push("--unsafe-no-fsync: a power cut can lose acknowledged writes".to_owned());
+            warnings.push("--unsafe-no-fsync is set: a power failure can lose acknowledged writes".to_owned());
         }
         if config.name == "default" {
-            warnings.push("'initial-cluster' and 'name' are at their defaults: data is in default.etcd".to_owned());
+            warnings.push("the member has the default name \"default\": set --name to a unique name".to_owned());
         }
         warnings.extend(tls::warnings(&config, &flags));
         config.warnings.extend(warnings);
@@ -87,16 +88,16 @@ impl Invocation {
     }
 }
 
-/// Requests of this size are sent to the other members fast enough not to hold up heartbeats. (etcd)
+/// etcd's recommended request size limit. Replicating a larger request can delay heartbeats.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 
 fn request_bytes_warning(bytes: u64) -> Option<String> {
     if bytes > REQUEST_BYTES_MAX {
-        return Some(format!("--max-request-bytes={bytes} is more than this server takes, using {REQUEST_BYTES_MAX}"));
+        return Some(format!("--max-request-bytes={bytes} exceeds the maximum, using {REQUEST_BYTES_MAX}"));
     }
     (bytes > REQUEST_BYTES_RECOMMENDED).then(|| {
         format!(
-            "exceeded recommended request limit: --max-request-bytes={bytes}, recommended are up to \
+            "exceeded recommended request limit: --max-request-bytes={bytes}, the recommended maximum is \
              {REQUEST_BYTES_RECOMMENDED}"
         )
     })

@@ -1,88 +1,22 @@
-//! The flags of etcd 3.4 to 3.6 that etcd 3.7 has dropped, and their successors.
+//! Maps the flags of etcd 3.4 to 3.6 that etcd 3.7 has removed to their successors, and refuses v2 features.
 //!
 //! These flags are parsed like any other, from the command line, the environment or the configuration file. [`apply`]
 //! then copies their values to their successors, so no other code has to know the old names.
 
-use super::flags::{self, Flags, Kind};
-
-/// What became of a flag.
-#[derive(Clone, Copy)]
-enum Successor {
-    /// This flag, which takes the same values.
-    Flag(&'static str),
-    /// This feature gate.
-    Gate(&'static str),
-    /// `--log-level=debug`.
-    DebugLevel,
-    /// Nothing: the flag tuned a feature that no longer exists, or turns it on. See [`V2_API`] for the latter.
-    None(Kind),
-}
-
-use Successor::{DebugLevel, Flag, Gate};
 use quorate_etcd::config_error::ConfigError;
 
-#[rustfmt::skip]
-const LEGACY: &[(&str, Successor)] = &[
-    ("debug", DebugLevel),
-    ("discovery", Successor::None(Kind::Text)),
-    ("discovery-proxy", Successor::None(Kind::Text)),
-    ("enable-v2", Successor::None(Kind::Bool)),
-    ("experimental-backend-bbolt-freelist-type", Flag("backend-bbolt-freelist-type")),
-    ("experimental-bootstrap-defrag-threshold-megabytes", Flag("bootstrap-defrag-threshold-megabytes")),
-    ("experimental-compact-hash-check-enabled", Gate("CompactHashCheck")),
-    ("experimental-compact-hash-check-time", Flag("compact-hash-check-time")),
-    ("experimental-compaction-batch-limit", Flag("compaction-batch-limit")),
-    ("experimental-compaction-sleep-interval", Flag("compaction-sleep-interval")),
-    ("experimental-corrupt-check-time", Flag("corrupt-check-time")),
-    ("experimental-distributed-tracing-address", Flag("distributed-tracing-address")),
-    ("experimental-distributed-tracing-instance-id", Flag("distributed-tracing-instance-id")),
-    ("experimental-distributed-tracing-sampling-rate", Flag("distributed-tracing-sampling-rate")),
-    ("experimental-distributed-tracing-service-name", Flag("distributed-tracing-service-name")),
-    ("experimental-downgrade-check-time", Flag("downgrade-check-time")),
-    ("experimental-enable-distributed-tracing", Flag("enable-distributed-tracing")),
-    ("experimental-enable-lease-checkpoint", Gate("LeaseCheckpoint")),
-    ("experimental-enable-lease-checkpoint-persist", Gate("LeaseCheckpointPersist")),
-    ("experimental-enable-v2v3", Successor::None(Kind::Text)),
-    ("experimental-initial-corrupt-check", Gate("InitialCorruptCheck")),
-    ("experimental-memory-mlock", Flag("memory-mlock")),
-    ("experimental-peer-skip-client-san-verification", Flag("peer-skip-client-san-verification")),
-    // etcd's configuration file spells the next flag this way.
-    ("experimental-snapshot-catch-up-entries", Flag("snapshot-catchup-entries")),
-    ("experimental-snapshot-catchup-entries", Flag("snapshot-catchup-entries")),
-    ("experimental-stop-grpc-service-on-defrag", Gate("StopGRPCServiceOnDefrag")),
-    ("experimental-txn-mode-write-with-shared-buffer", Gate("TxnModeWriteWithSharedBuffer")),
-    ("experimental-warning-apply-duration", Flag("warning-apply-duration")),
-    ("experimental-warning-unary-request-duration", Flag("warning-unary-request-duration")),
-    ("experimental-watch-progress-notify-interval", Flag("watch-progress-notify-interval")),
-    ("log-output", Flag("log-outputs")),
-    ("log-package-levels", Successor::None(Kind::Text)),
-    ("next-cluster-version-compatible", Successor::None(Kind::Bool)),
-    ("proxy", Successor::None(Kind::OneOf(&["off", "on", "readonly"]))),
-    ("proxy-dial-timeout", Successor::None(Kind::Uint)),
-    ("proxy-failure-wait", Successor::None(Kind::Uint)),
-    ("proxy-read-timeout", Successor::None(Kind::Uint)),
-    ("proxy-refresh-interval", Successor::None(Kind::Uint)),
-    ("proxy-write-timeout", Successor::None(Kind::Uint)),
-];
+use super::definition::Successor::{self, DebugLevel, Flag, Gate};
+use super::definition::Support;
+use super::flags::Flags;
+use super::table::find;
 
 /// The flags that turn on the v2 API.
 const V2_API: [&str; 2] = ["enable-v2", "experimental-enable-v2v3"];
 
-/// The name and the kind of the dropped flag `name`.
-pub(super) fn kind(name: &str) -> Option<(&'static str, Kind)> {
-    let (name, successor) = LEGACY.iter().find(|(legacy, _)| *legacy == name)?;
-    let kind = match *successor {
-        Flag(new) => flags::kind(new).expect("successors are in the table of flags").1,
-        Gate(_) | DebugLevel => Kind::Bool,
-        Successor::None(kind) => kind,
-    };
-    Some((name, kind))
-}
-
 /// Refuses a command line that turns on the v2 API, or that gives a flag and its successor different values.
 ///
-/// In variables and configuration files, both only cause a warning, as in etcd 3.7. They are often left over there: the
-/// sample files of etcd 3.4 and 3.5 contain `enable-v2: true`.
+/// In variables and configuration files, both only cause a warning, as in etcd 3.7. Such settings are often left over
+/// there, because the sample files of etcd 3.4 and 3.5 contain `enable-v2: true`.
 pub(super) fn check_command_line(flags: &Flags) -> Result<(), ConfigError> {
     if let Some(name) = V2_API.into_iter().find(|name| asks_for_v2_api(flags, name)) {
         return Err(unsupported(flags, name, "there is no v2 API; remove the flag if all clients use the v3 API"));
@@ -98,7 +32,7 @@ pub(super) fn check_command_line(flags: &Flags) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Copies the values of dropped flags to their successors. Returns one warning that names all dropped flags in use.
+/// Copies the values of deprecated flags to their successors. Returns one warning that names all such flags.
 ///
 /// # Errors
 /// A value asks for the v2 proxy or for an unknown logger.
@@ -117,12 +51,13 @@ pub(super) fn apply(flags: &mut Flags) -> Result<Option<String>, ConfigError> {
             Flag(new) if is_overridden(flags, old, new) => format!("is overridden by --{new}"),
             Flag(new) => {
                 flags.copy_unless_set(old, new);
-                let effect = if flags::is_ignored(new) { ", which has no effect" } else { "" };
+                let is_ignored = find(new).is_some_and(|flag| flag.support == Support::Ignored);
+                let effect = if is_ignored { ", which has no effect" } else { "" };
                 format!("is now --{new}{effect}")
             }
             Gate(gate) => {
                 let setting = format!("{gate}={}", flags.bool(old));
-                // Of all gates, only this one is read: `LeaseCheckpointPersist` requires it.
+                // This is the only gate whose value matters, because `LeaseCheckpointPersist` requires it.
                 if gate == "LeaseCheckpoint" {
                     let gates = [vec![setting.clone()], flags.list("feature-gates")].concat();
                     flags.set_list("feature-gates", gates).expect("the gate is known");
@@ -135,10 +70,10 @@ pub(super) fn apply(flags: &mut Flags) -> Result<Option<String>, ConfigError> {
                 flags.set("log-level", level).expect("the flag takes any text");
                 format!("is now --log-level={level}")
             }
-            Successor::None(_) if asks_for_v2_api(flags, old) => {
+            Successor::None if asks_for_v2_api(flags, old) => {
                 "has no effect: the v2 API is not supported, and v2 requests will fail".to_owned()
             }
-            Successor::None(_) => "has no effect".to_owned(),
+            Successor::None => "has no effect".to_owned(),
         };
         notes.push(format!("--{old} {note}"));
     }
@@ -155,9 +90,13 @@ pub(super) fn check_discovery(flags: &Flags, is_initialized: bool) -> Result<(),
     Err(unsupported(flags, "discovery", why))
 }
 
-/// The dropped flags that were given.
+/// Returns the deprecated flags that were set, sorted by name.
 fn given(flags: &Flags) -> Vec<(&'static str, Successor)> {
-    LEGACY.iter().copied().filter(|(name, _)| flags.is_set(name)).collect()
+    let deprecated = flags.given().filter_map(|flag| match flag.support {
+        Support::Deprecated(successor) => Some((flag.name, successor)),
+        _ => None,
+    });
+    deprecated.collect()
 }
 
 fn is_overridden(flags: &Flags, old: &str, new: &str) -> bool {

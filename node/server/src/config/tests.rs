@@ -84,7 +84,7 @@ fn a_file_replaces_flags_and_variables() {
         assert_eq!(
             config.warnings,
             [
-                "config file: nope is not known and has no effect: x",
+                "config file: ignoring unknown key nope: x",
                 "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."
             ]
         );
@@ -222,7 +222,7 @@ fn a_configuration_that_cannot_be_served_exits_1() {
     );
     assert_eq!(
         text(&["--cipher-suites=TLS_RSA_WITH_RC4_128_SHA", "--tls-max-version=TLS1.2"]),
-        "none of --cipher-suites=TLS_RSA_WITH_RC4_128_SHA can be used by this server"
+        "none of --cipher-suites=TLS_RSA_WITH_RC4_128_SHA is supported by this server"
     );
     assert_eq!(
         text(&["--peer-cert-allowed-cn=a,b", "--peer-cert-allowed-hostname=c"]),
@@ -262,8 +262,8 @@ fn certificates_without_https_are_warned_about() {
     assert_eq!(
         config.warnings,
         [
-            "key and cert files are present and ignored: http://localhost:2379 is no https URL",
-            "--peer-client-cert-auth is ignored: http://localhost:2380 is no https URL"
+            "key and cert files are present and ignored because http://localhost:2379 is not an https URL",
+            "--peer-client-cert-auth is ignored because http://localhost:2380 is not an https URL"
         ]
     );
     assert_eq!(config.client_tls.files.cert, Some("c".into()));
@@ -315,7 +315,7 @@ fn durations_have_gos_syntax() {
     assert_eq!(interval("250ms"), Duration::from_millis(250));
     assert_eq!(interval("1.5s"), Duration::from_millis(1500));
     assert_eq!(interval(".5h1m"), Duration::from_secs(1860));
-    assert_eq!(interval("1ms"), Duration::from_millis(100), "the least there is");
+    assert_eq!(interval("1ms"), Duration::from_millis(100), "the minimum is 100ms");
     for bad in ["", "5", "5x", "-1s", "s", "1.5", "1..5s"] {
         assert_eq!(of(bad).expect_err("refused").exit_code, 2, "{bad:?}");
     }
@@ -326,7 +326,7 @@ fn large_requests_are_taken_with_a_warning() {
     for (given, taken, warning) in [
         ("10485760", 10 << 20, ""),
         ("104857600", 100 << 20, "exceeded recommended request limit: --max-request-bytes=104857600"),
-        ("4294967296", 256 << 20, "--max-request-bytes=4294967296 is more than this server takes, using 268435456"),
+        ("4294967296", 256 << 20, "--max-request-bytes=4294967296 exceeds the maximum, using 268435456"),
     ] {
         let config = config(&["--name=n", "--max-request-bytes", given]);
         assert_eq!(config.limits.request_bytes_max, taken);

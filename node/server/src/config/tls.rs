@@ -1,4 +1,4 @@
-//! TLS flags: the certificates of each port, for its server and its client side.
+//! Reads and validates the TLS flags of the client port and the peer port.
 
 use std::path::{Path, PathBuf};
 
@@ -11,27 +11,27 @@ use quorate_tls::{
 use super::Config;
 use super::flags::Flags;
 
-/// TLS on one of the two ports.
+/// The TLS settings of the client port or the peer port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// The server certificate, and the authorities of clients.
+    /// The server certificate and key, and the trusted certificate authorities (CAs).
     pub files: Files,
-    /// The certificate for connections to others, if it is another one.
+    /// A separate certificate and key for outgoing connections, if they are set.
     pub client_files: Files,
-    /// Whether clients must have a certificate. (etcd: `--client-cert-auth`)
+    /// Whether clients must present a certificate. (etcd: `--client-cert-auth`)
     pub client_cert_auth: bool,
-    /// Versions, cipher suites, and whose certificates are accepted.
+    /// TLS versions, cipher suites, allowed names and the certificate revocation list.
     pub options: Options,
-    /// A certificate that the member makes for itself. (etcd: `--auto-tls`)
+    /// The settings for generating a self-signed certificate, if one is used. (etcd: `--auto-tls`)
     pub self_signed: Option<SelfSigned>,
-    /// Whose port it is: `client` or `peer`.
+    /// The port that these settings apply to: `client` or `peer`.
     pub endpoint: &'static str,
 }
 
-/// A certificate that the member makes for itself.
+/// The settings for generating a self-signed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SelfSigned {
-    folder: PathBuf,
+    directory: PathBuf,
     hosts: Vec<String>,
     years: u64,
 }
@@ -64,7 +64,7 @@ impl Tls {
         let files = Files { cert: file("cert-file"), key: file("key-file"), trusted_ca: trusted_ca.clone() };
         let client_files = Files { cert: file("client-cert-file"), key: file("client-key-file"), trusted_ca };
         if client_files.cert.is_some() != client_files.key.is_some() {
-            let text = format!("--{prefix}client-cert-file and --{prefix}client-key-file must be given together");
+            let text = format!("--{prefix}client-cert-file and --{prefix}client-key-file must be set together");
             return Err(ConfigError::invalid(text));
         }
         let client_cert_auth = flags.bool(&format!("{prefix}client-cert-auth"));
@@ -75,7 +75,7 @@ impl Tls {
         }
         let (cipher_suites, _) = CipherSuites::parse(&suites).map_err(ConfigError::invalid)?;
         if max == TlsVersion::Tls12 && !cipher_suites.allow_tls12() {
-            let text = format!("none of --cipher-suites={} can be used by this server", flags.text("cipher-suites"));
+            let text = format!("none of --cipher-suites={} is supported by this server", flags.text("cipher-suites"));
             return Err(ConfigError::invalid(text));
         }
         let crl = path(&format!("{endpoint}-crl-file"));
@@ -84,12 +84,12 @@ impl Tls {
         Ok(Self { files, client_files, client_cert_auth, options, self_signed, endpoint })
     }
 
-    /// Whether there is no certificate to serve with.
+    /// Returns whether no server certificate is configured.
     fn is_empty(&self) -> bool {
         self.files.is_empty() && self.self_signed.is_none()
     }
 
-    /// Refuses `https` without a certificate. (etcd's text)
+    /// Refuses a TLS URL if no certificate is configured. The message is etcd's.
     pub(super) fn check_client_urls(&self, urls: &[Url]) -> Result<(), ConfigError> {
         match urls.iter().find(|url| url.is_secure() && self.is_empty()) {
             Some(url) => Err(ConfigError::invalid(format!(
@@ -99,7 +99,7 @@ impl Tls {
         }
     }
 
-    /// Refuses `https` without a certificate. (etcd's text)
+    /// Refuses a TLS URL if no certificate is configured. The message is etcd's.
     pub(super) fn check_peer_urls(&self, urls: &[Url]) -> Result<(), ConfigError> {
         match urls.iter().find(|url| url.is_secure() && self.is_empty()) {
             Some(url) => {
@@ -111,15 +111,15 @@ impl Tls {
         }
     }
 
-    /// The server side, if any of `urls` is https.
+    /// Builds the acceptor for incoming connections. Returns `None` if none of `urls` uses TLS.
     ///
     /// # Errors
-    /// A file cannot be used.
+    /// A certificate, key, CA or revocation file is unreadable or invalid.
     pub fn acceptor(&self, urls: &[Url]) -> Result<Option<Acceptor>, TlsError> {
         if !urls.iter().any(Url::is_secure) {
             return Ok(None);
         }
-        // With a certificate of its own making a member knows no authorities, and etcd's does not ask for any either.
+        // With a self-signed certificate there is no CA, so client certificates are not requested, as in etcd.
         let acceptor = match &self.self_signed {
             Some(it) => Acceptor::with_options(&it.files()?, false, self.options.clone()),
             None => Acceptor::with_options(&self.files, self.client_cert_auth, self.options.clone()),
@@ -127,10 +127,11 @@ impl Tls {
         acceptor.map(Some)
     }
 
-    /// The client side. It connects without TLS if there are no certificates and none of `urls` is https.
+    /// Builds the connector for outgoing connections. It does not use TLS if no files are configured and none of
+    /// `urls` uses TLS.
     ///
     /// # Errors
-    /// A file cannot be used.
+    /// A certificate, key, CA or revocation file is unreadable or invalid.
     pub fn connector<'a>(&self, mut urls: impl Iterator<Item = &'a Url>) -> Result<Connector, TlsError> {
         if let Some(it) = &self.self_signed {
             return Connector::with_options(&it.files()?, Trust::Anyone, self.options.clone());
@@ -145,7 +146,7 @@ impl Tls {
 
 impl SelfSigned {
     fn files(&self) -> Result<Files, TlsError> {
-        self_signed(&self.folder, &self.hosts, self.years)
+        self_signed(&self.directory, &self.hosts, self.years)
     }
 }
 
@@ -181,7 +182,7 @@ fn allowed_names(common: Vec<String>, hosts: Vec<String>) -> Result<AllowedNames
 fn self_signed_flags(
     flags: &Flags,
     flag: &str,
-    folder: PathBuf,
+    directory: PathBuf,
     urls: &[&[Url]],
 ) -> Result<Option<SelfSigned>, ConfigError> {
     let years = flags.uint("self-signed-cert-validity");
@@ -193,13 +194,13 @@ fn self_signed_flags(
     }
     let host = |url: &Url| match url.address() {
         Address::Tcp { host, .. } => host.clone(),
-        Address::Unix(_) => "localhost".to_owned(), // The name that members expect there.
+        Address::Unix(_) => "localhost".to_owned(), // Members verify this name on a Unix socket.
     };
     let hosts = urls.iter().flat_map(|urls| *urls).map(host).collect();
-    Ok(Some(SelfSigned { folder, hosts, years }))
+    Ok(Some(SelfSigned { directory, hosts, years }))
 }
 
-/// Flags that have no effect.
+/// Returns warnings about TLS flags that have no effect in this configuration.
 pub(super) fn warnings(config: &Config, flags: &Flags) -> Vec<String> {
     let sides = [
         (&config.client_tls, &config.listen_client_urls, "--client-cert-auth"),
@@ -209,30 +210,30 @@ pub(super) fn warnings(config: &Config, flags: &Flags) -> Vec<String> {
     for (tls, urls, flag) in sides {
         for url in urls.iter().filter(|url| !url.is_secure()) {
             if !tls.files.is_empty() {
-                warnings.push(format!("key and cert files are present and ignored: {url} is no https URL"));
+                warnings.push(format!("key and cert files are present and ignored because {url} is not an https URL"));
             }
             if tls.client_cert_auth {
-                warnings.push(format!("{flag} is ignored: {url} is no https URL"));
+                warnings.push(format!("{flag} is ignored because {url} is not an https URL"));
             }
         }
         let asks = tls.self_signed.is_none() && (tls.client_cert_auth || tls.files.trusted_ca.is_some());
         if !asks && (tls.options.allowed != AllowedNames::Any || tls.options.crl.is_some()) {
             let endpoint = tls.endpoint;
-            warnings.push(format!("allowed names and revoked certificates on the {endpoint} port need {flag}"));
+            warnings.push(format!("the allowed names and the CRL of the {endpoint} port are ignored without {flag}"));
         }
         if tls.self_signed.is_some() && tls.client_cert_auth {
-            warnings.push(format!("{flag} is ignored: certificates are generated"));
+            warnings.push(format!("{flag} is ignored because the certificate is self-signed"));
         }
     }
     for (flag, tls) in [("auto-tls", &config.client_tls), ("peer-auto-tls", &config.peer_tls)] {
         if flags.bool(flag) && tls.self_signed.is_none() {
-            warnings.push(format!("--{flag} is ignored: certificates are given"));
+            warnings.push(format!("--{flag} is ignored because certificate files are set"));
         }
     }
     if let Ok((_, missing)) = CipherSuites::parse(&flags.list("cipher-suites"))
         && !missing.is_empty()
     {
-        warnings.push(format!("cipher suites that this server does not have are ignored: {}", missing.join(", ")));
+        warnings.push(format!("ignoring unsupported cipher suites: {}", missing.join(", ")));
     }
     warnings
 }

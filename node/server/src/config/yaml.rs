@@ -1,31 +1,70 @@
-//! YAML as values whose scalars are still text: what `0123` or `on` means depends on who reads it.
+//! Parses YAML into a tree, with limits on its size.
+//!
+//! Scalars remain strings, because the meaning of a value such as `0123` or `on` depends on the type of its flag.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
-/// A value.
+/// A YAML value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Node {
-    /// Nothing, `~` or `null`.
+    /// An empty value, `~` or `null`.
     Null,
     Scalar(String),
     List(Vec<Node>),
-    /// Of two equal keys the last one counts.
+    /// If a key is repeated, the last value wins.
     Map(BTreeMap<String, Node>),
 }
 
-/// The deepest nesting of lists and maps, with aliases expanded.
+/// The maximum nesting of lists and maps, with aliases expanded.
 const DEPTH_MAX: usize = 32;
-/// The most keys, values, lists and maps in a file, with aliases expanded.
+/// The maximum number of keys, values, lists and maps in a file, with aliases expanded.
 const NODES_MAX: usize = 10_000;
-/// The most bytes in all keys and values, with aliases expanded.
+/// The maximum total size of all keys and values, with aliases expanded.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// The most commas in a file. The parser buffers a whole `[...]` before it reports the first item, at about 400 bytes per
-/// item, so the other limits would apply too late.
+/// The maximum number of commas in a file. The parser buffers a whole `[...]` before it reports the first item, at
+/// about 400 bytes per item, so the other limits would apply too late.
 const COMMAS_MAX: usize = 50_000;
+
+/// Why a file is not acceptable YAML.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum YamlError {
+    #[error("line {line}: {problem}")]
+    AtLine { line: usize, problem: Problem },
+    #[error("the file has a UTF-16 byte order mark, but is not valid UTF-16")]
+    InvalidUtf16,
+    #[error("more than {COMMAS_MAX} commas: too large for a configuration")]
+    TooManyCommas,
+}
+
+/// An error on one line of the file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Problem {
+    /// A message from the YAML parser.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("invalid UTF-8")]
+    InvalidUtf8,
+    #[error("unexpected NUL character: the file is corrupt, or is UTF-16 without a byte order mark")]
+    Nul,
+    #[error("an alias cannot refer to a value that contains it")]
+    RecursiveAlias,
+    #[error("unexpected text after the end of the configuration: check the indentation")]
+    TrailingText,
+    #[error("a key must be a string, not {0}")]
+    InvalidKey(Node),
+    #[error("<< needs a map to merge, not {0}")]
+    InvalidMerge(Node),
+    #[error("more than {DEPTH_MAX} levels of nesting: too large for a configuration")]
+    TooDeep,
+    #[error("more than {NODES_MAX} keys and values: too large for a configuration")]
+    TooManyNodes,
+    #[error("more than {} MiB of text after expanding aliases: too large for a configuration", TEXT_BYTES_MAX >> 20)]
+    TooMuchText,
+}
 
 /// How much of the limits a value uses.
 #[derive(Clone, Copy, Default)]
@@ -35,7 +74,7 @@ struct Size {
     depth: usize,
 }
 
-/// A list or a map that has not ended.
+/// A list or a map that is still being parsed.
 enum Open {
     List(Vec<Node>),
     Map { entries: BTreeMap<String, Node>, key: Option<String>, merged: Vec<Node> },
@@ -45,29 +84,31 @@ enum Open {
 /// the file that have no effect.
 ///
 /// # Errors
-/// The line and the reason, if any part of the file is not YAML or exceeds a limit.
-pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
-    // Text that was copied from a page may have spaces that YAML does not take for any.
+/// Any part of the file is not valid YAML, or the file exceeds a limit.
+pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), YamlError> {
+    // Text copied from a web page can contain non-breaking spaces, which YAML does not treat as whitespace.
     let text = decode(bytes)?.replace('\u{a0}', " ");
-    // The parser would take a NUL for the end of the file, and silently drop the rest.
+    // The parser would treat a NUL as the end of the file, and silently drop the rest.
     if let Some(at) = text.find('\0') {
         let line = text[..at].split('\n').count();
-        return Err(format!(
-            "line {line}: a NUL character: the file is damaged, or is UTF-16 without a byte order mark"
-        ));
+        return Err(YamlError::AtLine { line, problem: Problem::Nul });
     }
     if text.matches(',').count() > COMMAS_MAX {
-        return Err(format!("more than {COMMAS_MAX} commas: too large for a configuration"));
+        return Err(YamlError::TooManyCommas);
     }
-    let failed = |error: ScanError| format!("line {}: {}", error.marker().line(), error.info());
+    let failed = |error: ScanError| YamlError::AtLine {
+        line: error.marker().line(),
+        problem: Problem::Syntax(error.info().to_owned()),
+    };
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
     let mut open: Vec<(usize, Open)> = Vec::new();
     let (mut total, mut root, mut warnings) = (Size::default(), None, Vec::new());
     let mut document_line = 1;
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(failed)?;
-        let at = |why: &str| format!("line {}: {why}", span.start.line());
-        let mut count = |size: Size, depth: usize| total.add(size, depth).map_err(|why| at(&why));
+        let line = span.start.line();
+        let at = |problem| YamlError::AtLine { line, problem };
+        let mut count = |size: Size, depth: usize| total.add(size, depth).map_err(at);
         let (anchor, node) = match event {
             Event::Scalar(text, style, anchor, _) => {
                 let node = scalar(&text, style);
@@ -75,7 +116,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
                 (anchor, node)
             }
             Event::Alias(anchor) => {
-                let node = anchors.get(&anchor).ok_or_else(|| at("an alias of itself"))?;
+                let node = anchors.get(&anchor).ok_or_else(|| at(Problem::RecursiveAlias))?;
                 count(node.size(), open.len())?;
                 (0, node.clone())
             }
@@ -91,13 +132,13 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
             }
             Event::SequenceEnd | Event::MappingEnd => {
                 let (anchor, ended) = open.pop().expect("the parser pairs starts and ends");
-                (anchor, ended.close().map_err(|why| at(&why))?)
+                (anchor, ended.close().map_err(at)?)
             }
             Event::DocumentStart(is_explicit) => {
                 if root.is_some() && !is_explicit {
-                    return Err(at("text follows the end of the configuration: check the indentation"));
+                    return Err(at(Problem::TrailingText));
                 }
-                document_line = span.start.line();
+                document_line = line;
                 continue;
             }
             Event::StreamEnd => break,
@@ -107,10 +148,13 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
             anchors.insert(anchor, node.clone());
         }
         match open.last_mut() {
-            Some((_, parent)) => warnings.extend(parent.add(node).map_err(|why| at(&why))?.map(|warning| at(&warning))),
+            Some((_, parent)) => {
+                warnings.extend(parent.add(node).map_err(at)?.map(|warning| format!("line {line}: {warning}")))
+            }
             None if root.is_none() => root = Some(node),
             None if node == Node::Null => {}
-            None => warnings.push(format!("line {document_line}: only the first YAML document is read, not this one")),
+            None => warnings
+                .push(format!("line {document_line}: ignoring this YAML document, because only the first is read")),
         }
     }
     Ok((root.unwrap_or(Node::Null), warnings))
@@ -119,19 +163,18 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), String> {
 impl Size {
     const EMPTY_COLLECTION: Self = Self { nodes: 1, text_bytes: 0, depth: 1 };
 
-    /// Adds a value that stands inside `depth` lists and maps. Fails if that exceeds a limit.
-    fn add(&mut self, value: Self, depth: usize) -> Result<(), String> {
+    /// Adds a value that is nested in `depth` lists and maps. Fails if that exceeds a limit.
+    fn add(&mut self, value: Self, depth: usize) -> Result<(), Problem> {
         self.include(value, depth);
-        let excess = if self.depth > DEPTH_MAX {
-            format!("{DEPTH_MAX} levels of nesting")
+        if self.depth > DEPTH_MAX {
+            Err(Problem::TooDeep)
         } else if self.nodes > NODES_MAX {
-            format!("{NODES_MAX} keys and values")
+            Err(Problem::TooManyNodes)
         } else if self.text_bytes > TEXT_BYTES_MAX {
-            format!("{} MiB of text after expanding aliases", TEXT_BYTES_MAX >> 20)
+            Err(Problem::TooMuchText)
         } else {
-            return Ok(());
-        };
-        Err(format!("more than {excess}: too large for a configuration"))
+            Ok(())
+        }
     }
 
     fn include(&mut self, value: Self, depth: usize) {
@@ -145,11 +188,11 @@ impl Size {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes[2..].as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or_else(|| "it is not UTF-16".to_owned())
+        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or(YamlError::InvalidUtf16)
     };
     match bytes {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
@@ -158,7 +201,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
             let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             String::from_utf8(bytes.to_vec()).map_err(|error| {
                 let line = bytes[..error.utf8_error().valid_up_to()].split(|&byte| byte == b'\n').count();
-                format!("line {line}: it is not UTF-8")
+                YamlError::AtLine { line, problem: Problem::InvalidUtf8 }
             })
         }
     }
@@ -172,36 +215,37 @@ fn scalar(text: &str, style: ScalarStyle) -> Node {
 }
 
 impl Open {
-    /// Returns a warning if `node` is a key that the map already has.
-    fn add(&mut self, node: Node) -> Result<Option<String>, String> {
+    /// Adds the next item, key or value. Returns a warning if `node` is a key that the map already has.
+    fn add(&mut self, node: Node) -> Result<Option<String>, Problem> {
         match self {
             Self::List(items) => items.push(node),
             Self::Map { entries, key, merged } => match (key.take(), node) {
                 (Some(name), node) if name == "<<" => merged.push(node),
                 (Some(name), node) => drop(entries.insert(name, node)),
                 (None, Node::Scalar(name)) => {
-                    let warning = entries.contains_key(&name).then(|| format!("{name} replaces an earlier {name}"));
+                    let warning =
+                        entries.contains_key(&name).then(|| format!("duplicate key {name}, using the last value"));
                     *key = Some(name);
                     return Ok(warning);
                 }
-                (None, node) => return Err(format!("{node} is no key")),
+                (None, node) => return Err(Problem::InvalidKey(node)),
             },
         }
         Ok(None)
     }
 
-    fn close(self) -> Result<Node, String> {
+    fn close(self) -> Result<Node, Problem> {
         let Self::Map { mut entries, merged, .. } = self else {
-            let Self::List(items) = self else { unreachable!("it is either") };
+            let Self::List(items) = self else { unreachable!("only lists and maps can be open") };
             return Ok(Node::List(items));
         };
-        // `<<: *defaults`, or a list of such. What the map says itself wins.
+        // Merge `<<: *defaults`, or a list of such aliases. The map's own keys take precedence.
         let maps = merged.into_iter().flat_map(|node| match node {
             Node::List(nodes) => nodes,
             node => vec![node],
         });
         for node in maps {
-            let Node::Map(defaults) = node else { return Err(format!("<< needs a map to merge, not {node}")) };
+            let Node::Map(defaults) = node else { return Err(Problem::InvalidMerge(node)) };
             for (key, value) in defaults {
                 entries.entry(key).or_insert(value);
             }
@@ -294,13 +338,16 @@ mod tests {
             ("a: 1\n---\nb: [\n", 4),
             ("{a: 1, <<: b}", 1),
         ] {
-            let refusal = parse(text.as_bytes()).expect_err(text);
+            let refusal = parse(text.as_bytes()).expect_err(text).to_string();
             assert!(refusal.starts_with(&format!("line {line}: ")), "{text:?}: {refusal}");
         }
-        assert_eq!(parse(b"\xff\xfea\0:\0 \x001\x002"), Err("it is not UTF-16".to_owned()));
+        assert_eq!(parse(b"\xff\xfea\0:\0 \x001\x002"), Err(YamlError::InvalidUtf16));
         let warnings = |text: &str| parse(text.as_bytes()).unwrap().1;
-        assert_eq!(warnings("a: 1\n---\nb: 2\n"), ["line 2: only the first YAML document is read, not this one"]);
-        assert_eq!(warnings("a: {x: 1}\na: {y: 2}\n"), ["line 2: a replaces an earlier a"]);
+        assert_eq!(
+            warnings("a: 1\n---\nb: 2\n"),
+            ["line 2: ignoring this YAML document, because only the first is read"]
+        );
+        assert_eq!(warnings("a: {x: 1}\na: {y: 2}\n"), ["line 2: duplicate key a, using the last value"]);
         assert_eq!(warnings("---\na: 1\n---\n# nothing\n"), [""; 0]);
     }
 
@@ -311,7 +358,7 @@ mod tests {
         let long = "x".repeat(1_000_000);
         let check = |text: &dyn Fn(usize) -> String, most: usize, limit: &str| {
             assert!(parse(text(most).as_bytes()).is_ok(), "{limit}");
-            let refusal = parse(text(most + 1).as_bytes()).map(drop).expect_err(limit);
+            let refusal = parse(text(most + 1).as_bytes()).map(drop).expect_err(limit).to_string();
             assert!(refusal.contains(&format!("more than {limit}")), "{refusal}");
         };
         check(&|n| nested(n, "x"), 32, "32 levels of nesting");
@@ -322,10 +369,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_configuration_is_refused() {
-        let text = |bytes: &[u8]| parse(bytes).expect_err("it must be refused");
+    fn malformed_and_oversized_files_are_refused() {
+        let text = |bytes: &[u8]| parse(bytes).expect_err("it must be refused").to_string();
         assert!(text(b"a: 1\n\tb: 2\n").contains("tab"), "{}", text(b"a: 1\n\tb: 2\n"));
-        assert_eq!(text(b"a: 1\nb: \xfc\n"), "line 2: it is not UTF-8");
+        assert_eq!(text(b"a: 1\nb: \xfc\n"), "line 2: invalid UTF-8");
         assert!(text("[".repeat(100_000).as_bytes()).starts_with("line 1: "));
         let bomb: String = (1..30).map(|n| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
         assert!(text(format!("a0: &a0 [x]\n{bomb}").as_bytes()).ends_with("too large for a configuration"));

@@ -1,46 +1,49 @@
-//! The command lines of the proxies.
+//! Parses the command lines of the proxies, and formats their help texts in the layout of Go's cobra library.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-use quorate_etcd::pflag::{Args, Flag, help_lines};
+use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
 
 use super::StartError;
+use super::flags::Group;
 
 /// A subcommand of the server binary, started by its own subcommand `start`.
 pub(super) struct Command {
     pub(super) name: &'static str,
-    /// What it is, for the help text.
+    /// The name of the proxy in the help text.
     pub(super) about: &'static str,
-    pub(super) flags: &'static [Flag],
+    /// The flags of `start`. The first group contains the general flags.
+    pub(super) groups: &'static [Group],
     /// Serves until the process must exit.
     pub(super) start: fn(Args) -> Started,
 }
 
-/// A proxy that runs.
+/// A running proxy. The future completes when the process must exit.
 pub(super) type Started = Pin<Box<dyn Future<Output = Result<ExitCode, StartError>>>>;
 
-/// What a command line asks for.
+/// The action that a command line requests.
 pub(super) enum Request {
     Start(Args),
     /// Print this text.
     Help(String),
 }
 
-/// `-h`.
+/// The flag `--help`, which every command accepts.
 const HELP: Flag = Flag::bool("help", "help for start").or('h');
 
 impl Command {
-    /// Reads `args`, which follow the command's name. An error is a line for the user.
-    pub(super) fn parse(&self, args: &[String]) -> Result<Request, String> {
+    /// Parses `args`, which follow the command's name.
+    pub(super) fn parse(&self, args: &[String]) -> Result<Request, ParseError> {
         let Some(at) = subcommand(args).filter(|&at| args[at] == "start") else {
             return Ok(Request::Help(self.help()));
         };
-        let args = Args::parse(self.flags.iter().chain([&HELP]), &[&args[..at], &args[at + 1..]].concat())?;
+        let flags = self.groups.iter().flat_map(|group| group.flags).chain([&HELP]);
+        let args = Args::try_parse(flags, &[&args[..at], &args[at + 1..]].concat())?;
         Ok(match args.bool(HELP.name) {
             true => Request::Help(format!("start the {}\n\n{}", self.about, self.usage())),
-            // Other arguments mean nothing. (etcd)
+            // Positional arguments are ignored, as in etcd.
             false => Request::Start(args),
         })
     }
@@ -55,17 +58,20 @@ impl Command {
         )
     }
 
-    /// The flags of `start` with their defaults.
+    /// Returns the usage of `start`, with its flags by topic.
     pub(super) fn usage(&self) -> String {
-        format!(
-            "Usage:\n  etcd {} start [flags]\n\nFlags:\n{}",
-            self.name,
-            help_lines(self.flags.iter().chain([&HELP]))
-        )
+        let mut usage = format!("Usage:\n  etcd {} start [flags]\n", self.name);
+        for (index, group) in self.groups.iter().enumerate() {
+            // The general flags and `--help` come first, under cobra's heading.
+            let (title, help) = if index == 0 { ("Flags", Some(&HELP)) } else { (group.title, None) };
+            let lines = help_lines(group.flags.iter().chain(help)).replace('`', "'");
+            usage += &format!("\n{title}:\n{lines}");
+        }
+        usage
     }
 }
 
-/// Where the subcommand stands: flags with their values may come before it. (cobra: stripFlags)
+/// Returns the index of the subcommand. Flags and their values can precede it. (cobra: stripFlags)
 fn subcommand(args: &[String]) -> Option<usize> {
     let mut at = 0;
     while let Some(arg) = args.get(at) {
@@ -89,16 +95,19 @@ mod tests {
     const COMMAND: Command = Command {
         name: "test",
         about: "test",
-        flags: &[
-            Flag::bool("all", "take all"),
-            Flag::duration("delay", "1m0s", "wait so long"),
-            Flag::uint("files", "1", "open so many"),
-            Flag::strings("hosts", "a,b", "ask them"),
-        ],
+        groups: &[Group {
+            title: "General",
+            flags: &[
+                Flag::bool("all", "take all"),
+                Flag::duration("delay", "1m0s", "wait so long"),
+                Flag::uint("files", "1", "open so many"),
+                Flag::strings("hosts", "a,b", "ask them"),
+            ],
+        }],
         start: |_| Box::pin(async { Ok(ExitCode::SUCCESS) }),
     };
 
-    fn parse(line: &str) -> Result<Args, String> {
+    fn parse(line: &str) -> Result<Args, ParseError> {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         COMMAND.parse(&args).map(|request| match request {
             Request::Start(args) => args,
@@ -107,7 +116,7 @@ mod tests {
     }
 
     fn refusal(line: &str) -> String {
-        parse(line).unwrap_err()
+        parse(line).unwrap_err().to_string()
     }
 
     #[test]
@@ -141,5 +150,17 @@ mod tests {
                      --files uint       open so many (default 1)\n  -h, --help             help for start\n      \
                      --hosts strings    ask them (default [a,b])\n";
         assert_eq!(COMMAND.usage(), lines);
+    }
+
+    #[test]
+    fn every_group_is_parsed_and_listed_under_its_title() {
+        const GROUPS: &[Group] = &[
+            Group { title: "General", flags: &[] },
+            Group { title: "Logging", flags: &[Flag::bool("debug", "Use the level `debug`.")] },
+        ];
+        let command = Command { groups: GROUPS, ..COMMAND };
+        assert!(command.usage().ends_with("help for start\n\nLogging:\n      --debug   Use the level 'debug'.\n"));
+        let request = command.parse(&["start".to_owned(), "--debug".to_owned()]);
+        assert!(matches!(request, Ok(Request::Start(args)) if args.bool("debug")));
     }
 }

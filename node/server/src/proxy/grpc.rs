@@ -31,11 +31,12 @@ use tracing::{Level, info, warn};
 use self::keep_alive::KeepAlives;
 use self::members::Advertised;
 use self::metrics::Metrics;
-use self::options::{FLAGS, Options};
+use self::options::Options;
 use self::upstream::Upstream;
 use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
+use super::flags::GRPC_PROXY;
 use super::{StartError, until_signal};
 use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
@@ -43,7 +44,7 @@ use crate::task;
 use crate::telemetry::logging;
 
 pub(super) const COMMAND: Command =
-    Command { name: "grpc-proxy", about: "grpc proxy", flags: FLAGS, start: |flags| Box::pin(start(flags)) };
+    Command { name: "grpc-proxy", about: "grpc proxy", groups: GRPC_PROXY, start: |flags| Box::pin(start(flags)) };
 
 /// The state shared by all request handlers.
 struct Proxy {

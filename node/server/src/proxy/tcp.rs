@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_etcd::go;
-use quorate_etcd::pflag::{Args, Flag};
+use quorate_etcd::pflag::Args;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::command_line::Command;
 use super::discovery::{Discovered, discover};
+use super::flags::GATEWAY;
 use super::{StartError, until_signal};
 use crate::task;
 use crate::telemetry::logging;
@@ -20,24 +21,8 @@ use crate::telemetry::logging;
 /// An endpoint that neither accepts nor refuses a connection within this time is considered dead.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) const COMMAND: Command = Command {
-    name: "gateway",
-    about: "gateway",
-    flags: &[
-        Flag::string("discovery-srv", "", "domain whose SRV records name the endpoints"),
-        Flag::string("discovery-srv-name", "", "suffix of the service's name in the SRV records"),
-        Flag::strings("endpoints", "127.0.0.1:2379", "members to forward to"),
-        Flag::bool("insecure-discovery", "take endpoints from SRV records without a TLS connection to each"),
-        Flag::string("listen-addr", "127.0.0.1:23790", "address to listen on"),
-        Flag::duration("retry-delay", "1m0s", "how long an endpoint that does not answer is left alone"),
-        Flag::string(
-            "trusted-ca-file",
-            "",
-            "authorities that the endpoints from SRV records must have their certificates from",
-        ),
-    ],
-    start: |flags| Box::pin(start(flags)),
-};
+pub(super) const COMMAND: Command =
+    Command { name: "gateway", about: "gateway", groups: GATEWAY, start: |flags| Box::pin(start(flags)) };
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
     logging::start_on_stderr(tracing::Level::INFO);

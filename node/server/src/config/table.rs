@@ -1,0 +1,410 @@
+//! The table of the server's flags: every flag of etcd 3.4 to 3.7, with its type, default and description.
+//!
+//! The parser, `quorate --help` and `docs/reference/server-flags.md` are all derived from this table.
+//!
+//! # How to add a flag
+//! 1. Add an entry to the matching group of [`GROUPS`], with etcd's type and default. This also defines the `ETCD_*`
+//!    variable and the key in the configuration file. If the key belongs in a section such as
+//!    `peer-transport-security`, add it to `SECTIONS` in `config/file.rs`.
+//! 2. Regenerate the reference page: `UPDATE=1 cargo test -p quorate-server --lib reference`. An ignored flag needs
+//!    nothing more.
+//! 3. Add a field to `Config`, and set it in `Config::from_flags`. The parser has already checked the value's type.
+//!    Reject an invalid value with a `ConfigError`, in etcd's words if etcd rejects it too.
+//! 4. Use the field in `launch`. If request handlers need it, pass it through the service's `Settings`.
+//! 5. Add a test to `config/tests.rs`.
+//!
+//! In descriptions, put values and paths in backticks, but not flags.
+
+use super::definition::Kind::{Bool, Duration, Gates, Int, OneOf, Text, Uint, Uint32, Urls};
+use super::definition::{
+    Flag, Group, Successor, group, ignored, obsolete, removed, renamed, replaced, served, unneeded,
+};
+
+/// Returns the flag with this name, which has no leading dashes.
+pub(super) fn find(name: &str) -> Option<&'static Flag> {
+    GROUPS.iter().flat_map(|group| group.flags).find(|flag| flag.name == name)
+}
+
+/// All flags by topic, in the order of the help text.
+#[rustfmt::skip]
+pub(crate) const GROUPS: &[Group] = &[
+    group("Member", "", &[
+        served("name", Text, "default",
+            "The name of this member. It must match this member's entry in --initial-cluster."),
+        served("data-dir", Text, "",
+            "The directory that holds this member's data. The default is `NAME.etcd` in the working directory, \
+             where NAME is the value of --name."),
+        served("wal-dir", Text, "",
+            "A separate directory for the write-ahead log, for example on a dedicated disk. By default, the log is \
+             in the data directory."),
+        served("config-file", Text, "",
+            "A YAML or JSON file that contains the configuration. If this flag is set, all other flags and \
+             environment variables are ignored."),
+        served("version", Bool, "false",
+            "Print the version and exit."),
+    ]),
+    group("Addresses",
+        "Each flag takes a comma-separated list of URLs with the scheme `http`, `https`, `unix` or `unixs`.", &[
+        served("listen-client-urls", Urls, "http://localhost:2379",
+            "The URLs on which to listen for clients. If you set this flag, you must also set \
+             --advertise-client-urls, except in a configuration file."),
+        served("advertise-client-urls", Urls, "http://localhost:2379",
+            "The client URLs that this member publishes in the member list. If you keep the default and listen on \
+             0.0.0.0, the machine's own address is published."),
+        served("listen-peer-urls", Urls, "http://localhost:2380",
+            "The URLs on which to listen for other members."),
+        served("initial-advertise-peer-urls", Urls, "http://localhost:2380",
+            "The URLs that other members use to connect to this member. If you keep the default and listen on \
+             0.0.0.0, the machine's own address is used."),
+        served("listen-client-http-urls", Urls, "",
+            "Separate URLs for HTTP requests, such as the JSON gateway and health checks. If this flag is set, the \
+             client URLs serve only gRPC."),
+        served("listen-metrics-urls", Urls, "",
+            "Additional URLs that serve metrics and health checks."),
+    ]),
+    group("Cluster membership", "See docs/operations/cluster.md for how to start a cluster and add members.", &[
+        served("initial-cluster", Text, "default=http://localhost:2380",
+            "The members of the cluster at its first start, as `name=URL,name=URL`. If this flag is not set, the \
+             cluster consists of this member with its advertised peer URLs."),
+        served("initial-cluster-state", OneOf(&["new", "existing"]), "new",
+            "Use `new` to bootstrap a cluster, or `existing` to join a running cluster."),
+        served("initial-cluster-token", Text, "etcd-cluster",
+            "A string that makes the IDs of a new cluster and its members unique, even if another cluster uses the \
+             same URLs."),
+        served("initial-cluster-majority", Bool, "false",
+            "Bootstrap the cluster once a majority of its members has started, instead of waiting for all of them. \
+             Until all members have joined, the loss of one disk can lose all data."),
+        served("strict-reconfig-check", Bool, "true",
+            "Reject membership changes that could cause a loss of quorum."),
+        served("max-learners", Int, "1",
+            "The maximum number of learners in the cluster."),
+    ]),
+    group("Raft", "", &[
+        served("heartbeat-interval", Uint, "100",
+            "The time between the leader's heartbeats, in milliseconds."),
+        served("election-timeout", Uint, "1000",
+            "How long a follower waits without hearing from the leader before it starts an election, in \
+             milliseconds. It must be at least 5 heartbeat intervals, and at most 50000."),
+        served("snapshot-count", Uint, "100000",
+            "The number of applied entries after which the member flushes its state to disk. It flushes earlier if \
+             the entries are large."),
+        served("snapshot-catchup-entries", Uint, "5000",
+            "The number of old entries kept in the log, so that a slow follower can catch up without a snapshot."),
+    ]),
+    group("Storage", "", &[
+        served("quota-backend-bytes", Int, "0",
+            "The size limit of the stored keys and their history, in bytes. 0 means 2 GiB, and a negative value \
+             disables the limit."),
+        served("auto-compaction-mode", Text, "periodic",
+            "How to interpret --auto-compaction-retention: `periodic` for a time, or `revision` for a number of \
+             revisions."),
+        served("auto-compaction-retention", Text, "0",
+            "How much history automatic compaction keeps: a number of hours or a duration such as `30m` in periodic \
+             mode, or a number of revisions. 0 disables automatic compaction."),
+        served("corrupt-check-time", Duration, "0s",
+            "How often the member verifies the checksums of its data on disk. 0 means every 24 hours."),
+        served("bootstrap-defrag-threshold-megabytes", Uint, "0",
+            "Defragment at startup if that would free at least this many MiB. 0 disables this."),
+        served("memory-mlock", Bool, "false",
+            "Lock the server's memory, so that it is not swapped out."),
+    ]),
+    group("Client requests and connections", "See docs/reference/connections.md for the other connection limits.", &[
+        served("max-request-bytes", Uint, "1572864",
+            "The maximum size of a client request, in bytes. A value above 256 MiB is lowered to 256 MiB."),
+        served("max-txn-ops", Uint, "128",
+            "The maximum number of operations in each list of a transaction: compare, success and failure."),
+        served("max-concurrent-streams", Uint32, "4294967295",
+            "The maximum number of concurrent calls on one client connection. 0 means no limit."),
+        served("watch-progress-notify-interval", Duration, "0s",
+            "How often an idle watcher receives a progress notification, if it has requested them. 0 means 10 \
+             minutes, and the minimum is 100ms."),
+        served("grpc-keepalive-min-time", Duration, "5s",
+            "The minimum time between a client's pings. A client that keeps pinging more often is disconnected."),
+        served("grpc-keepalive-interval", Duration, "2h0m0s",
+            "How long a client connection can be idle before the server pings the client. 0 disables these pings."),
+        served("grpc-keepalive-timeout", Duration, "20s",
+            "How long the server waits for the reply to a ping before it closes the connection. 0 disables the \
+             pings."),
+        served("socket-reuse-port", Bool, "false",
+            "Set `SO_REUSEPORT`, so that other processes can listen on the same ports."),
+    ]),
+    group("HTTP", "", &[
+        served("enable-grpc-gateway", Bool, "true",
+            "Serve the API as JSON under `/v3`."),
+        served("cors", Text, "*",
+            "Comma-separated origins of the web pages that can call the server (CORS). `*` allows all origins."),
+        served("host-whitelist", Text, "*",
+            "Comma-separated host names that an HTTP request without TLS can use to address this server, as a \
+             protection against DNS rebinding. `*` allows all names."),
+    ]),
+    group("Client TLS", "See docs/operations/security.md for examples.", &[
+        served("cert-file", Text, "",
+            "The PEM file with the certificate that the server presents to clients."),
+        served("key-file", Text, "",
+            "The PEM file with the private key for --cert-file."),
+        served("client-cert-auth", Bool, "false",
+            "Require a valid certificate from every client. If authentication is enabled, the certificate's common \
+             name identifies the user."),
+        served("trusted-ca-file", Text, "",
+            "The PEM file with the certificate authorities (CAs) that sign client certificates. Setting it makes \
+             client certificates mandatory."),
+        served("client-crl-file", Text, "",
+            "The file with the certificate revocation list (CRL) for client certificates."),
+        served("client-cert-allowed-cn", Text, "",
+            "Comma-separated common names. A client's certificate must have one of them."),
+        served("client-cert-allowed-hostname", Text, "",
+            "Comma-separated host names and IP addresses. A client's certificate must be valid for one of them."),
+        served("auto-tls", Bool, "false",
+            "Generate a self-signed certificate for the client URLs, unless --cert-file is set."),
+    ]),
+    group("Peer TLS", "", &[
+        served("peer-cert-file", Text, "",
+            "The PEM file with the certificate that this member presents to other members."),
+        served("peer-key-file", Text, "",
+            "The PEM file with the private key for --peer-cert-file."),
+        served("peer-client-cert-auth", Bool, "false",
+            "Require a valid certificate from every member that connects."),
+        served("peer-trusted-ca-file", Text, "",
+            "The PEM file with the CAs that sign the members' certificates. Setting it makes certificates mandatory \
+             on the peer URLs."),
+        served("peer-client-cert-file", Text, "",
+            "The PEM file with a separate certificate for outgoing connections to other members. The default is \
+             --peer-cert-file."),
+        served("peer-client-key-file", Text, "",
+            "The PEM file with the private key for --peer-client-cert-file."),
+        served("peer-crl-file", Text, "",
+            "The file with the CRL for the members' certificates."),
+        served("peer-cert-allowed-cn", Text, "",
+            "Comma-separated common names. The certificates of other members must have one of them."),
+        served("peer-cert-allowed-hostname", Text, "",
+            "Comma-separated host names and IP addresses. The certificates of other members must be valid for one \
+             of them."),
+        served("peer-skip-client-san-verification", Bool, "false",
+            "Do not check that a connecting member's certificate matches the address that it connects from."),
+        served("peer-auto-tls", Bool, "false",
+            "Generate a self-signed certificate for the peer URLs, unless --peer-cert-file is set. Connections are \
+             encrypted, but members are not authenticated."),
+    ]),
+    group("TLS for both clients and peers", "", &[
+        served("tls-min-version", Text, "TLS1.2",
+            "The oldest allowed TLS version: `TLS1.2` or `TLS1.3`."),
+        served("tls-max-version", Text, "",
+            "The newest allowed TLS version: `TLS1.2` or `TLS1.3`. The default is TLS 1.3."),
+        served("cipher-suites", Text, "",
+            "Comma-separated cipher suites for TLS 1.2, by their Go names. By default, all supported suites are \
+             allowed."),
+        served("self-signed-cert-validity", Uint, "1",
+            "How many years a certificate from --auto-tls or --peer-auto-tls is valid."),
+    ]),
+    group("Authentication", "", &[
+        served("auth-token", Text, "simple",
+            "The type of token that users receive when they log in: `simple`, or a JWT such as \
+             `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`. An empty value disables tokens."),
+        served("auth-token-ttl", Uint, "300",
+            "The number of seconds after which an unused simple token expires."),
+        served("bcrypt-cost", Uint, "10",
+            "The bcrypt cost for hashing passwords, from 4 to 31. Any other value is replaced by the default, with \
+             a warning."),
+    ]),
+    group("Discovery",
+        "Instead of --initial-cluster, the members of a new cluster can find each other through DNS, or through \
+         another cluster that acts as a discovery service.", &[
+        served("discovery-srv", Text, "",
+            "The DNS domain whose SRV records list the members."),
+        served("discovery-srv-name", Text, "",
+            "A suffix for the service name in the SRV query, to distinguish several clusters in one domain."),
+        served("discovery-endpoints", Text, "",
+            "Comma-separated endpoints of the discovery service. Requires --discovery-token."),
+        served("discovery-token", Text, "",
+            "The token under which the members register with the discovery service."),
+        served("discovery-user", Text, "",
+            "The user for the discovery service, as `name` or `name:password`."),
+        served("discovery-password", Text, "",
+            "The password for --discovery-user."),
+        served("discovery-cacert", Text, "",
+            "The PEM file with the CAs that sign the discovery service's certificate."),
+        served("discovery-cert", Text, "",
+            "The PEM file with the client certificate for the discovery service."),
+        served("discovery-key", Text, "",
+            "The PEM file with the private key for --discovery-cert."),
+        served("discovery-insecure-transport", Bool, "true",
+            "Connect without TLS to discovery endpoints that have no scheme, unless a CA, certificate or key file \
+             is set."),
+        served("discovery-insecure-skip-tls-verify", Bool, "false",
+            "Do not verify the discovery service's certificate. Use this only for testing."),
+        served("discovery-dial-timeout", Duration, "2s",
+            "The timeout for connecting to the discovery service."),
+        served("discovery-request-timeout", Duration, "5s",
+            "The timeout for a request to the discovery service."),
+        served("discovery-keepalive-time", Duration, "2s",
+            "The time between pings to the discovery service."),
+        served("discovery-keepalive-timeout", Duration, "6s",
+            "How long to wait for the discovery service to reply to a ping."),
+    ]),
+    group("Logging", "", &[
+        served("log-level", Text, "info",
+            "The lowest level that is logged: `debug`, `info`, `warn` or `error`."),
+        served("log-format", Text, "json",
+            "The format of log lines: `json` or `console`."),
+        served("log-outputs", Text, "default",
+            "Comma-separated destinations of the log: `stderr`, `stdout` and file paths. The values `default` \
+             (stderr) and `systemd/journal` cannot be combined with others."),
+        served("enable-log-rotation", Bool, "false",
+            "Rotate the log file when it reaches its maximum size. Requires exactly one file in --log-outputs."),
+        served("log-rotation-config-json", Text,
+            "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}",
+            "Rotation settings: `maxsize` is the file size in MiB, `maxage` and `maxbackups` limit the age in days \
+             and the number of old files (0 keeps all), `localtime` uses local time in their names, and `compress` \
+             compresses them."),
+        served("warning-apply-duration", Duration, "100ms",
+            "Log a warning if a read, or applying a batch of writes, takes longer than this."),
+        served("warning-unary-request-duration", Duration, "300ms",
+            "Log a warning if a unary call takes longer than this."),
+        served("logger", Text, "zap",
+            "The only logger is `zap`. The old value `capnslog` is ignored with a warning, and any other value is \
+             refused."),
+    ]),
+    group("Metrics, profiling and tracing", "See docs/operations/monitoring.md for the metrics and the traces.", &[
+        served("metrics", Text, "basic",
+            "The level of detail: `basic`, or `extensive` to add latency histograms for gRPC calls."),
+        served("enable-pprof", Bool, "false",
+            "Serve profiles for `go tool pprof` under `/debug/pprof/` on the client URLs. The log level `debug` \
+             also enables them."),
+        served("enable-distributed-tracing", Bool, "false",
+            "Export traces of client calls to an OpenTelemetry collector."),
+        served("distributed-tracing-address", Text, "localhost:4317",
+            "The address of the collector, which must accept OTLP over gRPC."),
+        served("distributed-tracing-service-name", Text, "etcd",
+            "The service name in the exported traces. Use the same name on all members."),
+        served("distributed-tracing-instance-id", Text, "",
+            "The service instance ID in the exported traces. Use a different ID on each member."),
+        served("distributed-tracing-sampling-rate", Int, "0",
+            "How many calls per million are traced; for example, 10000 traces 1%. A call that the client itself \
+             traces is always included."),
+    ]),
+    group("Unsafe flags",
+        "These flags can lose data. Read docs/operations/recovery.md before you force a new cluster.", &[
+        served("force-new-cluster", Bool, "false",
+            "Remove all other members, and start as a one-member cluster with this member's data. Stop the other \
+             members first, and remove the flag afterwards."),
+        served("unsafe-no-fsync", Bool, "false",
+            "Do not sync the write-ahead log to disk. A power failure can lose acknowledged writes."),
+    ]),
+    group("Ignored flags",
+        "The server accepts these flags so that etcd configurations keep working. If you change one from its \
+         default, the server logs a warning.", &[
+        ignored("backend-batch-interval", Duration, "0s",
+            "Ignored, because Quorate does not use bbolt."),
+        ignored("backend-batch-limit", Int, "0",
+            "Ignored, because Quorate does not use bbolt."),
+        ignored("backend-bbolt-freelist-type", Text, "",
+            "Ignored, because Quorate does not use bbolt."),
+        ignored("compact-hash-check-time", Duration, "1m0s",
+            "Ignored, because members compare their states continuously."),
+        ignored("compaction-batch-limit", Int, "0",
+            "Ignored, because compaction does not block requests."),
+        ignored("compaction-sleep-interval", Duration, "0s",
+            "Ignored, because compaction does not block requests."),
+        ignored("discovery-fallback", OneOf(&["exit", "proxy"]), "exit",
+            "Ignored, because it applies only to v2 discovery. The value must be `exit` or `proxy`."),
+        ignored("downgrade-check-time", Duration, "5s",
+            "Ignored, because a downgrade has nothing to wait for."),
+        ignored("feature-gates", Gates, "",
+            "etcd's feature gates, as `NAME=true,NAME=false`. Unknown gates are refused, and known gates are \
+             ignored."),
+        ignored("initial-election-tick-advance", Bool, "true",
+            "Ignored, because a new cluster holds its first election immediately."),
+        ignored("max-snapshots", Uint, "5",
+            "Ignored, because the data directory has no snapshot files. etcd has deprecated this flag."),
+        ignored("max-wals", Uint, "5",
+            "Ignored, because old log segments are recycled or deleted automatically."),
+        ignored("pre-vote", Bool, "true",
+            "Ignored, because pre-vote is always on."),
+        ignored("raft-read-timeout", Duration, "5s",
+            "Ignored, because pings detect dead connections between members."),
+        ignored("raft-write-timeout", Duration, "5s",
+            "Ignored, because pings detect dead connections between members."),
+        ignored("v2-deprecation",
+            OneOf(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only",
+            "Ignored, because there is no v2 store. etcd has deprecated this flag."),
+        obsolete("cluster-active-size"),
+        obsolete("cluster-remove-delay"),
+        obsolete("cluster-sync-interval"),
+        obsolete("config"),
+        obsolete("force"),
+        obsolete("max-result-buffer"),
+        obsolete("max-retry-attempts"),
+        obsolete("peer-election-timeout"),
+        obsolete("peer-heartbeat-interval"),
+        obsolete("retry-interval"),
+        obsolete("snapshot"),
+        obsolete("test.coverprofile"),
+        obsolete("test.outputdir"),
+        obsolete("v"),
+        obsolete("vv"),
+    ]),
+    group("Flags that are ignored without a warning", "", &[
+        unneeded("client-cert-file", Text, "",
+            "Ignored, because the server does not connect to its own client URLs. If you set it, you must also set \
+             --client-key-file."),
+        unneeded("client-key-file", Text, "",
+            "Ignored, because the server does not connect to its own client URLs."),
+        unneeded("socket-reuse-address", Bool, "false",
+            "Ignored, because the server always sets `SO_REUSEADDR`."),
+    ]),
+    group("Deprecated flags",
+        "etcd 3.7 has removed these flags of etcd 3.4 to 3.6. The server still accepts them, and logs one warning \
+         that names them and their replacements.", &[
+        replaced("debug", Bool, Successor::DebugLevel),
+        removed("discovery-proxy", Text, "Ignored, because there is no v2 discovery."),
+        renamed("experimental-backend-bbolt-freelist-type", Text, "backend-bbolt-freelist-type"),
+        renamed("experimental-bootstrap-defrag-threshold-megabytes", Uint, "bootstrap-defrag-threshold-megabytes"),
+        replaced("experimental-compact-hash-check-enabled", Bool, Successor::Gate("CompactHashCheck")),
+        renamed("experimental-compact-hash-check-time", Duration, "compact-hash-check-time"),
+        renamed("experimental-compaction-batch-limit", Int, "compaction-batch-limit"),
+        renamed("experimental-compaction-sleep-interval", Duration, "compaction-sleep-interval"),
+        renamed("experimental-corrupt-check-time", Duration, "corrupt-check-time"),
+        renamed("experimental-distributed-tracing-address", Text, "distributed-tracing-address"),
+        renamed("experimental-distributed-tracing-instance-id", Text, "distributed-tracing-instance-id"),
+        renamed("experimental-distributed-tracing-sampling-rate", Int, "distributed-tracing-sampling-rate"),
+        renamed("experimental-distributed-tracing-service-name", Text, "distributed-tracing-service-name"),
+        renamed("experimental-downgrade-check-time", Duration, "downgrade-check-time"),
+        renamed("experimental-enable-distributed-tracing", Bool, "enable-distributed-tracing"),
+        replaced("experimental-enable-lease-checkpoint", Bool, Successor::Gate("LeaseCheckpoint")),
+        replaced("experimental-enable-lease-checkpoint-persist", Bool, Successor::Gate("LeaseCheckpointPersist")),
+        replaced("experimental-initial-corrupt-check", Bool, Successor::Gate("InitialCorruptCheck")),
+        renamed("experimental-memory-mlock", Bool, "memory-mlock"),
+        renamed("experimental-peer-skip-client-san-verification", Bool, "peer-skip-client-san-verification"),
+        // etcd's configuration file spells the next flag this way.
+        renamed("experimental-snapshot-catch-up-entries", Uint, "snapshot-catchup-entries"),
+        renamed("experimental-snapshot-catchup-entries", Uint, "snapshot-catchup-entries"),
+        replaced("experimental-stop-grpc-service-on-defrag", Bool, Successor::Gate("StopGRPCServiceOnDefrag")),
+        replaced("experimental-txn-mode-write-with-shared-buffer", Bool,
+            Successor::Gate("TxnModeWriteWithSharedBuffer")),
+        renamed("experimental-warning-apply-duration", Duration, "warning-apply-duration"),
+        renamed("experimental-warning-unary-request-duration", Duration, "warning-unary-request-duration"),
+        renamed("experimental-watch-progress-notify-interval", Duration, "watch-progress-notify-interval"),
+        renamed("log-output", Text, "log-outputs"),
+        removed("log-package-levels", Text, "Ignored. Use --log-level instead."),
+        removed("next-cluster-version-compatible", Bool, "Ignored. It has no replacement."),
+        removed("proxy-dial-timeout", Uint, "Ignored, because there is no v2 proxy."),
+        removed("proxy-failure-wait", Uint, "Ignored, because there is no v2 proxy."),
+        removed("proxy-read-timeout", Uint, "Ignored, because there is no v2 proxy."),
+        removed("proxy-refresh-interval", Uint, "Ignored, because there is no v2 proxy."),
+        removed("proxy-write-timeout", Uint, "Ignored, because there is no v2 proxy."),
+    ]),
+    group("Refused v2 settings",
+        "Quorate does not have the v2 features of etcd. It refuses to start if you request them, except as noted.", &[
+        removed("discovery", Text,
+            "Refused if the member has no data yet, and ignored otherwise. Use --initial-cluster, --discovery-srv \
+             or --discovery-token instead."),
+        removed("enable-v2", Bool,
+            "The value `true` is refused on the command line. In a variable or a file it causes only a warning, \
+             because etcd's sample files contain it."),
+        removed("experimental-enable-v2v3", Text,
+            "A non-empty value is refused on the command line. In a variable or a file it causes only a warning."),
+        removed("proxy", OneOf(&["off", "on", "readonly"]),
+            "The values `on` and `readonly` are refused, and `off` is ignored. Use `quorate grpc-proxy` or `quorate \
+             gateway` instead."),
+    ]),
+];
