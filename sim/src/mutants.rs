@@ -88,7 +88,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     (
         "P20",
         "this is inside the real backend, which is not simulated: \
-         node/server/src/fjall/tests.rs::all_snapshots_have_the_rows_of_their_moment",
+         node/storage/src/fjall/tests.rs::all_snapshots_have_the_rows_of_their_moment",
     ),
     (
         "P21",
