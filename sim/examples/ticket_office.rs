@@ -10,8 +10,8 @@ use std::time::Duration;
 use madsim::time::sleep;
 use quorate_core::Revision;
 use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RequestOp, TxnRequest};
+use quorate_sim::Fault;
 use quorate_sim::cluster::{Client, Cluster, Config, Failure, simulate};
-use quorate_sim::schedule::Fault;
 
 /// Seats in the house.
 const SEATS: usize = 60;

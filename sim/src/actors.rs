@@ -111,44 +111,50 @@ pub(crate) trait Actor {
         Ok(())
     }
 
-    /// Checks at the end of the run that the clients have seen every change up to `last`, the revision of the last read.
+    /// Checks at the end of the run that the clients have seen every change up to `last`, the revision of the last
+    /// read.
     fn check_complete(&self, _: &mut Env, _: &mut Oracles, _: Truth<'_>, _last: Option<Revision>) -> Verdict {
         Ok(())
     }
 }
 
-/// All clients of a run.
-pub(crate) struct Actors {
-    pub(crate) key_clients: KeyClients,
-    pub(crate) watch_clients: WatchClients,
-    pub(crate) operators: Operators,
-    pub(crate) admins: Admins,
-    pub(crate) lock_clients: LockClients,
-    pub(crate) control_plane: ControlPlane,
-    pub(crate) external_watches: ExternalWatches,
-    /// The gRPC proxy that some clients use, if the run has one.
-    pub(crate) proxy: Option<Box<Proxy>>,
+/// Defines [`Actors`] from one list of fields. Checks visit the actors in the order of that list.
+macro_rules! actors {
+    ($($(#[$doc:meta])* $field:ident: $actor:ty,)+) => {
+        /// All clients of a run.
+        pub(crate) struct Actors {
+            $($(#[$doc])* pub(crate) $field: $actor,)+
+        }
+
+        impl Actors {
+            fn iter(&self) -> impl Iterator<Item = &dyn Actor> {
+                [$(&self.$field as &dyn Actor),+].into_iter()
+            }
+
+            fn iter_mut(&mut self) -> impl Iterator<Item = &mut dyn Actor> {
+                [$(&mut self.$field as &mut dyn Actor),+].into_iter()
+            }
+        }
+    };
 }
 
-/// Iterates over all actors, in the order of their checks. Pass `mut` for mutable references.
-macro_rules! each_actor {
-    ($actors:ident $(, $mutable:tt)?) => {{
-        let Actors { key_clients, watch_clients, operators, admins, lock_clients, control_plane, external_watches, proxy } = $actors;
-        let proxy = match proxy {
-            Some(proxy) => Some(& $($mutable)? **proxy as & $($mutable)? dyn Actor),
-            None => None,
-        };
-        let before: [& $($mutable)? dyn Actor; _] = [key_clients, watch_clients];
-        let after: [& $($mutable)? dyn Actor; _] = [operators, admins, control_plane, external_watches, lock_clients];
-        before.into_iter().chain(proxy).chain(after)
-    }};
+actors! {
+    key_clients: KeyClients,
+    watch_clients: WatchClients,
+    /// The gRPC proxy that some clients use, if the run has one.
+    proxy: Option<Box<Proxy>>,
+    operators: Operators,
+    admins: Admins,
+    control_plane: ControlPlane,
+    external_watches: ExternalWatches,
+    lock_clients: LockClients,
 }
 
 impl Actors {
     /// Draws the clients, and adds their links to `env`.
     ///
-    /// Add a new actor last. Links are numbered in this order, and both schedule files and random streams depend on the
-    /// numbers.
+    /// Create a new actor last. Links are numbered in this order, and both schedule files and random streams depend on
+    /// the numbers.
     pub(crate) fn new(env: &mut Env) -> Self {
         let (key_clients, watch_clients) = (KeyClients::new(env), WatchClients::new(env));
         let probe = env.add_client_links(1);
@@ -163,14 +169,6 @@ impl Actors {
             external_watches: ExternalWatches::default(),
             proxy: None,
         }
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &dyn Actor> {
-        each_actor!(self)
-    }
-
-    fn iter_mut(&mut self) -> impl Iterator<Item = &mut dyn Actor> {
-        each_actor!(self, mut)
     }
 
     /// Returns the actor that owns `link`.

@@ -67,8 +67,8 @@ enum Phase {
     Drills,
     /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs`.
     Idle,
-    /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It ends
-    /// later if there are leases: once they have expired, or at `leases_until`.
+    /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It
+    /// ends later if there are leases: once they have expired, or at `leases_until`.
     CatchingUp { until: Nanos, leases_until: Nanos, changes_seen: usize },
     /// The run is over.
     Over,

@@ -24,7 +24,8 @@
 //! rustdocflags = ["--cfg", "madsim"]
 //! ```
 //!
-//! A `RUSTFLAGS` environment variable overrides `rustflags` in that file. If you set the variable, include the flag in it.
+//! A `RUSTFLAGS` environment variable overrides `rustflags` in that file. If you set the variable, include the flag in
+//! it.
 
 // The layers, from the bottom. Each one imports only from those before it.
 //
@@ -41,14 +42,14 @@
 //   explain      shrinks and displays failed runs
 //
 // How to add:
-// - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give it
-//   a file in `nemesis/` and a field in `Nemesis`.
+// - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give
+//   it a file in `nemesis/` and a field in `Nemesis`.
 // - a kind of client: implement `Actor` in a new file in `actors/`, and add it to `Actors`.
 // - an operation on keys: extend `Generator::operation`, and `Op` in `quorate_jepsen`, whose model predicts every field
 //   of the response. A call that the model does not know needs a `ClientRequest`, an `Rpc`, its protobuf in
 //   `plan/wire.rs`, and the handling of its response in `actors/key_clients.rs`.
-// - an oracle: add a file to `oracles/` that begins with its promise, a variant to `Oracle`, and a field to `Oracles` if
-//   it keeps state. Call it where its events happen, usually in `oracles/members.rs` or `oracles/requests.rs`.
+// - an oracle: add a file to `oracles/` that begins with its promise, a variant to `Oracle`, and a field to `Oracles`
+//   if it keeps state. Call it where its events happen, usually in `oracles/members.rs` or `oracles/requests.rs`.
 // - a mutant that shows that the oracle works: see `sim/mutants/README.md`.
 //
 // Draw random numbers from a `Stream` that nothing else uses, so that existing seeds stay the same in other respects.

@@ -194,8 +194,8 @@ impl Admins {
                     return mismatch(&list);
                 }
                 env.totals.members_removed += 1;
-                // Consensus no longer needs the member: its machine may be switched off. Or the member learns of its
-                // removal by itself.
+                // Consensus no longer needs the member, so in half of the cases its machine is switched off. Otherwise
+                // the member learns of its removal from its peers.
                 if self.admins[number].chance(1, 2)
                     && let Some(machine) = env.machine_of(*id)
                 {

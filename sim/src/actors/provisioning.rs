@@ -21,8 +21,8 @@ pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list
         if !is_free || is_initial_member || oracles.membership.is_removed(id) {
             continue;
         }
-        // A member that joins has the newest build of all: an older one might not support the cluster's feature
-        // level.
+        // A joining member gets the newest build in the cluster, because an older build might not support the cluster's
+        // feature level.
         let newest = env.machines.iter().map(|machine| machine.supported_level).max().unwrap_or_default();
         let state = &mut env.machines[machine];
         state.replace_disk();

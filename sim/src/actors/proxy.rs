@@ -84,18 +84,20 @@ impl ProxyProcess {
     }
 }
 
-impl Actor for Proxy {
+impl Actor for Option<Box<Proxy>> {
     fn links(&self) -> Range<usize> {
-        self.links.clone()
+        self.as_ref().map_or(0..0, |proxy| proxy.links.clone())
     }
 
     fn reseed(&mut self, sample: u64) {
-        self.rng = reseeded(&self.rng, sample);
+        if let Some(proxy) = self {
+            proxy.rng = reseeded(&proxy.rng, sample);
+        }
     }
 
     /// Checks that the proxy has answered its clients' watch requests.
     fn check_progress(&self, _: &Env, _: &Oracles, now: Nanos, _: Revision) -> Verdict {
-        self.stream_checker.check_answered(now)
+        self.as_ref().map_or(Ok(()), |proxy| proxy.stream_checker.check_answered(now))
     }
 }
 

@@ -13,12 +13,12 @@ pub(crate) struct StateDamage {
     pub(crate) diverged_since: Option<LogIndex>,
     /// When the member received that entry.
     pub(crate) diverged_at: Nanos,
-    /// The member applied a wrong entry itself. Otherwise it received a diverged snapshot.
+    /// The member applied a tampered entry itself. Otherwise it received a diverged snapshot.
     pub(crate) is_origin: bool,
     /// The member was seen to have a diverged state, and may have sent its hash to its peers.
     pub(crate) was_observed: bool,
-    /// The cluster may exclude the present incarnation: its peers know a wrong hash, even if the member has recovered
-    /// from an older state.
+    /// The cluster may exclude the current incarnation, because its peers have seen a diverged hash. That holds even if
+    /// the member has since restarted from an older state.
     pub(crate) may_be_excluded: bool,
     /// A diverged member has sent a snapshot to this one, which has not installed another one since.
     pub(crate) was_sent_diverged_state: bool,
@@ -26,14 +26,14 @@ pub(crate) struct StateDamage {
     pub(crate) detected_at: Option<Nanos>,
     /// The stored state has bit rot. Each scrub reports it again.
     pub(crate) has_bit_rot: bool,
-    /// The state cannot be used any more. The value is where the log began then.
+    /// If the state was destroyed, the start of the log at that time.
     pub(crate) lost_log_start: Option<LogIndex>,
-    /// The cluster has excluded the incarnation: the next start begins a new one.
+    /// The cluster has excluded the incarnation, so the next start creates a new one.
     pub(crate) is_excluded: bool,
 }
 
 impl StateDamage {
-    /// The cluster may exclude the present incarnation, now or once it has installed the snapshot that it was sent.
+    /// The cluster may exclude the current incarnation, now or after it installs the snapshot that it was sent.
     pub(crate) fn is_unreliable(&self) -> bool {
         self.may_be_excluded || self.was_sent_diverged_state
     }

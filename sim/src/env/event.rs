@@ -40,7 +40,7 @@ pub(crate) enum Event {
     Subscribe { member: usize, subscription: Subscription, token: Option<Token>, requests: Vec<pb::WatchRequest> },
     /// A request on a watch stream arrives.
     WatchRequest { member: usize, subscription: Subscription, request: Box<pb::WatchRequest> },
-    /// A client has read this many bytes of a watch stream: the member may send as many again.
+    /// A client has read this many bytes of a watch stream, so the member may send that many more.
     WatchBytesRead { member: usize, subscription: Subscription, bytes: u64 },
     /// A client closes a watch stream.
     Unsubscribe { member: usize, subscription: Subscription },
@@ -57,9 +57,9 @@ pub(crate) enum Event {
     ScheduledFault(usize),
     /// A fault with a duration ends.
     EndFault(FaultEnd),
-    /// The leader is disrupted: see [`Fault::DisruptLeaders`].
+    /// The leader is disrupted. See [`Fault::DisruptLeaders`].
     DisruptLeader { leader: usize, epoch: u64 },
-    /// The leader is isolated: see [`Fault::IsolateLeaders`].
+    /// The leader is isolated. See [`Fault::IsolateLeaders`].
     IsolateLeader { leader: usize, epoch: u64 },
     /// A fault begins that a nemesis drew earlier.
     LaterFault(Fault),
@@ -92,7 +92,7 @@ const _: () = assert!(size_of::<Event>() <= 96);
 /// The end of a fault that has a duration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultEnd {
-    /// The members of one side can talk to the others again.
+    /// The partition around the members in this bit mask ends.
     Partition(u64),
     /// The link works again.
     Cut(usize, usize),
@@ -114,7 +114,7 @@ pub(crate) enum FaultEnd {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProxyTimer {
     Tick,
-    /// The deadline of the watch state machine, if it is still the latest one.
+    /// The deadline of the watch state machine. It is ignored if the deadline has moved.
     Wake,
 }
 

@@ -19,9 +19,9 @@ use crate::time::Nanos;
 pub(crate) struct Machine {
     /// The member assigned to this machine.
     pub(crate) id: Option<NodeId>,
-    /// The member is started with the flags of one that joins a running cluster.
+    /// The member is started with the flags for joining a running cluster.
     pub(crate) joins: bool,
-    /// The data directory says that the member was removed.
+    /// The data directory records that the member was removed.
     pub(crate) removed: bool,
     /// The highest feature level that the installed build supports.
     pub(crate) supported_level: FeatureLevel,
@@ -48,7 +48,7 @@ pub(crate) struct Machine {
     pub(crate) paused: bool,
     pub(crate) deferred: Vec<Event>,
     pub(crate) connections: Connections,
-    /// The member's recovery state is `Normal`, as far as the nemesis knows: its votes and its log count.
+    /// The member's recovery state is `Normal`, as last observed, so its votes and its log count.
     pub(crate) is_normal: bool,
     /// The disk was replaced, and the member has not been `Normal` since.
     pub(crate) has_new_disk: bool,
@@ -68,7 +68,7 @@ pub(crate) struct Machine {
     pub(crate) disk_full_until: Nanos,
     /// The applier takes this many times as long.
     pub(crate) apply_slowdown: u64,
-    /// How the process dies when its disk reaches the crash point, and for how long.
+    /// How the process dies when its disk reaches the crash point, and how long it stays down.
     pub(crate) planned_crash: Option<(CrashKind, Nanos)>,
     /// The current process has been leader.
     pub(crate) has_led: bool,
@@ -119,7 +119,7 @@ impl Machine {
         }
     }
 
-    /// As far as the nemesis knows, the member's votes count, its log is complete, and nothing is wrong with its state.
+    /// Whether the member's votes count, its log is complete, and its state is undamaged, as last observed.
     pub(crate) fn is_sound(&self) -> bool {
         self.is_normal && !self.is_log_damaged && !self.had_partial_start && !self.damage.is_unreliable()
     }
@@ -136,7 +136,7 @@ impl Machine {
     }
 }
 
-/// How a process ends.
+/// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashKind {
     /// The process dies. The operating system keeps everything that was written.

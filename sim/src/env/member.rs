@@ -227,7 +227,8 @@ impl Process {
         QuorumInfo::of(self.replica().raft())
     }
 
-    /// Whether it reports that the cluster has excluded the incarnation of `other`. The server decides this in `peer::accept`.
+    /// Whether it reports that the cluster has excluded the incarnation of `other`. The server decides this in
+    /// `peer::accept`.
     #[must_use]
     pub fn excludes(&self, other: &Self) -> bool {
         let asked = other.replica().raft().identity();

@@ -120,9 +120,9 @@ impl Env {
         let patience = patience / MICRO * MICRO;
         self.record_action(now, client, || {
             let bytes = match wire::operation(rpc, bytes) {
-                // A script always names the leases that it asks for. An ID that a member chose during a replay could be
-                // one that the script has for another lease. Once the grant is answered, `record_granted_lease` writes
-                // down the real ID.
+                // A script gives every grant an explicit ID. Otherwise a member could choose an ID during a replay that
+                // the script uses for another lease. `record_granted_lease` fills in the real ID once the grant is
+                // answered.
                 Some(Op::LeaseGrant { id: None, ttl }) => {
                     let id = Some(LeaseId(UNANSWERED_LEASE | (client as i64) << 32 | call.cast_signed()));
                     wire::encode(&Op::LeaseGrant { id, ttl }).1

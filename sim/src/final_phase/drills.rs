@@ -2,7 +2,8 @@
 //!
 //! During faults any call may fail and any member may lag, and the other checks of progress run after the clients have
 //! stopped. So half of all runs have drills, one after the other, once every member has answered its probes:
-//! - `load`: a follower catches up through a snapshot (`drills/snapshot.rs`), and a watcher catches up with the history.
+//! - `load`: a follower catches up through a snapshot (`drills/snapshot.rs`), and a watcher catches up with the
+//!   history.
 //! - `availability`: every kind of call succeeds and has its effect (`drills/calls.rs`). That includes MoveLeader, the
 //!   promotion of learners and a physical compaction.
 
@@ -48,7 +49,7 @@ const WATCHER_BACKLOG: i64 = 100;
 #[derive(Debug, Default)]
 pub(crate) struct Drills {
     has_begun: bool,
-    /// The present drill comes first.
+    /// The remaining drills, starting with the current one.
     todo: VecDeque<Drill>,
     /// The write of the load that is in flight, with the number of its call.
     write: Option<(u64, OpId, Op)>,
@@ -62,13 +63,13 @@ enum Drill {
     Calls(RequiredCalls),
 }
 
-/// What a drill needs next.
+/// The load that a drill needs after a step.
 enum Next {
     /// A write with a value of at least this many bytes.
     Write(usize),
     /// No write for now.
     Wait,
-    /// It has passed.
+    /// The drill has passed.
     Done,
 }
 

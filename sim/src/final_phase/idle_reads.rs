@@ -21,16 +21,17 @@ const IDLE: Nanos = SECOND;
 /// The progress of one member's read, and of the restart that precedes it in `idle_restarts.rs`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
-    /// Until the cluster is idle: the last committed index, and since when it has been the last.
+    /// Waiting for the cluster to become idle. The last committed index has been `last` since `since`.
     Settling { last: LogIndex, since: Nanos },
-    /// This member restarts. It hears the others, and they do not hear it, until it follows the leader or this time has
-    /// come: the others may need it to elect one.
+    /// This member restarts. It receives messages but cannot send any, until it follows the leader or this time has
+    /// come. The time limit exists because the others may need its vote to elect a leader.
     Restarting(usize, Nanos),
-    /// Its streams open at this time.
+    /// The member's outgoing streams open at this time.
     Connecting(usize, Nanos),
-    /// Until it follows the leader.
+    /// Waiting for the member to follow the leader.
     Connected(usize),
-    /// It was asked for a read at this time, or there has been a leader, and no member that catches up, since then.
+    /// The member was sent a read. The time limit counts from this time, which moves forward while there is no leader
+    /// or a member is catching up.
     Reading(usize, Nanos),
 }
 

@@ -16,7 +16,7 @@ const SLACK: Nanos = 10 * SECOND;
 /// The transfers of leadership at the end of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderRotation {
-    /// When to transfer leadership next; `None` if there are no leases left, or nobody checks them.
+    /// When to transfer leadership next; `None` if there are no leases left, or the run has no reference model.
     next: Option<Nanos>,
 }
 

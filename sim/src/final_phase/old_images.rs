@@ -1,11 +1,11 @@
 //! Restores old copies of disks, as an operator might. The copies are taken during the final power cut, and used after
 //! every member has restarted and stored more entries.
 //!
-//! - **Starts that must be refused.** One member is started on mixtures of old, current and foreign parts, while no peer
-//!   answers. These starts run on copies, so they do not affect the cluster.
-//! - **An old image.** In half of the runs, a follower is rolled back to its whole copy, while links lose, duplicate and
-//!   reorder messages. It must catch up. Unless the leader changes first or needs it for a quorum, it must also be rebuilt
-//!   as a new incarnation.
+//! - **Starts that must be refused.** One member is started on mixtures of old, current and foreign parts, while no
+//!   peer answers. These starts run on copies, so they do not affect the cluster.
+//! - **An old image.** In half of the runs, a follower is rolled back to its whole copy, while links lose, duplicate
+//!   and reorder messages. It must catch up. Unless the leader changes first or needs it for a quorum, it must also be
+//!   rebuilt as a new incarnation.
 //!
 //! The rollback happens only while all other members have the whole log. Raft cannot be safe otherwise, because the
 //! member counts until a leader has noticed the rollback.

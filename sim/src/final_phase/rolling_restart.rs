@@ -1,7 +1,7 @@
 //! A rolling restart of a healed cluster under load. Each member is stopped gracefully once the previous one is ready.
 //!
-//! The oracle `rolling` requires that no call fails meanwhile. It also requires that no member reports a missing leader,
-//! because clients would end their watches.
+//! The oracle `rolling` requires that no call fails meanwhile. It also requires that no member reports a missing
+//! leader, because clients would end their watches.
 
 use quorate_core::error::Error;
 use quorate_member::lifecycle::{Admission, Gate};
@@ -19,7 +19,7 @@ const SETTLING_MAX: Nanos = 5 * SECOND;
 /// The progress of the rolling restart.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum RollingRestart {
-    /// The run has not come that far.
+    /// The restart has not begun.
     #[default]
     Pending,
     /// Member `next` is stopped as soon as all members are ready, unless `until` comes first.

@@ -2,8 +2,8 @@
 //!
 //! With small chunks and a slow applier, one snapshot takes longer than all other recovery together, and members that
 //! are rebuilt need theirs one after the other. So each stored chunk moves the deadline by the time that a chunk may
-//! take. A cluster that sends snapshots without end still misses the deadline, because only the first few of each member
-//! count.
+//! take. A cluster that sends snapshots without end still misses the deadline, because only the first few of each
+//! member count.
 
 use std::collections::BTreeMap;
 

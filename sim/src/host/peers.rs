@@ -32,8 +32,8 @@ impl Host<'_> {
         bytes: Bytes,
         clock: &[Nanos],
     ) -> Verdict {
-        // A cut link loses what is in flight, and so may the end of the sender's process. By now another member may be
-        // assigned to the receiving machine.
+        // A frame in flight is lost if its link was cut, and may be lost if its sender has died. The receiving machine
+        // may also belong to another member by now.
         let is_another = self.env.machines[to].id != Some(receiver);
         if is_another || !self.env.network.is_open(from, to) || epoch < self.env.machines[from].frames_valid_since {
             self.env.trace.event(now, Kind::Network, to, from as u64, &[], || format!("lost in flight from {from}"));

@@ -44,7 +44,7 @@ impl Host<'_> {
             return Ok(());
         };
         if self.nemesis.former_member.is_on(self.env, member) {
-            return Ok(()); // It starts again without the old data.
+            return Ok(()); // It starts again after the old data is deleted.
         }
         let Some(mut options) = self.start_options(now, member, id) else { return Ok(()) };
         let machine = &mut self.env.machines[member];
@@ -109,8 +109,8 @@ impl Host<'_> {
                 self.env.disk_failed(now, member, &error);
                 return Ok(());
             }
-            // Neither the readable part of its log nor the peers that it asked name enough members to restore it. It
-            // gets a new disk.
+            // The member gets a new disk, because neither the readable part of its log nor its peers name enough
+            // members to restore it.
             Err(reason) if reason.may_be_restored() && is_damaged && self.env.setup.churn.is_some() => {
                 self.env.trace.event(now, Kind::Disk, member, 0, &[], || format!("it does not start: {reason:?}"));
                 destroy_log(self.env, self.oracles, now, member, 100 * MILLI, CrashKind::DiskLost);
@@ -176,7 +176,7 @@ impl Host<'_> {
     fn start_options(&mut self, now: Nanos, machine: usize, id: NodeId) -> Option<StartOptions> {
         let initial_members: Vec<NodeId> = (0..self.env.setup.members).map(initial_member_id).collect();
         if self.env.setup.churn.is_none() {
-            // Any peer would name them.
+            // The membership is fixed, so any peer would report the initial members.
             let active_configs = Some(vec![initial_members.clone()]);
             return Some(StartOptions { joins: false, voters: initial_members, active_configs });
         }
@@ -220,7 +220,7 @@ impl Host<'_> {
     fn retry_start(&mut self, now: Nanos, machine: usize) {
         let id = self.env.machines[machine].id.expect("only a machine with a member is started");
         if self.oracles.membership.is_removed(id) {
-            // The member was removed, and nobody waits for it.
+            // The member was removed, so the cluster does not need it.
             self.env.retire(now, machine, id);
             return;
         }

@@ -21,7 +21,7 @@ impl Host<'_> {
         let local = machine.clock.read(now);
         process.turn(local, self.actions.get_or_insert_default());
         self.oracles.leases.observe_turn(now, member);
-        // The member may already have told its peers what it has made durable.
+        // The member may already have reported its durable entries to its peers.
         self.oracles.membership.check_raft(process.replica().raft(), machine.disk.durable_log())?;
         self.env.trace.event(now, Kind::Output, member, local.0, &[], || format!("turn at {}", local.0));
         self.perform_actions(now, member)?;

@@ -161,9 +161,9 @@ fn may_upgrade(env: &Env, member: usize, level: FeatureLevel) -> bool {
 pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
     env.is_healed = true;
     let quality = Quality { delay_min: 200_000, delay_tail: 100_000, ..Quality::HEALTHY };
-    // Each cut has an event that would end it. Resetting the network ends all of them now.
+    // Resetting the network ends all cuts now, and their scheduled ends are ignored.
     env.network.reset(quality);
-    // Machines without a member are healed, too: one may be assigned later.
+    // Machines without a member are healed too, because a member may be assigned to them later.
     for member in 0..env.machines.len() {
         env.cut_stop_short(now, member);
         env.restore_speed(now, member);

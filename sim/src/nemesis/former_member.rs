@@ -36,12 +36,12 @@ use crate::trace::Kind;
 /// The member with the old data.
 #[derive(Default)]
 pub(crate) enum FormerMember {
-    /// There is none any more, or there never was.
+    /// The old data was deleted, or the run has no such member.
     #[default]
     Over,
-    /// It starts once the cluster has begun without it.
+    /// The member starts after the cluster has committed an entry without it.
     Awaited,
-    /// It runs. The last entry of its log.
+    /// The member's process, and the index and term of the last entry in its log.
     Running(Box<Process>, (LogIndex, Term)),
 }
 

@@ -104,7 +104,8 @@ impl LeaderDisruption {
             // The leader starts a transfer and is isolated meanwhile. The next leader is elected while the old one
             // still believes that it leads.
             6 | 7 => vec![(0, Fault::Transfer { member: other }), (soon, isolated(leader))],
-            // One-way cuts: the leader reaches no member, no member reaches the leader, or the leader reaches one member.
+            // One-way cuts: the leader reaches no member, no member reaches the leader, or the leader reaches one
+            // member.
             8 => cuts(&|from, _| from == leader),
             9 => cuts(&|_, to| to == leader),
             10 => cuts(&|from, to| from == leader && to != other),

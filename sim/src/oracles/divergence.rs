@@ -47,8 +47,8 @@ impl Divergence {
             return false;
         }
         if consensus.state_hash_at(applied.index) == Some(applied.hash) {
-            // The wrong entry did no harm. Or the member has started on a snapshot whose installation was not seen:
-            // then the hashes that it sent before still count.
+            // Either the tampered entry had no effect, or the member has started from a snapshot whose installation was
+            // not observed. In the second case, the hashes that it sent earlier still count.
             let StateDamage {
                 is_origin,
                 was_observed,
@@ -106,7 +106,7 @@ impl Divergence {
         index: LogIndex,
         hash: u64,
     ) -> Verdict {
-        // It serves clients again, until it detects that this state has diverged, too.
+        // The member serves clients again, until it detects that this state has diverged, too.
         let damage = &mut env.machines[member].damage;
         (damage.detected_at, damage.was_sent_diverged_state, damage.has_bit_rot, damage.lost_log_start) =
             (None, false, false, None);
@@ -171,8 +171,8 @@ pub(crate) fn check_divergence_detected(env: &mut Env, now: Nanos, member: usize
     let machine = &env.machines[member];
     let is_late =
         machine.epoch == epoch && machine.damage.diverged_since.is_some() && machine.damage.detected_at.is_none();
-    // A removed member receives no hashes. And a later divergence has a deadline of its own: the entry of the first
-    // one may have been refused, and then did no harm.
+    // A removed member is exempt, because it receives no hashes. A later divergence has its own deadline, because the
+    // first tampered entry may have been refused and had no effect.
     let is_late = is_late && !machine.removed && machine.damage.diverged_at == since;
     let has_sent_hash = machine.process.as_ref().is_some_and(|process| {
         let diverged_since = machine.damage.diverged_since.unwrap_or_default();
@@ -193,7 +193,7 @@ pub(crate) fn check_answer_allowed(env: &Env, now: Nanos, member: usize, is_answ
     if is_answer && env.is_state_lost(member) {
         return Err(Oracle::Exclusion.violation(format!("member {member} answers without a state")));
     }
-    // An answer that was ready before is in transit for a moment, or for as long as the process was paused.
+    // An answer that was ready before the detection may still be sent a moment later, or after a pause of the process.
     let since = machine.damage.detected_at.map(|since| since.max(machine.resumed_at) + 100 * MILLI);
     if is_answer && machine.damage.diverged_since.is_some() && since.is_some_and(|since| now > since) {
         return Err(

@@ -24,8 +24,8 @@ pub(crate) struct ClientHistory {
     pub(crate) recorded: History,
     /// The highest revision that any client has seen.
     pub(crate) newest_revision: Revision,
-    /// The highest revision that a client or a member has asked to compact. The compaction may have taken effect even if
-    /// the request failed.
+    /// The highest revision that a client or a member has asked to compact. The compaction may have taken effect even
+    /// if the request failed.
     pub(crate) compacted_revision: Revision,
     /// The history contains every change up to this revision.
     pub(crate) recorded_revision: Revision,
@@ -183,7 +183,7 @@ impl ClientHistory {
     }
 }
 
-/// The changes of a revision without `prev_kv`, which compaction may have removed.
+/// Returns the changes of a revision without `prev_kv`, which compaction may have removed.
 fn without_prev_kv(change: &RevisionEvents) -> (Revision, Vec<(&KeyValue, bool, u32)>) {
     (change.revision, change.events.iter().map(|event| (&event.kv, event.deleted, event.sub)).collect())
 }

@@ -26,9 +26,9 @@ pub(crate) struct CheckedPrefix {
     checker: Checker,
     /// The next check is due when the history has this many events.
     next: usize,
-    /// The compacted revision of the states from an entry on; ascending.
+    /// Each compacted revision, with the first index whose state has it, in ascending order.
     compactions: VecDeque<(LogIndex, Revision)>,
-    /// When all members ran, and the last index of any log then; ascending.
+    /// Times at which all members were running, each with the highest last index of their logs, in ascending order.
     last_indexes: VecDeque<(Nanos, LogIndex)>,
     /// No proposal from before this time is still undecided.
     proposals_decided: Nanos,
@@ -69,7 +69,7 @@ impl CheckedPrefix {
         }
     }
 
-    /// The compacted revision of the state after entry `index`, or an earlier one.
+    /// Returns the compacted revision of the state after entry `index`, or a lower bound.
     fn compacted_at(&mut self, index: LogIndex) -> Revision {
         let known = self.compactions.partition_point(|(since, _)| *since <= index);
         self.compactions.drain(..known.saturating_sub(1));

@@ -65,8 +65,8 @@ pub(crate) fn check_started_state(env: &mut Env, now: Nanos, member: usize, proc
     let (raft, damage) = (process.replica().raft(), &mut env.machines[member].damage);
     let fails = |text: &str| Err(Oracle::Recovery.violation(format!("member {member} {text}")));
     if !process.is_state_lost() {
-        // The log reaches back to the first entry, and the member has applied all of it again: its peers never
-        // learn of the loss. Or it has a snapshot, or a new incarnation.
+        // If the log reaches back to the first entry, the member has replayed all of it, and its peers never learn of
+        // the loss. Otherwise the member has a snapshot or a new incarnation.
         if damage.lost_log_start.take().is_some() && raft.log_start() == LogIndex(0) {
             damage.may_be_excluded = false;
         }

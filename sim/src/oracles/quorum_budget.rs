@@ -23,8 +23,8 @@ pub(crate) fn may_lose_disk(env: &Env, membership: &Membership, member: usize) -
     if env.setup.churn.is_some() {
         return quorum_survives_disk_loss(env, membership, member);
     }
-    // Before any member is `Normal` there is nothing to lose. But the others may treat a member that loses its disk
-    // then as one that lost its disk later.
+    // No data can be lost before any member is `Normal`. An early loss still counts, because the other members may
+    // treat it like a later one.
     let is_bootstrapped = env.machines.iter().any(|machine| machine.is_normal);
     let others = env.machines.iter().enumerate().filter(|(other, _)| *other != member);
     let without_log = others
@@ -67,7 +67,7 @@ fn keeps_quorum(env: &Env, membership: &Membership, lost: Option<NodeId>, gone: 
     let future_voters: BTreeSet<NodeId> = unreliable.chain(lost).filter(|id| Some(*id) != gone).collect();
     let suffices = |voters: &BTreeMap<NodeId, Incarnation>| {
         let mut ids: Vec<NodeId> = voters.keys().copied().filter(|id| Some(*id) != gone).collect();
-        // They may be about to become voters.
+        // These members may be about to become voters.
         ids.extend(future_voters.iter().filter(|id| !voters.contains_key(id)));
         let without_log = || ids.iter().filter(|id| Some(**id) == lost || may_have_lost_log(env, **id));
         // A quorum may still count on any member that is not excluded.

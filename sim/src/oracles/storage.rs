@@ -54,7 +54,8 @@ impl DeepChecks {
 
 /// Checks that a starting member discards its log if, and only if, the log is damaged or no longer counts.
 pub(crate) fn check_boot_result(member: usize, machine: &Machine, process: &Process) -> Verdict {
-    // Other members may need a sound log. It is discarded together with the lost state only if it does not count.
+    // Other members may need an intact log, so a member with a lost state may discard its log only if the log no longer
+    // counts.
     let may_give_up = machine.damage.lost_log_start.is_some() && !machine.is_normal;
     let Machine { is_log_damaged, had_partial_start, .. } = *machine;
     match &process.boot_result {

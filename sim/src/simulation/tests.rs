@@ -16,7 +16,7 @@ use crate::plan::schedule::Fault;
 use crate::plan::swarm::Setup;
 use crate::time::{MILLI, SECOND};
 
-/// Three healthy members whose logs begin behind compacted entries.
+/// Three healthy members whose logs are compacted.
 fn world() -> World {
     let mut setup = (0..)
         .map(|seed| Setup::draw_with(seed, Some(20 * SECOND)))

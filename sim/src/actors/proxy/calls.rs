@@ -27,7 +27,7 @@ pub(crate) struct PendingCall {
     effect: Effect,
 }
 
-/// What the end of a call means for the cache.
+/// The effect of a call on the cache.
 enum Effect {
     Read(Read),
     Change(Change),

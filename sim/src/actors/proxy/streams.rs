@@ -277,7 +277,7 @@ fn send_upstream(env: &mut Env, now: Nanos, subscription: Subscription, event: E
     env.events.push(at, queue::client(link, 0), event);
 }
 
-/// The client's next request, if it has arrived and the proxy has asked for it.
+/// Returns the client's next request, if it has arrived and the proxy has asked for it.
 fn next_request(proxy: &mut Proxy, client: ClientId) -> Option<Input> {
     let stream = proxy.process.clients.get_mut(&client).filter(|stream| stream.is_reading)?;
     let request = stream.requests.pop_front()?;

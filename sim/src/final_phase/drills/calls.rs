@@ -148,7 +148,8 @@ impl RequiredCalls {
             oracles.history.record_end(env, now, *id, op, answer.clone())?;
         }
         let required = self.todo.front().expect("it has an attempt").clone();
-        // An election may outdate the reply to these two calls on its way. It excuses no other wrong reply.
+        // An election can make the reply to these two calls outdated while it is in transit, so they are retried. Any
+        // other wrong reply is a violation.
         let may_retry =
             !matches!(answer, Some(Ok(_))) || matches!(required, Required::MoveLeader | Required::Status { .. });
         let outcome = match answer {

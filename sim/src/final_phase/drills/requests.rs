@@ -50,8 +50,8 @@ pub(super) enum Required {
 }
 
 impl Required {
-    /// Whether it is sent to the leader instead of any voter. Only the leader transfers leadership, and the status of
-    /// another member may not show the latest downgrade yet.
+    /// Whether the call is sent to the leader instead of any voter. Only the leader transfers leadership, and the
+    /// status of another member may not show the latest downgrade yet.
     pub(super) fn is_for_leader(&self) -> bool {
         matches!(
             self,
@@ -119,10 +119,10 @@ fn key_and_lease_calls() -> impl Iterator<Item = RequestKind> {
     .into_iter()
 }
 
-/// The life of a user and of a role, while authentication is off.
+/// Creates, changes and deletes a user and a role, while authentication is off.
 fn user_calls() -> impl Iterator<Item = RequestKind> {
     let name = || NAME.to_owned();
-    // The other runs grant only the known types. An unknown one is stored as it is. (etcd)
+    // The other runs grant only the known types. An unknown one is stored unchanged, as in etcd.
     let permission = Permission { allows: Allows::Unknown(7), key: KEY.into(), range_end: Blob::EMPTY };
     [
         add_user(NAME, PASSWORDS[0]),

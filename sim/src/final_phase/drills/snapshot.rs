@@ -1,5 +1,5 @@
-//! A follower is cut off until the leader's log no longer reaches it. Then it must catch up while the writes go on: it
-//! must install a snapshot, and receive the entries that were written meanwhile.
+//! A follower is cut off until the leader's log no longer reaches it. Then it must catch up while the writes continue.
+//! It must install a snapshot, and receive the entries that were written meanwhile.
 //!
 //! A leader keeps only a limited log for such a follower (`core/src/raft/snapshot.rs`), so no member can promise this
 //! under every load. The load stays within that limit. While the snapshot is sent, it adds `catchup_bytes` and as many
