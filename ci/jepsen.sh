@@ -4,6 +4,7 @@
 #   ci/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten parallel clusters for four hours in total
 #   ci/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
 #   ci/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
+#   ci/jepsen.sh kill9 [FLAGS]        50 kills with three members and 50 with five, with a bound on the failover time
 #   ci/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD
 # After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
 # 20 s, which is enough on a busy machine.
@@ -61,6 +62,13 @@ case ${1:-} in
     start cuts-3-one --nemesis power-cut --faults 500 "${cuts[@]}" "${@:2}"
     start cuts-3-all --nemesis power-cut-all --faults 500 "${cuts[@]}" "${@:2}"
     finish
+    ;;
+  kill9)
+    # The clusters run one at a time, because competing for the CPU would slow down their elections.
+    for nodes in 3 5; do
+      run "kill9-$nodes" --nodes "$nodes" --nemesis kill9 --faults 50 --time "${MINUTES:-30}m" --pause 500ms --rate 500 \
+        --recovery-max 20s "${@:2}"
+    done
     ;;
   routes)
     # Allow more time, because a proxy waits between attempts to reconnect.

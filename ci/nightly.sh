@@ -38,6 +38,7 @@ part env KILL9_SEED="$day" ci/kill9.sh
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh pairs
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh power-cuts
+part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh kill9
 part env QUORATE_CI=1 ci/differential.sh "$((day * 1000))..$((day * 1000 + 100))" 5000
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh routes
 part ci/takeover.sh "$((day * 1000))..$((day * 1000 + 120))"
