@@ -33,7 +33,7 @@ enum How {
 pub(crate) const LIST: &[Justified] = &[
     Justified {
         name: "ties",
-        reason: "keys that are equal in what they are sorted by have no order in etcd; in Quorate it is that of the keys",
+        reason: "keys with equal sort values are in no particular order in etcd; Quorate orders them by key",
         how: How::Reply(|request, reference, ours| {
             ranges(request, reference, &mut untie);
             ranges(request, ours, &mut untie);
@@ -56,12 +56,12 @@ pub(crate) const LIST: &[Justified] = &[
     },
     Justified {
         name: "empty-ranges",
-        reason: "a range that ends before it begins needs the right to its first key; etcd may refuse it all the same, depending on the shape of its permission tree",
+        reason: "a range that ends before it begins needs permission for its first key; etcd may still refuse it, depending on the shape of its permission tree",
         how: How::Avoided,
     },
     Justified {
         name: "streamed-sorts",
-        reason: "a range stream whose chunks are sorted by something else than keys goes on after a chunk's greatest key; etcd goes on after its last one, so it repeats keys and leaves out others, and miscounts what is left behind a limit (no script asks for a second chunk)",
+        reason: "a range stream whose chunks are not sorted by key continues after a chunk's greatest key; etcd continues after the chunk's last key, so it repeats some keys, omits others, and miscounts the keys beyond a limit (no script asks for a second chunk)",
         how: How::Chunks(uncount),
     },
 ];

@@ -123,7 +123,7 @@ impl Recorder {
     fn add(&self, state: &State, event: Event) -> u64 {
         let at = self.now();
         if let Some(judge) = &state.judge {
-            let _ = judge.send(Entry { at, event }); // It has ended at an anomaly.
+            let _ = judge.send(Entry { at, event }); // The thread exits at the first anomaly.
         }
         at
     }
