@@ -1,8 +1,8 @@
-//! A service of one's own, tested against a simulated Quorate cluster: two clerks sell the same seats, while members are
-//! killed and cut off. `cargo run --release -p quorate-sim --example ticket_office`
+//! Tests a small service against a simulated Quorate cluster. Two clerks sell the same seats while members are killed
+//! and isolated. Run it with `cargo run --release -p quorate-sim --example ticket_office`.
 //!
-//! A seat is sold by a txn that demands that nobody has it yet. A careless clerk looks first and writes then: the simulation
-//! finds the seat that it sells twice.
+//! A careful clerk sells a seat with a transaction that fails if the seat is taken. A careless clerk reads the seat and
+//! then writes it in a second request. The simulation finds a seat that careless clerks sell twice.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,23 +13,24 @@ use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, Put
 use quorate_sim::Fault;
 use quorate_sim::cluster::{Client, Cluster, Config, Failure, simulate};
 
-/// Seats in the house.
+/// The number of seats for sale.
 const SEATS: usize = 60;
 
-/// How a clerk sells.
+/// The way in which a clerk sells a seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clerk {
-    /// By a txn.
+    /// Checks and takes the seat in one transaction.
     Careful,
-    /// Looks whether the seat is free, and then takes it.
+    /// Reads the seat, and takes it in a second request if it was free.
     Careless,
 }
 
-/// Tickets that were handed out: seat and buyer.
+/// The tickets that were sold, each with its seat and buyer.
 pub(crate) type Tickets = Arc<Mutex<Vec<(usize, String)>>>;
 
 impl Clerk {
-    /// Sells `seat` to `buyer`; whether that got it. An unknown outcome is cleared up by looking.
+    /// Tries to sell `seat` to `buyer`, and returns whether the buyer got it. If the outcome of a request is unknown,
+    /// the clerk reads the seat to find out.
     async fn sell(self, client: &Client, seat: usize, buyer: &str) -> bool {
         let key = format!("seat/{seat}");
         loop {
@@ -54,7 +55,7 @@ impl Clerk {
     }
 }
 
-/// Puts the key if there is none.
+/// Builds a transaction that puts the key only if it does not exist.
 fn take(key: &str, buyer: &str) -> TxnRequest {
     let put = PutRequest {
         key: key.to_owned().into_bytes().into(),
@@ -79,13 +80,13 @@ async fn work(clerk: Clerk, name: &'static str, client: Client, tickets: Tickets
     }
 }
 
-/// One evening at the office; the tickets that were sold.
+/// Simulates one evening of sales, and returns the tickets that were sold.
 ///
 /// # Panics
-/// If the cluster broke a promise.
+/// Panics if an oracle finds a violation.
 pub(crate) fn evening(seed: u64, clerk: Clerk) -> Vec<(usize, String)> {
     simulate(seed, move || async move {
-        let cluster = Cluster::start(Config { seed, ..Config::default() }).expect("a sound configuration");
+        let cluster = Cluster::start(Config { seed, ..Config::default() }).expect("the configuration is valid");
         let tickets = Tickets::default();
         let clerks =
             ["Ada", "Ben"].map(|name| madsim::task::spawn(work(clerk, name, cluster.client(), tickets.clone())));
@@ -101,14 +102,14 @@ pub(crate) fn evening(seed: u64, clerk: Clerk) -> Vec<(usize, String)> {
         for clerk in clerks {
             clerk.await.expect("no clerk panics");
         }
-        let totals = cluster.finish().await.expect("the cluster keeps its promises");
-        assert!(totals.kills + totals.power_cuts > 0, "the nemesis was there");
+        let totals = cluster.finish().await.expect("no oracle finds a violation");
+        assert!(totals.kills + totals.power_cuts > 0, "faults were injected");
         let sold = tickets.lock().expect("one task at a time");
         sold.clone()
     })
 }
 
-/// A seat that was sold more than once.
+/// Returns a seat that was sold more than once, if there is one.
 #[must_use]
 pub(crate) fn sold_twice(tickets: &[(usize, String)]) -> Option<usize> {
     (0..SEATS).find(|seat| tickets.iter().filter(|(sold, _)| sold == seat).count() > 1)

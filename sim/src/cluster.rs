@@ -55,9 +55,9 @@ mod watch;
 
 pub use watch::{Change, Ended, Watch};
 
-/// Maximum number of calls in flight; others wait.
+/// Maximum number of calls in flight. Further calls wait.
 const CALLS_MAX: usize = 64;
-/// How far the cluster advances at once.
+/// The simulated time by which the cluster advances in one step.
 const STEP: Duration = Duration::from_millis(1);
 /// Maximum duration of a simulation.
 const DURATION_MAX: Nanos = 86_400 * SECOND;
@@ -65,11 +65,11 @@ const DURATION_MAX: Nanos = 86_400 * SECOND;
 /// The configuration of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The seed of everything random, such as the speed of disks and links and the delay of each message.
+    /// The seed for all random choices, such as the speed of disks and links and the delay of each message.
     pub seed: u64,
     /// The number of members, 1 to 7.
     pub members: usize,
-    /// Faults, each with its time after the start. [`Cluster::strike`] adds others.
+    /// Faults to inject, each with its time after the start. Use [`Cluster::strike`] to inject more during the run.
     pub schedule: Vec<ScheduledFault>,
 }
 
@@ -79,15 +79,15 @@ impl Default for Config {
     }
 }
 
-/// Why a call failed.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The cluster refused the request, with one of etcd's errors.
     Refused(Status),
-    /// The member was not reachable. The request was not and will not be carried out.
+    /// The member was unreachable. The request was not executed and never will be, so it is safe to retry.
     Unreached,
-    /// The connection broke or the response did not come in time. The request may take effect at any later time, or
-    /// never.
+    /// The connection broke or the call timed out. The request may already have taken effect, may do so later, or may
+    /// never do so.
     Unknown,
 }
 
@@ -103,13 +103,13 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// What the tasks of the user and the task of the cluster exchange. Calls and watches have IDs from one sequence.
+/// The queues between the user's tasks and the cluster's task. Calls and watches share one sequence of IDs.
 #[derive(Debug, Default)]
 struct Exchange {
     last_id: u64,
-    /// Calls to begin: ID, member, request, and how long the client waits.
+    /// Calls to start, each with its ID, member, request and timeout.
     calls: VecDeque<(u64, usize, RequestKind, Nanos)>,
-    /// Responses that were not taken yet; `None`: the client gave up.
+    /// Responses that the caller has not taken yet. `None` means that the call timed out.
     answers: BTreeMap<u64, Option<Answer>>,
     /// Watches to open: ID, member, range and start revision.
     new_watches: VecDeque<(u64, usize, KeyRange, Option<Revision>)>,
@@ -136,7 +136,7 @@ fn lock(shared: &Shared) -> MutexGuard<'_, Exchange> {
     shared.lock().expect("one task runs at a time, and a panic ends them all")
 }
 
-/// A simulated cluster. It goes on running when this is dropped.
+/// A simulated cluster. Dropping this handle does not stop the cluster.
 #[derive(Debug)]
 pub struct Cluster {
     exchange: Shared,
@@ -148,7 +148,8 @@ impl Cluster {
     /// Starts the members. Must be called inside a madsim runtime.
     ///
     /// # Errors
-    /// The configuration makes no sense.
+    /// Returns a message if the number of members is not between 1 and 7, or if a scheduled fault is invalid for this
+    /// cluster.
     pub fn start(config: Config) -> Result<Self, String> {
         let members = config.members;
         let setup = setup(config)?;
@@ -157,7 +158,7 @@ impl Cluster {
         Ok(Self { exchange, members, clients: AtomicUsize::new(0) })
     }
 
-    /// Creates a client. Each new client begins with the next member.
+    /// Creates a client. New clients are assigned to members in round-robin order.
     #[must_use]
     pub fn client(&self) -> Client {
         let member = self.clients.fetch_add(1, Ordering::Relaxed) % self.members;
@@ -165,10 +166,10 @@ impl Cluster {
         Client { exchange: self.exchange.clone(), members: self.members, member, patience: Duration::from_secs(5) }
     }
 
-    /// Injects a fault, within a millisecond.
+    /// Injects a fault within the next simulated millisecond.
     ///
     /// # Panics
-    /// If the fault does not fit the cluster.
+    /// Panics if the fault is invalid for this cluster, for example if it names a member that does not exist.
     pub fn strike(&self, fault: Fault) {
         let schedule = vec![ScheduledFault { at: 0, fault }];
         let setup = Setup { members: self.members, churn: None, schedule, ..Setup::draw(1) };
@@ -176,17 +177,17 @@ impl Cluster {
         lock(&self.exchange).faults.push(fault);
     }
 
-    /// The current leader, if there is one.
+    /// Returns the number of the current leader, if there is one.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         lock(&self.exchange).leader
     }
 
-    /// Ends all faults, checks that every member makes progress, before and after a power cut of all members, and
-    /// checks all responses that clients got.
+    /// Ends the run and returns its counters. This ends all faults, checks that every member makes progress before and
+    /// after a power cut of the whole cluster, and checks all responses that clients received.
     ///
     /// # Errors
-    /// The cluster broke a promise: a bug in Quorate.
+    /// Returns the violation if an oracle found one. A violation indicates a bug in Quorate, not in your service.
     pub async fn finish(self) -> Result<Totals, Violation> {
         lock(&self.exchange).is_finishing = true;
         poll_fn(|context| {
@@ -203,7 +204,8 @@ impl Cluster {
     }
 }
 
-/// A client of the cluster. It uses one member until a call fails, and then the next one. Clones use the same member.
+/// A client of the cluster. It uses one member until a call fails, and then switches to the next member. Clones use the
+/// same member.
 #[derive(Clone, Debug)]
 pub struct Client {
     exchange: Shared,
@@ -213,13 +215,13 @@ pub struct Client {
 }
 
 impl Client {
-    /// Sets how long the client waits for a response. (Default: 5 s)
+    /// Sets the timeout for each call. The default is 5 seconds.
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// Carries out any operation.
+    /// Sends an operation and returns its response.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -260,7 +262,7 @@ impl Client {
         self.call(Op::Put(put)).await.map(|_| ())
     }
 
-    /// Reads a key, linearizably.
+    /// Reads a key with a linearizable read. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -272,7 +274,7 @@ impl Client {
         }
     }
 
-    /// Grants a lease. (Keys are attached to it by [`Op::Put`].)
+    /// Grants a lease and returns its ID. To attach a key, pass an [`Op::Put`] with that ID to [`Client::call`].
     ///
     /// # Errors
     /// See [`Failure`].
@@ -283,7 +285,7 @@ impl Client {
         }
     }
 
-    /// Renews a lease. Returns its new TTL, or `None` if the lease does not exist any more.
+    /// Renews a lease. Returns its new TTL, or `None` if the lease no longer exists.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -293,12 +295,12 @@ impl Client {
         Ok((reply.ttl > 0).then_some(Ttl(reply.ttl)))
     }
 
-    /// The member that it uses.
+    /// Returns the number of the member that this client currently uses.
     fn member(&self) -> usize {
         self.member.load(Ordering::Relaxed)
     }
 
-    /// Carries out a transaction.
+    /// Executes a transaction.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -338,11 +340,12 @@ impl Exchange {
     }
 }
 
-/// The task of the cluster.
+/// The task that advances the cluster and exchanges calls with the user's tasks.
 async fn run_cluster(mut world: World, exchange: Shared) {
     #[expect(clippy::disallowed_types, reason = "madsim's instants advance with simulated time")]
     let began = madsim::time::Instant::now();
-    // Each call in flight is one of a simulated client: `ids` has the call of each, `free` the clients without one.
+    // Each call in flight occupies one simulated client. `ids` maps clients to their calls, and `free` lists the idle
+    // clients.
     let mut free: Vec<usize> = (0..CALLS_MAX).rev().collect();
     let (mut ids, mut watches) = (BTreeMap::new(), Vec::new());
     let result = loop {
@@ -392,11 +395,11 @@ async fn run_cluster(mut world: World, exchange: Shared) {
     std::mem::take(&mut exchange.wakers).into_values().chain(exchange.finish_waker.take()).for_each(Waker::wake);
 }
 
-/// A cluster without faults and without clients of its own.
+/// Builds the setup of a cluster that has only the configured faults and no random clients.
 fn setup(config: Config) -> Result<Setup, String> {
     let Config { seed, members, schedule } = config;
     if !(1..=7).contains(&members) {
-        return Err(format!("{members} members: 1 to 7 are possible"));
+        return Err(format!("a cluster must have 1 to 7 members, not {members}"));
     }
     let mut setup = Setup::draw(seed);
     let policies =
@@ -415,10 +418,11 @@ fn setup(config: Config) -> Result<Setup, String> {
     Ok(setup)
 }
 
-/// Runs a simulation on a thread and in a madsim runtime of its own; the same seed gives the same run.
+/// Runs `body` on its own thread and in its own madsim runtime, and returns its result. The same seed gives the same
+/// run.
 ///
 /// # Panics
-/// If the simulation does.
+/// Panics if `body` panics.
 pub fn simulate<T: Send + 'static, F: Future<Output = T>>(seed: u64, body: impl FnOnce() -> F + Send + 'static) -> T {
     let run = move || Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(body());
     let thread = std::thread::Builder::new().name("simulation".into()).spawn(run).expect("a thread can be started");
@@ -439,7 +443,7 @@ impl Fault {
         Self::Kill { member, down: nanos(down) }
     }
 
-    /// `member` and the others cannot communicate for a while.
+    /// Partitions `member` from all other members for `span`.
     #[must_use]
     pub fn isolate(member: usize, span: Duration) -> Self {
         Self::Partition { side: 1 << member, span: nanos(span) }
@@ -465,7 +469,7 @@ mod tests {
     #[test]
     fn the_totals_include_what_external_clients_did() {
         simulate(5, || async {
-            let cluster = Cluster::start(Config::default()).expect("a sound configuration");
+            let cluster = Cluster::start(Config::default()).expect("the configuration is valid");
             madsim::time::sleep(Duration::from_secs(3)).await;
             let client = cluster.client();
             client.put("a", "1").await.expect("nothing fails");

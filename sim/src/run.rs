@@ -1,4 +1,4 @@
-//! Runs a simulation, on a thread and in a madsim runtime of its own.
+//! Runs a simulation on its own thread and in its own madsim runtime.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
@@ -42,10 +42,10 @@ fn install_panic_hook() {
     });
 }
 
-/// Runs `setup`; with `log`, records a line for each event.
+/// Runs `setup`. If `log` is true, the report includes one line per event.
 ///
 /// # Panics
-/// If the system has no thread left.
+/// Panics if a thread cannot be started.
 #[must_use]
 pub fn run(setup: Setup, log: bool) -> Report {
     run_recorded(setup, Recording { log, ..Recording::default() })
@@ -54,7 +54,7 @@ pub fn run(setup: Setup, log: bool) -> Report {
 /// Runs `setup` and records what is requested.
 ///
 /// # Panics
-/// If the system has no thread left.
+/// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
     install_panic_hook();

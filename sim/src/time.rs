@@ -1,4 +1,4 @@
-//! Simulated time: its units, and the queue of events, whose order depends on the seed alone.
+//! The units of simulated time, and the event queue. The order of events depends only on the seed.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,4 +1,4 @@
-//! The trace of a run: a hash over all events, and on demand a log with a line for each.
+//! The trace of a run: a hash of all events and, optionally, a log with one line per event.
 
 use std::fmt::Write as _;
 

@@ -29,19 +29,19 @@ fn file(name: &str, text: &str) -> PathBuf {
 fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
     let entries = [
         ("5us fry member=1", "line 1: unknown fault fry"),
-        ("5us kill member=1", "line 1: no down="),
+        ("5us kill member=1", "line 1: missing field down="),
         ("5us kill member=9 down=1us", "there are"),
-        ("5us kill member=1 down=1us down=2us", "down= twice"),
+        ("5us kill member=1 down=1us down=2us", "down= is given twice"),
         ("5us kill member=1 down=1us colour=2", "no colour="),
-        ("5us clock-rate member=0 ppm=900000", "the declared drift"),
-        ("5us slow-disk member=0 factor=0 span=1us", "a factor of 0"),
-        ("set luck=7", "no setting luck"),
-        ("99000000000us blackout down=1us", "behind the end"),
-        ("5us ask client=0 member=0 patience=1us Put=ff", "line 1: ff is no request of Put"),
-        ("5us progress client=0", "without `set clients-follow=script`"),
+        ("5us clock-rate member=0 ppm=900000", "the maximum clock drift"),
+        ("5us slow-disk member=0 factor=0 span=1us", "the factor must not be 0"),
+        ("set luck=7", "unknown setting luck"),
+        ("99000000000us blackout down=1us", "after the end"),
+        ("5us ask client=0 member=0 patience=1us Put=ff", "line 1: ff is not a valid Put request"),
+        ("5us progress client=0", "client actions require the line `set clients-follow=script`"),
         ("set clients-follow=script\n5us progress client=77", "there are 3 such clients"),
         ("set clients-follow=script\n5us watch client=0 member=9", "there are"),
-        ("set clients-follow=dice", "no setting clients-follow"),
+        ("set clients-follow=dice", "unknown setting clients-follow"),
         ("5us pause member=0 span=18446744073709551us", "line 1: span=18446744073709551us is longer than a day"),
         (
             "5us slow-disk member=0 factor=10000 span=9us\n6us slow-apply member=0 factor=10000 span=9us\n\
@@ -54,33 +54,39 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
              5us slow-disk member=0 factor=10000 span=9us",
             "9us slow-disk member=0 factor=10000 span=9us: too slow",
         ),
-        ("5us slow-disk member=0 factor=999999 span=1us", "line 1: factor=999999 is more than 10000"),
+        ("5us slow-disk member=0 factor=999999 span=1us", "line 1: factor=999999 exceeds the maximum of 10000"),
         (
             "5us lossy-links loss=1000001 duplicate=0 reorder=0 reorder-delay=1us span=1us",
-            "line 1: loss=1000001 is more than 1000000",
+            "line 1: loss=1000001 exceeds the maximum of 1000000",
         ),
         ("5us clock-rate member=0 ppm=-9223372036854775808", "line 1: ppm=-9223372036854775808 is not a number"),
         ("set clients-follow=script\n5us ask client=0 member=0 patience=18446744073709551us Put=", "line 2: "),
         ("set clients=1\nset clients=1", "line 2: set clients=1: it is set twice"),
         ("set clients-from=70000000us", "out of range"),
         ("# seed 2: 3 members", "was made for seed 2"),
-        ("# seed 1: 3 members\n# seed 9: 3 members", "line 2: it is for seed 9, and a line before it for seed 1"),
-        ("5us cut from=1 to=1 span=1us", "a link from a member to itself"),
+        (
+            "# seed 1: 3 members\n# seed 9: 3 members",
+            "line 2: this line names seed 9, but an earlier line names seed 1",
+        ),
+        ("5us cut from=1 to=1 span=1us", "a member has no link to itself"),
         (
             "5us lossy-links from=1 to=1 loss=9 duplicate=0 reorder=0 reorder-delay=1us span=1us",
-            "lossy-links from=1 to=1 loss=9 duplicate=0 reorder=0 reorder-delay=1us span=1us: a link from a member to itself",
+            "lossy-links from=1 to=1 loss=9 duplicate=0 reorder=0 reorder-delay=1us span=1us: a member has no link to itself",
         ),
-        ("5us throttle from=1 to=1 bandwidth=9000 queue=1us span=1us", "a link from a member to itself"),
-        ("5us straggler member=0 impairment=sad", "line 1: impairment=sad is none of down, isolated, deaf, mute, slow"),
+        ("5us throttle from=1 to=1 bandwidth=9000 queue=1us span=1us", "a member has no link to itself"),
+        (
+            "5us straggler member=0 impairment=sad",
+            "line 1: impairment=sad is not one of down, isolated, deaf, mute, slow",
+        ),
         ("5us straggler member=0 impairment=down\n6us straggler member=0 impairment=deaf", "it is a straggler already"),
         (
             "5us straggler member=0 impairment=down\n6us straggler member=1 impairment=deaf\n\
              6us straggler member=2 impairment=slow",
-            "the others would be no majority",
+            "the other members would not form a majority",
         ),
-        ("5us partition side=0 span=1us", "partition side=0 span=1us: nobody is on that side"),
+        ("5us partition side=0 span=1us", "partition side=0 span=1us: that side has no members"),
         ("5us partition side=256 span=1us", "a member that does not exist"),
-        ("5us partition side=31 span=1us", "nobody is on the other side"),
+        ("5us partition side=31 span=1us", "the other side has no members"),
     ];
     for (n, (text, because)) in entries.into_iter().enumerate() {
         let path = file(&format!("{n}.schedule"), text);
@@ -90,7 +96,10 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
     refused(&["--seed", "1", "--schedule", "/nowhere/at/all"], "reading /nowhere/at/all");
     for fault in ["disrupt-leaders", "isolate-leaders"] {
         let path = file("alone.schedule", &format!("5us {fault} after=1us span=1us"));
-        refused(&["--seed", "3", "--schedule", path.to_str().expect("UTF-8")], "the only member leads");
+        refused(
+            &["--seed", "3", "--schedule", path.to_str().expect("UTF-8")],
+            "a cluster of one member has no leader changes",
+        );
         fs::remove_file(path).expect("just written");
     }
 }
@@ -229,7 +238,7 @@ fn a_run_without_a_violation_has_a_page_and_no_curve() {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(text.contains("nothing was decided"), "{text}");
-    assert!(fs::read_to_string(&path).expect("written").contains("Every promise was kept."));
+    assert!(fs::read_to_string(&path).expect("written").contains("No violation was found."));
     fs::remove_file(path).expect("just written");
 }
 

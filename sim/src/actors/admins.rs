@@ -255,7 +255,8 @@ impl Admins {
             _ => true,
         };
         if !is_true {
-            let text = format!("{task:?} was refused with {text:?}, which is untrue since version {floor}");
+            let text =
+                format!("{task:?} was refused with {text:?}, which is true of no membership since version {floor}");
             return Err(Oracle::Membership.violation(text));
         }
         env.totals.member_changes_refused += u64::from(is_definite);

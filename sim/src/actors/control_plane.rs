@@ -228,7 +228,7 @@ impl Actor for ControlPlane {
         let Some(last) = last else { return Ok(()) };
         for controller in &self.controllers {
             let Some(Informer { cache, watch }) = controller.informer.as_ref().filter(|_| controller.is_live()) else {
-                let text = format!("a controller does not follow the store to the end:\n  {}", controller.describe());
+                let text = format!("a controller has not caught up with the store:\n  {}", controller.describe());
                 return Err(Oracle::Cache.violation(text));
             };
             crate::oracles::watch::check_complete(&watch.watcher, truth, last)?;

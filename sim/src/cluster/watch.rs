@@ -13,18 +13,18 @@ use super::{Client, Exchange, Shared, lock};
 use crate::plan::wire;
 use crate::plan::workload::watcher::Notification;
 
-/// A change of a key. (etcd: Event)
+/// A change to a key. etcd calls this an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key was deleted, not put.
+    /// True for a delete, and false for a put.
     pub deleted: bool,
-    /// Its new state. After a delete only `key` and `mod_revision` are set.
+    /// The key's new state. After a delete only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// Its previous state, if the key existed and that state is not compacted.
+    /// The key's previous state, if the key existed and that state is not compacted.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Why a watch has ended.
+/// The reason why a watch has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// The next changes are compacted, up to this revision. Read the range again, and watch from the revision of that
@@ -45,7 +45,7 @@ impl fmt::Display for Ended {
 
 impl std::error::Error for Ended {}
 
-/// Delivers the changes in a range from some revision on, each once and in order. If a connection breaks, the watch
+/// Delivers the changes to a key range, each exactly once and in revision order. If a connection breaks, the watch
 /// continues on another member. Dropping it closes the watch.
 #[derive(Debug)]
 pub struct Watch {
@@ -54,7 +54,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches a range from revision `from` on, or from now on. Returns once the watch is created.
+    /// Watches a range starting at revision `from`, or at the next revision if `from` is `None`. Returns once the
+    /// watch is created.
     ///
     /// # Errors
     /// The cluster has stopped.
@@ -69,7 +70,7 @@ impl Client {
 }
 
 impl Watch {
-    /// The next changes: all those of one or more revisions.
+    /// Waits for the next changes. The result has all changes of one or more revisions.
     ///
     /// # Errors
     /// See [`Ended`].

@@ -1,4 +1,4 @@
-//! A member's applied state on a simulated disk. After a crash it shows every outcome that the backend's crash contract
+//! A simulated backend for a member's applied state. A crash can produce any outcome that the backend's crash contract
 //! allows.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,11 +37,11 @@ struct GenerationState {
     is_corrupt: bool,
     rng: Rng,
     flush_batches: u64,
-    /// The disk takes nothing: no flush ends.
+    /// The disk is stalled, so no flush completes.
     is_stalled: bool,
 }
 
-/// So many memtables can be in memory at once. Then a commit waits until one is on disk.
+/// The maximum number of memtables in memory. At this limit, a commit waits until one is flushed.
 const MEMTABLES_MAX: u64 = 5;
 
 /// Rows between two bounds of [`Rows::divide`].
@@ -166,7 +166,7 @@ impl SimBackends {
         }))
     }
 
-    /// Tells whether the disk takes anything. Gives whether the next commit waits for it.
+    /// Stalls or resumes the disk. Returns whether the next commit has to wait for it.
     pub fn stall(&self, is_stalled: bool) -> bool {
         let store = lock(&self.0);
         store.generations.values().fold(false, |waits, generation| {
@@ -176,7 +176,7 @@ impl SimBackends {
         })
     }
 
-    /// The process ends. Each generation goes back to any batch since its last durable one.
+    /// Simulates a crash. Each generation reverts to a random batch, no older than its last durable one.
     pub fn crash(&self) {
         let store = &mut *lock(&self.0);
         for generation in store.generations.values_mut() {
@@ -221,7 +221,7 @@ impl SimBackends {
         }
     }
 
-    /// Of how many different batches there are snapshots.
+    /// Returns the number of distinct batches that have open snapshots.
     #[must_use]
     pub fn versions_read(&self) -> usize {
         lock(&self.0).generations.values().map(|rows| lock(rows).snapshots.len()).sum()
@@ -339,12 +339,12 @@ impl Backend for SimBackend {
         rows.rows.iter().map(|(key, versions)| (key.len() + versions.len() * 16) as u64).sum()
     }
 
-    /// Finds nothing: the fault `StateBitRot` tells the member of damage itself.
+    /// Never finds damage, because the `StateBitRot` fault notifies the member directly.
     fn verify(&self) -> Verification {
         Box::new(|| Ok(()))
     }
 
-    /// There is no space that could be released. The real one, too, lets commits and flushes go on meanwhile.
+    /// Releases no space. As in the real backend, commits and flushes continue during defragmentation.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.flush()?;
         let bytes = self.disk_bytes();
@@ -446,7 +446,7 @@ impl Rows for SimSnapshot {
         }
     }
 
-    /// Small parts, so that a small state is loaded in the way of a large one.
+    /// Uses small parts, so that a small state takes the same code path as a large one.
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
         let rows = lock(&self.rows);
         let keys = rows.rows.range::<[u8], _>((Bound::Excluded(from), Bound::Excluded(to))).map(|(key, _)| key);

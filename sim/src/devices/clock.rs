@@ -1,5 +1,5 @@
-//! A member's monotonic clock, which starts at any value and drifts, and its machine's wall clock, which may be wrong
-//! by any amount.
+//! Simulated clocks. A member's monotonic clock starts at an arbitrary value and drifts. Its machine's wall clock may
+//! be wrong by any amount.
 
 use quorate_core::Instant;
 

@@ -1,5 +1,5 @@
-//! The disk of a member's log. A power cut loses unsynced pages, tears them at sectors, and loses names that no sync of
-//! the directory made durable.
+//! The simulated disk that holds a member's log. A power cut loses unsynced pages or tears them at sector boundaries.
+//! It also loses directory entries that were not synced.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -20,13 +20,13 @@ pub use durable_log::DurableLog;
 use durable_log::FRAME_BYTES;
 use file::{Change, File, SECTOR};
 
-/// An operation that can be made to fail once.
+/// A kind of disk operation that [`Fault::DiskError`](crate::Fault::DiskError) can fail once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskOperation {
-    /// A sync. Any of the unsynced pages may be durable after it failed, and the page cache counts all of them as
-    /// clean.
+    /// A sync. After the failure, any subset of the unsynced pages may be durable, and the page cache treats all of
+    /// them as clean.
     Sync,
-    /// A write. Any prefix of it may have been written when it failed.
+    /// A write. Any prefix of the data may have been written before the failure.
     Write,
     /// A read of a file.
     Read,
@@ -82,7 +82,7 @@ struct DiskState {
     /// Free bytes, if the disk is nearly full.
     room: Option<usize>,
     crash_point: Option<CrashPoint>,
-    /// What every power cut leaves of the log.
+    /// The part of the log that survives any power cut.
     log: DurableLog,
 }
 
@@ -136,7 +136,7 @@ impl DiskState {
     }
 }
 
-/// A disk with one directory. Clones are handles of the same disk: one for the log, one for the world.
+/// A disk with one directory. Clones are handles to the same disk, so the log and the simulation can share it.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk(Rc<RefCell<DiskState>>);
 
@@ -221,7 +221,7 @@ impl SimDisk {
         self.0.borrow().digest.get()
     }
 
-    /// What every power cut leaves of the present log.
+    /// Returns the part of the current log that survives any power cut.
     #[must_use]
     pub fn durable_log(&self) -> DurableLog {
         self.0.borrow().log.clone()
@@ -234,7 +234,7 @@ impl SimDisk {
         !state.pending.is_empty() || state.files.values().any(|file| !file.pending.is_empty())
     }
 
-    /// Whether something was written behind all synced records of the log, so that their loss can be proven.
+    /// Whether a later write follows all synced records of the log. That write makes their loss detectable.
     #[must_use]
     pub fn has_proven_records(&self) -> bool {
         let state = self.0.borrow();
@@ -242,12 +242,12 @@ impl SimDisk {
         state.newest_segment().is_none_or(|(_, file)| file.synced <= file.followed + FRAME_BYTES)
     }
 
-    /// Flips a bit, or replaces a sector by a copy of another one, as a misdirected write does. Damages only bytes that
-    /// were synced before something was written behind them, so that their loss can be proven. Returns false if there
-    /// are none.
+    /// Flips a bit, or replaces a sector with a copy of another one, as a misdirected write does. Only synced bytes
+    /// that a later write follows are damaged, so that the damage is detectable. Returns false if there are no such
+    /// bytes.
     pub fn corrupt(&self, rng: &mut Rng) -> bool {
         let state = self.0.borrow();
-        // Of the newest segment: older ones may not be needed any more.
+        // Corrupt only the newest segment, because older segments may no longer be needed.
         let Some((name, followed)) = state.newest_segment().map(|(name, file)| (name.clone(), file.followed)) else {
             return false;
         };

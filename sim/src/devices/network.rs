@@ -1,5 +1,5 @@
-//! The network between members: each directed link delays, loses, duplicates and reorders messages as its [`Quality`]
-//! says.
+//! The network between members. Each directed link delays, loses, duplicates and reorders messages according to its
+//! [`Quality`].
 
 use quorate_core::rng::Rng;
 
@@ -21,7 +21,7 @@ pub struct Quality {
     pub reorder_ppm: u64,
     /// Additional delay of such a message, at most.
     pub reorder_delay_max: Nanos,
-    /// Bytes a second; 0 is unlimited.
+    /// The bandwidth in bytes per second, or 0 for no limit.
     pub bandwidth: u64,
     /// A message that would wait longer than this for bandwidth is dropped; 0: none is.
     pub queue: Nanos,
@@ -62,9 +62,9 @@ impl Quality {
 /// A set of directed links: from one member or from all, to one member or to all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkSelector {
-    /// The sender; `None`: any.
+    /// The sending member, or `None` for any member.
     pub from: Option<usize>,
-    /// The receiver; `None`: any.
+    /// The receiving member, or `None` for any member.
     pub to: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! What the simulator knows about damage to a member's applied state. Oracles compare it with what the member reports.
+//! The simulator's record of damage to a member's applied state. Oracles compare it with the member's own reports.
 
 use quorate_core::LogIndex;
 

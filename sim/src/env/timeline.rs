@@ -1,4 +1,4 @@
-//! The timeline of a run, for people: what members, clients, networks and the nemesis did, and when.
+//! The timeline that reports show: the actions of members, clients, the network and the nemesis, with their times.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Counters of what happened in one run or in many.
+//! Event counters for one run, or summed over many runs.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ macro_rules! totals {
         $({ $($field:ident $label:literal $(/ $unit:ident)?,)* })?
         $part:ident: $counters:path { $($inner:ident $inner_label:literal,)* }
     )*) => {
-        /// Counters of what happened, of one run or of many.
+        /// Event counters for one run, or summed over many runs.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Totals {
             $(
@@ -25,7 +25,7 @@ macro_rules! totals {
         }
 
         impl Totals {
-            /// All printed counters, each with its label.
+            /// Returns all printed counters, each with its label.
             #[must_use]
             pub fn labelled(&self) -> Vec<(&'static str, u64)> {
                 vec![$(
@@ -142,7 +142,7 @@ totals! {
 }
 
 impl Totals {
-    /// Counters of rare events. Many runs in which they stay below 100 have tested too little.
+    /// Returns the counters of rare events. If one stays below 100 over many runs, that event was tested too little.
     #[must_use]
     pub fn rare(&self) -> [(&'static str, u64); 5] {
         [

@@ -1,5 +1,8 @@
-//! Finds out when a failure became inevitable. From several points in time, the run is continued with other random
-//! streams, several times each. Before the decisive moment few of these futures fail, after it nearly all.
+//! Finds the time at which a failure became inevitable.
+//!
+//! The run is repeated several times from each of several points, with different random streams from that point on.
+//! Each repetition is called a future. Few futures fail if they branch off before the cause, and nearly all fail if
+//! they branch off after it.
 
 use std::fmt::Write as _;
 
@@ -21,14 +24,14 @@ const RESOLUTION: Nanos = MILLI;
 /// The longest bar in a terminal, in characters.
 const BAR_MAX: usize = 40;
 
-/// How many futures from one time fail.
+/// The failure rate of the futures that branch off at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// From here on the run had other random streams.
+    /// The time at which the random streams were replaced.
     pub at: Nanos,
     /// The number of futures that were run.
     pub samples: u64,
-    /// The number of those that broke the same promise.
+    /// The number of futures that failed in the same way as the original run.
     pub failures: u64,
 }
 
@@ -40,8 +43,8 @@ impl Point {
     }
 }
 
-/// The curve of a run with this result, computed within about `cpu_seconds_max`; `None` if no promise was broken. Its
-/// points are closest where it is steepest. `tell` gets each point whenever it has new samples.
+/// Computes the failure probability over time, using about `cpu_seconds_max` of CPU time. Returns `None` if the run had
+/// no violation. The points are densest where the curve is steepest. `tell` is called whenever a point has new samples.
 #[must_use]
 pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Point)) -> Option<Vec<Point>> {
     let (violation, end) = report.violation.as_ref()?;
@@ -87,7 +90,7 @@ pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dy
     Some(points)
 }
 
-/// The curve as text, and between which times the failure was decided.
+/// Renders the curve as text, with the interval in which the failure became inevitable.
 #[must_use]
 pub fn plot(points: &[Point]) -> String {
     let mut text = String::from("     from (s)  futures that fail\n");

@@ -1,7 +1,7 @@
-//! A run as an HTML page: one file for any browser, which needs no network.
+//! Renders a run as a self-contained HTML page that works offline.
 //!
-//! `page/page.html` is the template, with a placeholder for the run's data. The page shows all data as text: keys and
-//! values that clients wrote are never interpreted as markup.
+//! `page/page.html` is the template, with a placeholder for the run's data. The page shows all data as text, so keys
+//! and values that clients wrote are never interpreted as markup.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,12 @@ use crate::time::{MICRO, Nanos};
 
 /// The template.
 const TEMPLATE: &str = include_str!("page/page.html");
-/// Is replaced by the data.
+/// The text in the template that the run's data replaces.
 const PLACEHOLDER: &str = "/*DATA*/";
-/// Messages on the page: the last ones before the violation or the end.
+/// The maximum number of messages on the page. The latest messages are kept.
 const FRAMES_MAX: usize = 40_000;
 
-/// The page of a run of `setup` with this result and timeline. `curve` is empty unless it was computed
-/// ([`crate::explain::causality`]).
+/// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
 #[must_use]
 pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
     let data = data(setup, report, timeline, curve).to_string();

@@ -1,10 +1,11 @@
-//! Shrinks a failing run: fewer faults, fewer requests and less time that still break the same promise.
+//! Shrinks a failing run to fewer faults, fewer requests and a shorter duration that still fail the same oracle.
 //!
-//! First, a run records what clients do ([`crate::plan::script`]) and which faults leaders suffer. Then the run is a list of
-//! events, and leaving one out does not change the others. This list is shrunk by delta debugging (Zeller and
-//! Hildebrandt 2002), large parts first. Leaving an event out still shifts the times at which members, disks and
-//! networks act. So each candidate is tried in a few variations ([`Setup::variation`]), in more of them as runs get
-//! shorter, and the variation that fails is kept.
+//! The first step records the clients' actions ([`crate::plan::script`]) and the faults that were injected into
+//! leaders. That turns the run into a list of independent events. Delta debugging (Zeller and Hildebrandt 2002) then
+//! removes parts of the list, starting with large ones.
+//!
+//! Removing an event still changes the timing of members, disks and the network. Each candidate is therefore tried in
+//! several variations ([`Setup::variation`]), and a variation that fails is kept. Shorter runs get more variations.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];
 /// The shortest duration of a run: a cluster needs some time to start.
 const DURATION_MIN: Nanos = 2 * SECOND;
 
-/// If so many writes or fewer are left out, the revisions that later events name are lowered as well.
+/// If at most this many writes are removed, the revisions in later events are lowered to match.
 const LOWERED_MAX: usize = 8;
 
 /// A failing run after shrinking.
@@ -38,7 +39,7 @@ const LOWERED_MAX: usize = 8;
 pub struct Shrunk {
     /// The smallest setup that still fails.
     pub setup: Setup,
-    /// The promise that it breaks, and when.
+    /// The violation, and the time at which it was detected.
     pub violation: (Violation, Nanos),
     /// The number of faults and client actions before.
     pub events_before: usize,
@@ -195,7 +196,7 @@ fn with_script(setup: &Setup) -> Vec<Setup> {
     vec![explicit, scripted]
 }
 
-/// What identifies a broken promise: the oracle, and for an assertion its place in the code.
+/// Identifies a kind of failure by its oracle and, for an assertion, by its source location.
 pub(crate) fn signature(violation: &Violation) -> (&'static str, Option<String>) {
     let place = match violation.kind() {
         Some(Oracle::Assertion) => {
@@ -215,8 +216,8 @@ struct Search<'a> {
     tell: &'a mut dyn FnMut(&Shrunk),
 }
 
-/// Shrinks `setup`, whose run had this report, for about `cpu_seconds_max` at most. `tell` is called after each
-/// success. `None` if no promise was broken.
+/// Shrinks `setup`, whose run produced `report`, using at most about `cpu_seconds_max` of CPU time. Calls `tell` after
+/// each successful step. Returns `None` if the run had no violation.
 pub fn shrink(setup: Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Shrunk)) -> Option<Shrunk> {
     let violation = report.violation.clone()?;
     let began = cpu_seconds();
@@ -224,7 +225,7 @@ pub fn shrink(setup: Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dy
     let events_before = scripted.first().map_or(0, |setup| events(setup).len());
     let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0 };
     let mut search = Search { best, began, cpu_seconds_max, variations: 8, tell };
-    // If no scripted run fails, clients go on drawing what they do, and only faults are left out.
+    // If no scripted run fails, clients stay random and only faults are removed.
     let _ = scripted.iter().any(|scripted| search.fails(scripted));
     for variations in VARIATIONS {
         search.variations = variations;
@@ -261,7 +262,7 @@ impl Search<'_> {
         (self.best.events(), unscripted + never_scripted, *duration)
     }
 
-    /// Whether `candidate` breaks the same promise. If so, it becomes the best one.
+    /// Returns whether `candidate` fails in the same way. If so, it becomes the best setup.
     fn fails(&mut self, candidate: &Setup) -> bool {
         for attempt in 0..self.variations {
             if self.is_over() {
@@ -294,7 +295,7 @@ impl Search<'_> {
         setup
     }
 
-    /// Leaves out the end: nothing after the violation matters, and often fewer events break the promise earlier.
+    /// Removes the end of the run. Nothing after the violation matters, and a shorter prefix often fails earlier.
     fn end_earlier(&mut self) {
         let at = self.best.violation.1;
         let until = |setup: &Setup| events(setup).iter().filter(|event| event.at() <= at).count();

@@ -206,7 +206,8 @@ fn watcher_drill_step(
         Some(_) if now <= deadline => Ok(Next::Write(0)),
         Some(next) => {
             let member = client.member;
-            let text = format!("a watcher on member {member} is still at revision {next}, and not beyond {revision}");
+            let text =
+                format!("a watcher on member {member} is still at revision {next} and has not passed {revision}");
             Err(Oracle::Load.violation(text))
         }
     }

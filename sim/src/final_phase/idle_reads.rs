@@ -115,7 +115,7 @@ impl IdleReads {
             self.step = Step::Reading(member, now);
         } else if now > since + idle_read_time_max(env) {
             let text = format!(
-                "member {member} follows the leader of an idle cluster, and has not answered a linearizable read for {} ms",
+                "member {member} follows the leader of an idle cluster, but has not answered a linearizable read for {} ms",
                 (now - since) / MILLI
             );
             env.trace.event(now, Kind::Fault, member, 0, &[], || text.clone());

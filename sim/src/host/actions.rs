@@ -42,7 +42,8 @@ impl Host<'_> {
             actions.transfers.drain(..).try_for_each(|answer| transfer::check(member, &answer))?;
         }
         if actions.is_other_cluster {
-            return Err(Oracle::Recovery.violation(format!("member {member} takes the others for another cluster")));
+            return Err(Oracle::Recovery
+                .violation(format!("member {member} wrongly concludes that its peers belong to another cluster")));
         }
         if std::mem::take(&mut actions.malformed) > 0 {
             return Err(Oracle::Codec.violation(format!("member {member} received a frame that it cannot decode")));

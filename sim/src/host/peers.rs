@@ -133,7 +133,7 @@ impl Host<'_> {
         let is_over = is_named || (process.is_state_lost() && is_excluded_by_cluster(self.env, id, incarnation));
         if !is_over && !self.env.machines[member].is_rolled_back {
             return Err(Oracle::Exclusion
-                .violation(format!("member {member} was told that it is excluded, and no alarm names it")));
+                .violation(format!("member {member} was told that it is excluded, but no alarm names it")));
         }
         self.env.totals.incarnations_excluded += 1;
         self.env.totals.stateless_excluded += u64::from(process.is_state_lost());

@@ -47,7 +47,7 @@ impl Host<'_> {
         match process.synced(mark) {
             Ok(true) if !machine.disk.has_proven_records() => {
                 let text =
-                    format!("member {member} is idle, and would take damage to its last records for a torn write");
+                    format!("member {member} is idle, but would mistake damage to its last records for a torn write");
                 return Err(Oracle::Recovery.violation(text));
             }
             Ok(_) => {}

@@ -8,6 +8,8 @@
 //! Until then the member has no clients, and the other oracles ignore it, because its committed entries were never
 //! committed in this cluster.
 
+use std::error::Error;
+
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{
@@ -70,7 +72,7 @@ impl FormerMember {
             FormerMember::Awaited => {}
             FormerMember::Running(process, last) => {
                 let mut actions = Actions::default();
-                run(process, local, &mut actions).map_err(|error| Oracle::Recovery.violation(error))?;
+                run(process, local, &mut actions).map_err(|error| Oracle::Recovery.violation(error.to_string()))?;
                 check_former_member(member, process, *last)?;
                 for frame in actions.frames {
                     send_frame(env, oracles, late_frames, now, member, frame);
@@ -129,7 +131,7 @@ fn check_former_member(member: usize, process: &Process, last: (LogIndex, Term))
         return Ok(());
     }
     let text = format!(
-        "member {member} has the data of a former cluster up to entry {} of term {}, follows {leader:?} and has got to {}",
+        "member {member} has the data of a former cluster up to entry {} of term {}, follows {leader:?} and has reached {}",
         last.0,
         last.1,
         raft.status().last
@@ -148,14 +150,14 @@ fn replace_former_data(env: &mut Env, now: Nanos, member: usize) -> Verdict {
 }
 
 /// Runs a process until it has no work left. Its disk takes no time.
-fn run(process: &mut Process, now: Instant, actions: &mut Actions) -> Result<(), String> {
+fn run(process: &mut Process, now: Instant, actions: &mut Actions) -> Result<(), Box<dyn Error>> {
     process.turn(now, actions);
     while process.can_write() || process.can_apply() || process.has_input() {
         if process.can_write() {
-            process.write().map_err(|error| error.to_string())?;
-            process.synced(false).map_err(|error| error.to_string())?;
+            process.write()?;
+            process.synced(false)?;
         }
-        process.apply(now, usize::MAX, actions).map_err(|error| error.to_string())?;
+        process.apply(now, usize::MAX, actions)?;
         process.turn(now, actions);
     }
     Ok(())

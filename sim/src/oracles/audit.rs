@@ -1,10 +1,10 @@
-//! `audit`: authorization, the quota, and responses that the sequential model does not cover.
-//! - A request is answered only if some state of users and roles during the call allowed it, and denied only if some
-//!   state did not.
-//! - A login fails only with a wrong password, and a session that is in use does not expire.
-//! - Responses and refusals about users, roles, alarms and leases are what the log says.
-//! - A put is refused with "database space exceeded" if its member was beyond the quota, by a state that was not
-//!   behind, or if the NOSPACE alarm was on, and only then.
+//! `audit`: checks authorization, the quota, and responses that the sequential model does not cover.
+//! - A request succeeds only if the users and roles allowed it at some point during the call. It is denied only if they
+//!   did not allow it at some point.
+//! - A login fails only if the password is wrong, and a session does not expire while it is in use.
+//! - Responses and errors about users, roles, alarms and leases agree with the log.
+//! - A put fails with "database space exceeded" exactly if the NOSPACE alarm was active or the member's state exceeded
+//!   the quota. That state must not be stale.
 //! - Members compute the same hash for the same history.
 
 mod window;
@@ -58,7 +58,7 @@ pub struct Arrival {
     pub time: Instant,
 }
 
-/// The calls that were not answered yet, and what is known of sessions and hashes.
+/// Tracks unanswered calls, sessions and hashes.
 #[derive(Debug, Default)]
 pub struct Audit {
     /// There is a [`Reference`] to compare with.
@@ -77,7 +77,7 @@ pub struct Audit {
     calls: BTreeMap<(usize, u64), Call>,
     /// The hash for a revision and a compacted revision, and the first member that computed it.
     hashes: BTreeMap<(i64, i64), (u32, usize)>,
-    /// What this oracle has seen.
+    /// Counters of the checked requests.
     pub counters: Counters,
 }
 
@@ -169,7 +169,7 @@ impl Audit {
         }
     }
 
-    /// `member`, which has applied everything up to `applied`, answers a call at `time` by its clock.
+    /// Checks an answer from `member`, which has applied all entries up to `applied`. `time` is the member's own clock.
     ///
     /// # Errors
     /// The answer is wrong.
@@ -203,7 +203,7 @@ impl Audit {
         Ok(())
     }
 
-    /// `member` has allowed or denied a watch.
+    /// Checks a member's decision to allow or deny a watch.
     ///
     /// # Errors
     /// The decision is wrong.
@@ -228,9 +228,8 @@ impl Audit {
             return Ok(());
         }
         let user = session.flatten().map(|session| &session.user);
-        let text = format!(
-            "member {member} answered {refused:?} to a watch of {user:?} on {range:?}: the log says {expected:?}"
-        );
+        let text =
+            format!("member {member} answered {refused:?} to a watch of {user:?} on {range:?}: expected {expected:?}");
         Err(Oracle::Audit.violation(text))
     }
 
@@ -261,7 +260,7 @@ impl Audit {
         }
     }
 
-    /// A session that is open by the log is accepted for its TTL after a call that has needed it.
+    /// Checks that a session that is open in the log stays valid for its TTL after each call that used it.
     fn check_session(
         &mut self,
         window: &Window<'_>,
@@ -282,7 +281,7 @@ impl Audit {
             Err(status) if *status == Error::InvalidAuthToken.into() && window.session_at(token, window.applied) => {
                 let idle = self.proven_use.get(&key).map(|used| time.since(*used));
                 if let Some(idle) = idle.filter(|idle| *idle < self.session_ttl) {
-                    return Err(format!("its session was used {idle:?} ago"));
+                    return Err(format!("its session was last used only {idle:?} ago"));
                 }
             }
             _ => {}
@@ -293,18 +292,18 @@ impl Audit {
     fn check_space(&self, window: &Window<'_>, answer: &Result<Bytes, Status>) -> Result<(), String> {
         let (Some(quota), ClientRequest::Op(_, op)) = (self.quota, &window.call.request) else { return Ok(()) };
         let cost = cost(op);
-        // A member that finds a request beyond the quota checks it again by a state that is not behind.
+        // A member that finds a request over the quota checks it again against an up-to-date state.
         let is_beyond = |bytes: u64| cost > 0 && bytes + cost >= quota;
         let was_beyond = is_beyond(window.arrival.bytes);
         let sizes = || window.reference.bytes(LogIndex(window.since()), window.applied);
         match answer {
             Ok(_) if was_beyond && sizes().all(is_beyond) => {
-                Err(format!("{} bytes and {cost} more are beyond {quota}", window.arrival.bytes))
+                Err(format!("{} bytes and {cost} more exceed the quota of {quota}", window.arrival.bytes))
             }
             Err(status) if *status == Error::NoSpace.into() && !(was_beyond && sizes().any(is_beyond)) => {
                 let mut states = window.states(window.since());
                 let alarmed = states.any(|at| window.reference.is_alarmed(AlarmKind::NoSpace, at));
-                if alarmed && cost > 0 { Ok(()) } else { Err("there was space".into()) }
+                if alarmed && cost > 0 { Ok(()) } else { Err("the request fit within the quota".into()) }
             }
             _ => Ok(()),
         }

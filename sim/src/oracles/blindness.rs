@@ -1,8 +1,9 @@
-//! Tests of the oracles themselves. Each mutant in an oracle makes it blind to some violation. Either the oracle's own
-//! tests fail then, which is checked here, or `tests/blindness.rs` has a seed in which the blind oracle misses a bug.
+//! Tests the oracles themselves. Each mutant of an oracle makes it miss some violation. This file checks that the
+//! oracle's unit tests then fail. For the remaining mutants, `tests/blindness.rs` has a seed in which the mutated
+//! oracle misses a bug.
 //!
-//! The test program runs itself once for each of these mutants, which it finds in its environment. These runs use one
-//! thread, so tests run in the order of their names, and the first one plants the mutant.
+//! The test binary runs itself once per mutant, and passes the mutant in an environment variable. The child process
+//! uses one thread, so its tests run in name order and the first test can enable the mutant.
 
 use std::env;
 use std::process::Command;

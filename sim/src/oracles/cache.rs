@@ -1,10 +1,10 @@
-//! `cache`: the cache of a controller equals the store.
-//! - At the revision of its last event or bookmark, it has exactly the objects that the store had under the prefix.
-//! - A list is a snapshot at the revision of its first page, however many pages it has and whatever is written and
-//!   compacted meanwhile.
-//! - Once all faults are over and there are no more writes, each cache has the final state of the store.
+//! `cache`: a controller's cache matches the store.
+//! - The cache holds exactly the objects that the store had under the prefix at the revision of the last event or
+//!   bookmark.
+//! - A paginated list is a snapshot at the revision of its first page, regardless of concurrent writes and compactions.
+//! - After faults and writes have ended, each cache holds the final state of the store.
 //!
-//! `actors/control_plane.rs` checks that caches do not stop before that.
+//! `actors/control_plane.rs` checks that every cache catches up.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ fn wrong(whose: &str, revision: Revision, what: &str) -> Violation {
     Oracle::Cache.violation(format!("{whose} differs from the store at {revision}: {what}"))
 }
 
-/// Whether these are the objects that the store had at this revision.
+/// Checks that `objects` are the store's objects at revision `at`. The error describes the first difference.
 fn compare_all<'a>(
     objects: impl Iterator<Item = &'a KeyValue>,
     prefix: &KeyRange,
@@ -75,10 +75,11 @@ fn compare_all<'a>(
     if number == objects.len() && number == expected.len() {
         return Ok(());
     }
-    Err(format!("it has {}, there was {}", brief(objects.get(number)), brief(expected.get(number))))
+    Err(format!("it has {}, but the store had {}", brief(objects.get(number)), brief(expected.get(number))))
 }
 
-/// Whether `changed` has all changes of these revisions, and the resulting objects.
+/// Checks that `changed` has every change in these revisions, with the resulting objects. The error describes the first
+/// difference.
 fn compare_changes(
     changed: &[(Blob, Option<KeyValue>)],
     prefix: &KeyRange,
@@ -92,7 +93,11 @@ fn compare_changes(
     for (key, now) in &changed {
         let was = kv.get(key, through);
         if was != *now {
-            return Err(format!("it has {} of {key:?}, there was {}", brief(now.as_ref()), brief(was.as_ref())));
+            return Err(format!(
+                "it has {} for {key:?}, but the store had {}",
+                brief(now.as_ref()),
+                brief(was.as_ref())
+            ));
         }
     }
     for revision in (from.0..=through.0).map(Revision) {

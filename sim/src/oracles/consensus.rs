@@ -1,16 +1,16 @@
-//! The promises of Raft (Raft figure 3), checked from outside:
+//! Checks Raft's safety properties (figure 3 of the Raft paper) from outside the members:
 //! - `leader`: a term has at most one leader.
-//! - `committed`: the committed entry at an index is the same for all members and never changes; no member has a state
-//!   that depends on entries that were never committed. A leader commits entries of earlier terms only together with one
-//!   of its own. (Raft §5.4.2)
-//! - `completeness`: the log of a leader has all entries that were committed in earlier terms.
-//! - `apply`: a member applies the entries one by one, without gaps, and never goes back.
-//! - `state`: after the same index, all members have the same state.
-//! - `matched`: a leader's match index of a follower's incarnation never falls, and the follower's disk has the leader's
-//!   entry there.
-//! - `durable`: the disk of a member has the entry that the member takes for its last durable one.
+//! - `committed`: the committed entry at an index is the same on all members and never changes. No member's state
+//!   depends on an uncommitted entry. A leader commits entries of earlier terms only together with an entry of its own
+//!   term (Raft §5.4.2).
+//! - `completeness`: a leader's log contains all entries that were committed in earlier terms.
+//! - `apply`: a member applies entries in order, without gaps, and never moves backwards.
+//! - `state`: all members have the same state at the same index.
+//! - `matched`: a leader's match index for a follower's incarnation never decreases, and the follower's disk has the
+//!   leader's entry at that index.
+//! - `durable`: the last entry that a member considers durable is on its disk.
 //!
-//! `membership.rs` checks that a quorum has what is committed, since it knows the voters.
+//! `membership.rs` checks that a quorum stores each committed entry, because that file tracks the voters.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
 use crate::trace::Digest;
 
-/// What the members have agreed on so far.
+/// The leaders, committed entries and state hashes observed so far.
 #[derive(Debug)]
 pub struct Consensus {
     leaders: BTreeMap<Term, (usize, NodeId)>,
@@ -38,7 +38,7 @@ pub struct Consensus {
     leading: BTreeMap<usize, Leading>,
 }
 
-/// What a leader was last seen with.
+/// A leader's last observed state.
 #[derive(Debug, Default)]
 struct Leading {
     term: Term,
@@ -81,13 +81,13 @@ impl Consensus {
         LogIndex(self.committed.next() - 1)
     }
 
-    /// Forgets everything before this index: no member can come back to it.
+    /// Forgets everything before this index. The caller guarantees that no member can return to it.
     pub fn prune(&mut self, before: LogIndex) {
         self.committed.prune(before.0);
         self.states = self.states.split_off(&before);
     }
 
-    /// The Raft status of a member has changed.
+    /// Checks a member's new Raft status.
     ///
     /// # Errors
     /// Another member leads the same term.
@@ -102,16 +102,16 @@ impl Consensus {
         Err(Oracle::Leader.violation(format!("members {first} and {member} both lead term {}", status.term)))
     }
 
-    /// A member starts, having applied everything up to `applied`.
+    /// Checks the state of a member that starts with all entries up to `applied`.
     ///
     /// # Errors
-    /// That was never committed, or other members have another state there.
+    /// That index was never committed, or other members have a different state there.
     pub fn check_start(&mut self, member: usize, applied: LogIndex, hash: u64) -> Verdict {
         self.next.insert(member, applied.next());
         self.check_state(member, applied, hash)
     }
 
-    /// A member starts and goes on after `applied`, with a state that is known to be wrong or lost.
+    /// Records that a member resumes after `applied` with a state that is known to be diverged or lost.
     pub fn observe_start(&mut self, member: usize, applied: LogIndex) {
         self.next.insert(member, applied.next());
     }
@@ -122,7 +122,7 @@ impl Consensus {
         self.states.get(&index).map(|(hash, _)| *hash)
     }
 
-    /// A member in term `term` knows that these entries are committed, and applies them.
+    /// Checks the committed entries that a member in `term` is about to apply.
     ///
     /// # Errors
     /// Other entries were committed at these indexes, or they are not the next ones.
@@ -130,7 +130,7 @@ impl Consensus {
         for entry in entries {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
             if entry.index != *expected {
-                let text = format!("member {member} applies index {}, the next one is {expected}", entry.index);
+                let text = format!("member {member} applies index {}, expected {expected}", entry.index);
                 return Err(Oracle::Apply.violation(text));
             }
             *expected = entry.index.next();
@@ -162,7 +162,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// A member leads. Checks its log (Raft §5.4) and its match indexes. `all`: every running member, and its log on disk.
+    /// Checks a leader's log (Raft §5.4) and match indexes. `all` has every running member with its durable log.
     ///
     /// # Errors
     /// Its log lacks an entry that was committed in an earlier term, it has committed up to an entry of an earlier
@@ -211,8 +211,8 @@ impl Consensus {
             let entry_term = raft.entry(index).map(|entry| entry.term);
             if is_comparable && !log.holds(index, entry_term) {
                 let text = format!(
-                    "in term {term} member {member} has match index {index} for {follower}, whose disk has {} entries, and \
-                     there none of term {entry_term:?}",
+                    "in term {term} member {member} has match index {index} for {follower}, whose disk has {} entries and \
+                     no entry of term {entry_term:?} at that index",
                     log.last()
                 );
                 return Err(Oracle::Matched.violation(text));
@@ -221,10 +221,10 @@ impl Consensus {
         Ok(())
     }
 
-    /// A member has applied entries.
+    /// Checks a member's state after it has applied entries.
     ///
     /// # Errors
-    /// Another member had another state after the same index.
+    /// Another member had a different state at the same index.
     pub fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
         for (index, hash) in &applied.hashes {
             self.check_state(member, *index, *hash)?;
@@ -232,7 +232,7 @@ impl Consensus {
         self.check_state(member, applied.index, applied.hash)
     }
 
-    /// A member has installed a snapshot of this index: its log begins after it.
+    /// Checks a snapshot at `index` that a member has installed. Its log now starts after that index.
     ///
     /// # Errors
     /// It had already applied later entries.
@@ -246,10 +246,10 @@ impl Consensus {
         Ok(())
     }
 
-    /// A member has loaded the state of a snapshot.
+    /// Checks the state that a member has loaded from a snapshot.
     ///
     /// # Errors
-    /// Another member had another state after the same index.
+    /// Another member had a different state at the same index.
     pub fn check_restored(&mut self, member: usize, index: LogIndex, hash: u64) -> Verdict {
         self.check_state(member, index, hash)
     }
@@ -278,16 +278,16 @@ fn digest(entry: &Entry) -> u64 {
     digest.get()
 }
 
-/// A member has had a turn. `log`: what its disk has synced.
+/// Checks a member's durable index against `log`, the entries that its disk has synced.
 ///
 /// # Errors
-/// That lacks the entry that the member takes for durable.
+/// The log lacks the entry that the member considers durable.
 pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
     let (index, term) = (raft.durable(), raft.entry(raft.durable()).map(|entry| entry.term));
     if log.holds(index, term) {
         return Ok(());
     }
-    let text = format!("member {member} takes entry {index} of term {term:?} for durable, and its disk has none such");
+    let text = format!("member {member} considers entry {index} of term {term:?} durable, but it is not on disk");
     Err(Oracle::Durable.violation(text))
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn check_divergence_detected(env: &mut Env, now: Nanos, member: usize
         process.published().applied >= diverged_since && env.setup.network.bandwidth == 0
     });
     if is_late && has_sent_hash && env.is_undisturbed(now) && env.last_disruption < since {
-        let text = format!("member {member} has diverged since {} ms and has not detected it", since / MILLI);
+        let text = format!("member {member} has not detected its divergence since time {} ms", since / MILLI);
         return Err(Oracle::Exclusion.violation(text));
     }
     let has_found_out = machine.epoch != epoch || machine.damage.detected_at.is_some();

@@ -1,4 +1,4 @@
-//! What the tests of several oracles begin with.
+//! Test fixtures that several oracles share.
 
 use quorate_core::entry::{Configuration, RecoveryState};
 use quorate_core::raft::{Role, Status};

@@ -1,5 +1,5 @@
-//! `header`: every answer names the cluster, the member that gives it, and that member's term. Clients tell by these whether
-//! they talk to the right cluster, and whether there has been an election.
+//! `header`: every response header has the cluster ID, the ID of the responding member, and that member's term. Clients
+//! use these fields to detect a wrong cluster or an election.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use super::{Oracle, Verdict};
 use crate::env::member::CLUSTER;
 use crate::plan::wire;
 
-/// What all answers begin with.
+/// The prefix that all response messages share.
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnyAnswer {
     #[prost(message, optional, tag = "1")]
@@ -19,7 +19,7 @@ struct AnyAnswer {
 /// Checks an answer that member `id` gives in `term`.
 ///
 /// # Errors
-/// Its header is missing, or says something else.
+/// The header is missing or has a wrong field.
 pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     let AnyAnswer { header } = wire::message(answer.clone());
     let named = header.map(|it| (it.cluster_id, it.member_id, it.raft_term));
@@ -27,5 +27,5 @@ pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {
         return Ok(());
     }
-    Err(Oracle::Header.violation(format!("member {id} in term {term} answers with {header:?}")))
+    Err(Oracle::Header.violation(format!("member {id} in term {term} answers with the wrong header {header:?}")))
 }

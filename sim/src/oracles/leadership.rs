@@ -1,8 +1,8 @@
-//! `leadership`: a leader that hears no quorum steps down, so that a member that can commit entries may lead. (Raft
-//! thesis §6.2, check quorum)
+//! `leadership`: a leader that does not hear from a quorum steps down, so that a member that can commit entries may
+//! take over (Raft thesis §6.2, check quorum).
 //!
-//! A real leader counts only responses of its own term. This oracle counts every message of a voter, so it never blames
-//! a leader that is right.
+//! A real leader counts only responses in its own term. This oracle counts every message from a voter, so it never
+//! reports a correct leader.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use quorate_core::{LogIndex, NodeId, Term};
 use super::{Oracle, Verdict};
 use crate::time::Nanos;
 
-/// When each member last heard the others, and since when it leads.
+/// Tracks when each member last heard from each peer, and when it became leader.
 #[derive(Debug)]
 pub struct Leadership {
-    /// How long a leader may go on without hearing a quorum.
+    /// How long a leader may continue without hearing from a quorum.
     patience: Nanos,
     members: BTreeMap<usize, Member>,
 }
@@ -47,10 +47,10 @@ impl Leadership {
         self.members.remove(&member);
     }
 
-    /// The member `id` on machine `member` has taken a step; its latest configuration is the entry at `config`.
+    /// Checks member `id` on machine `member` after a step. `config` is the index of its latest configuration.
     ///
     /// # Errors
-    /// It still leads, although it has heard no quorum for too long.
+    /// The member still leads, although it has not heard from a quorum for too long.
     pub fn check_quorum_contact(
         &mut self,
         now: Nanos,
@@ -83,7 +83,8 @@ impl Leadership {
         if has_quorum {
             return Ok(());
         }
-        let text = format!("member {member} leads term {} at {now}, and has heard no quorum since {since}", leads.0);
+        let text =
+            format!("member {member} leads term {} at {now}, but has not heard from a quorum since {since}", leads.0);
         Err(Oracle::Leadership.violation(text))
     }
 }

@@ -1,13 +1,12 @@
-//! `lease`: the lifetime of leases.
-//! - A lease does not end before its TTL has passed since the last answered renewal was *sent*, by any clock within the
-//!   declared drift.
-//! - Until then, no client is told that it does not exist.
-//! - A revoked lease cannot be renewed any more.
-//! - Responses to `LeaseTimeToLive` are true: see `lease/time_to_live.rs`.
-//!
-//! - A lease that is not renewed ends. That is checked whenever a leader has made progress for a while
-//!   (`starvation.rs`), and at the end of a run: before the power cut, after which new clocks run
-//!   for all leases, and again after it: `Reference::check_leases_expired`.
+//! `lease`: checks the lifetime of leases.
+//! - A lease lives for at least its TTL after the last acknowledged renewal was *sent*, allowing for the maximum clock
+//!   drift.
+//! - During that time, no client gets a response that the lease does not exist.
+//! - A revoked lease cannot be renewed.
+//! - Responses to `LeaseTimeToLive` are correct (`lease/time_to_live.rs`).
+//! - A lease that is not renewed expires. `starvation.rs` checks this whenever a leader has made progress for a while.
+//!   `Reference::check_leases_expired` checks it before and after the final power cut, which restarts the timers of all
+//!   leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +25,7 @@ use time_to_live::TimeToLive;
 
 #[derive(Clone, Debug, Default)]
 struct Lifetime {
-    /// It must live until then: its TTL after the last answered renewal was *sent*.
+    /// The guaranteed minimum expiry time: the TTL after the last acknowledged renewal was *sent*.
     until: Nanos,
     /// When the first member applied its end.
     ended: Option<Nanos>,
@@ -34,7 +33,7 @@ struct Lifetime {
     granted: BTreeSet<Ttl>,
     /// When the first member applied the grant.
     since: Option<Nanos>,
-    /// By any leader's clock it has expired by then, given the renewals so far, unless a new leader takes over.
+    /// The latest expiry time on any leader's clock, given the renewals so far and no leader change.
     latest: Nanos,
 }
 
@@ -70,7 +69,7 @@ impl Leases {
         self.may_end_early.insert(id);
     }
 
-    /// The response to a grant or a keep-alive that was sent at `sent` says that the lease lives for `ttl`.
+    /// Checks the TTL in the response to a grant or keep-alive that was sent at `sent`.
     ///
     /// # Errors
     /// It was revoked before, was granted another TTL, or ended before that time.
@@ -84,7 +83,8 @@ impl Leases {
         }
         let lifetime = self.lifetimes.entry(id).or_default();
         if !lifetime.granted.is_empty() && !lifetime.granted.contains(&ttl) {
-            let text = format!("lease {id} is said to live for {ttl} s, it was granted for {:?}", lifetime.granted);
+            let text =
+                format!("lease {id} is reported with a TTL of {ttl} s, but was granted for {:?}", lifetime.granted);
             return Err(Oracle::Lease.violation(text));
         }
         lifetime.until = lifetime.until.max(sent + by_fastest_clock(ttl));
@@ -96,7 +96,7 @@ impl Leases {
         self.revoked.insert(id, now);
     }
 
-    /// A member has applied this change.
+    /// Checks a lease change that a member has applied.
     ///
     /// # Errors
     /// The lease ended early.
@@ -126,20 +126,22 @@ impl Leases {
         !self.may_end_early.contains(&id) && self.lifetimes.get(&id).is_some_and(|lifetime| now < lifetime.until)
     }
 
-    /// A client is told at `now` that the lease does not exist.
+    /// Checks a response at time `now` that reports the lease as missing.
     ///
     /// # Errors
-    /// It must be alive.
+    /// The lease was still guaranteed to be alive.
     pub fn check_missing(&self, id: LeaseId, now: Nanos) -> Verdict {
         if !self.is_surely_alive(id, now) {
             return Ok(());
         }
         let until = self.lifetimes[&id].until;
-        let text = format!("a client is told at {now} that lease {id} does not exist, promised to live until {until}");
+        let text = format!(
+            "a client is told at {now} that lease {id} does not exist, but it was guaranteed to live until {until}"
+        );
         Err(Oracle::Lease.violation(text))
     }
 
-    /// Whether all leases have ended. Only of leases whose IDs were used once it is known.
+    /// Returns whether all leases have ended. This covers only leases whose IDs are not reused.
     ///
     /// # Errors
     /// By any leader's clock, one of them has expired more than `slack` ago.
@@ -153,14 +155,15 @@ impl Leases {
             // A follower may apply the grant before the leader does, whose clock starts only then.
             let latest = self.expires_by(*id, lifetime, now).max(lifetime.since.unwrap_or(0));
             if latest + slack < now {
-                let text = format!("lease {id} lives at {now}, although it has expired at {latest} by any clock");
+                let text =
+                    format!("lease {id} is alive at {now}, but must have expired by {latest}, even with clock drift");
                 return Err(Oracle::Lease.violation(text));
             }
         }
         Ok(all_ended)
     }
 
-    /// Whether the lease had ended before this time, for good.
+    /// Whether the lease had ended permanently before this time.
     #[must_use]
     pub fn has_ended_before(&self, id: LeaseId, before: Nanos) -> bool {
         let ended = self.lifetimes.get(&id).and_then(|lifetime| lifetime.ended);
@@ -185,7 +188,8 @@ impl Leases {
         if !is_early {
             return Ok(());
         }
-        Err(Oracle::Lease.violation(format!("lease {id} ended at {ended:?}, promised to live until {until}")))
+        Err(Oracle::Lease
+            .violation(format!("lease {id} ended at {ended:?}, but it was guaranteed to live until {until}")))
     }
 }
 

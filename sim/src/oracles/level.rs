@@ -1,9 +1,10 @@
-//! `level`: the feature level.
-//! - It follows from the log alone, and each state that a member publishes has the right one.
-//! - It only rises, and never above what a member of the current configuration, learners included, supported when it
-//!   last started. So only a removed member may have to stop since its build is too old.
+//! `level`: checks the cluster's feature level.
+//! - The level depends only on the log, and every state that a member publishes has the correct level.
+//! - The level never decreases. It never exceeds the level that any current member, including learners, supported at
+//!   its last start. Therefore only a removed member can be forced to stop because its build is too old.
 //!
-//! `oracles/liveness.rs` checks that it rises to what all members support once faults are over.
+//! `oracles/liveness.rs` checks that, after the faults end, the level rises to the highest one that all members
+//! support.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,7 @@ impl Level {
         }
     }
 
-    /// How often it was raised.
+    /// Returns the number of times that the level was raised.
     #[must_use]
     pub fn times_raised(&self) -> u64 {
         self.versions.len() as u64 - 1
@@ -49,10 +50,10 @@ impl Level {
         self.supported.insert(id, level);
     }
 
-    /// A member applies these committed entries.
+    /// Checks the level changes in these committed entries.
     ///
     /// # Errors
-    /// One does not raise the level, or raises it above what a member supports.
+    /// A change does not raise the level, or raises it above the level that a member supports.
     pub fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
         for entry in entries {
             if entry.index != self.next {
@@ -76,7 +77,9 @@ impl Level {
     }
 
     fn raise(&mut self, index: LogIndex, level: FeatureLevel) -> Verdict {
-        let wrong = |text: String| Err(Oracle::Level.violation(format!("index {index} raises it to {level}: {text}")));
+        let wrong = |text: String| {
+            Err(Oracle::Level.violation(format!("index {index} raises the feature level to {level}: {text}")))
+        };
         let before = self.at(index);
         if level <= before {
             return wrong(format!("it is {before} already"));
@@ -98,7 +101,7 @@ impl Level {
         *level
     }
 
-    /// A member has published the state after entry `index`, with this level.
+    /// Checks the level in the state that a member has published at `index`.
     ///
     /// # Errors
     /// The log implies another level.
@@ -107,7 +110,7 @@ impl Level {
         if level == expected {
             return Ok(());
         }
-        let text = format!("member {member} has {level} after {index}, by the log it is {expected}");
+        let text = format!("member {member} has feature level {level} after {index}, but the log implies {expected}");
         Err(Oracle::Level.violation(text))
     }
 }

@@ -137,7 +137,7 @@ impl Oracles {
         // A majority was always correct, so every exclusion or CORRUPT alarm must be cleared eventually.
         let is_owed = |alarm: &Alarm| alarm.excluded().is_some() || alarm.kind == AlarmKind::Corrupt;
         let alarm = leader.published().view.alarms().find(is_owed)?;
-        Some(format!("the alarm {alarm:?} is on"))
+        Some(format!("the alarm {alarm:?} is still active"))
     }
 
     /// Describes a member that is not ready, or that another member lists with an outdated name or client URL.
@@ -165,5 +165,5 @@ fn unfinished_level_raise(env: &Env) -> Option<String> {
         config.members().map(|(id, _)| env.machine_of(id).map(|machine| env.machines[machine].supported_level));
     let supported = builds.collect::<Option<Vec<_>>>()?.into_iter().min()?;
     let level = process.published().view.feature_level();
-    (level != supported).then(|| format!("the feature level is {level}, and all members support {supported}"))
+    (level != supported).then(|| format!("the feature level is {level}, but all members support {supported}"))
 }

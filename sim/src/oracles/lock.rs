@@ -1,13 +1,13 @@
-//! `lock`: locks and elections, which clients build from leases, txns and watches. Contenders put their keys into a
-//! queue; the oldest key holds the lock, or leads.
-//! - A fenced write or a proclamation succeeds only at a revision at which the writer's key is the first in the queue,
-//!   and fencing tokens never fall.
-//! - While the lease of a holder must be alive, no other contender with such a lease acquires the lock, and the holder
-//!   does not lose its key: neither a keep-alive nor a fenced write tells it so.
-//! - A contender that acquires the lock was the first in the queue at the revision of the response.
-//! - An observer sees each leader and each proclamation once and in order, from the revision at which it begins.
+//! `lock`: checks the locks and elections that clients build from leases, transactions and watches. The contenders'
+//! keys form a queue, and the owner of the oldest key holds the lock or leads.
+//! - A fenced write or a proclamation succeeds only at a revision where the writer's key is first in the queue. Fencing
+//!   tokens never decrease.
+//! - While the holder's lease is guaranteed to be alive, no other contender with such a lease acquires the lock. No
+//!   keep-alive or fenced write reports that the holder has lost its key during that time.
+//! - A contender that acquires the lock was first in the queue at the response's revision.
+//! - An observer sees each leader and each proclamation once and in order, starting at its first revision.
 //!
-//! `actors/lock_clients.rs` checks that all waiters acquire the lock in the end, once faults are over.
+//! `actors/lock_clients.rs` checks that every waiter acquires the lock after the faults end.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of}
 use crate::plan::workload::observer::{Leader, ObservedSpan};
 use crate::time::Nanos;
 
-/// The contenders that hold the lock, as far as they know, and the queue.
+/// Tracks the queue, and the contenders that believe that they hold the lock.
 #[derive(Debug)]
 pub struct Locks {
     /// The leases of the holders, by contender.
@@ -36,7 +36,7 @@ pub struct Locks {
     checked_through: Revision,
     /// Responses by which a lock was acquired: the revision, and the place that was the first then.
     acquired: Vec<(Revision, Revision)>,
-    /// What this oracle has seen.
+    /// Counters of the checked events.
     pub counters: Counters,
 }
 
@@ -91,7 +91,7 @@ impl Locks {
         self.holders.remove(&contender);
     }
 
-    /// A contender that did nothing to end its lease learns that the lease or its key does not exist any more.
+    /// Checks a contender's report that its lease or key is gone, although it did not release either.
     ///
     /// # Errors
     /// The lease must still be alive.
@@ -117,7 +117,7 @@ impl Locks {
     /// nothing more is checked here; [`Locks::check_history`] checks everything.
     ///
     /// # Errors
-    /// It has a write that only the first in the queue may make.
+    /// The revision has a write that only the first contender in the queue may make.
     pub fn check_revision<'a>(
         &mut self,
         revision: Revision,
@@ -149,7 +149,9 @@ impl Locks {
             let first = self.checked.first_at(at);
             let was_first = first.is_some_and(|first| first.place == place);
             if !was_first {
-                return fail(format!("a response says that place {place} was the first at {at}, it was {first:?}"));
+                return fail(format!(
+                    "a response reports place {place} as first in the queue at {at}, expected {first:?}"
+                ));
             }
         }
         Ok(())
@@ -238,7 +240,7 @@ impl Queue {
         let fence = fence_of(&kv.value);
         if fence.as_ref() != first {
             return fail(format!(
-                "a write with the fencing token {fence:?} succeeded at {revision}, the first was {first:?}"
+                "a write with the fencing token {fence:?} succeeded at {revision}, but the first in the queue was {first:?}"
             ));
         }
         let (_, place) = fence.expect("it equals the first, and a write has a token");
@@ -268,7 +270,9 @@ impl Queue {
         let place = kv.create_revision;
         if place != revision {
             if first.is_none_or(|(first, _)| first != key) {
-                return fail(format!("{key:?} makes a proclamation at {revision}, the first was {first:?}"));
+                return fail(format!(
+                    "{key:?} makes a proclamation at {revision}, but the first in the queue was {first:?}"
+                ));
             }
             self.fenced_writes += 1;
         }
@@ -297,7 +301,7 @@ impl Queue {
         let at = at.unwrap_or_else(|| span.leaders.len().min(expected.len()));
         let (seen, led) = (span.leaders.get(at), expected.get(at));
         fail(format!(
-            "an observer from {} through {through} saw {seen:?} as leader number {at}, it was {led:?}",
+            "an observer from {} through {through} saw {seen:?} as leader number {at}, expected {led:?}",
             span.from
         ))
     }

@@ -50,7 +50,7 @@ impl StatelessLeader {
         if now < since + transfer_time_max(env, consensus) {
             return Ok(());
         }
-        let text = format!("the leader has had no state since {} ms, now it is member {member}", since / MILLI);
+        let text = format!("no leader has had a state since time {} ms; member {member} leads now", since / MILLI);
         Err(Oracle::Exclusion.violation(text))
     }
 }

@@ -1,13 +1,15 @@
-//! The membership. The promises of `membership`:
-//! - The members' records follow from the log by etcd's rules, and lists of members are linearizable.
-//! - Configurations change one step at a time, and are committed by the voters that they name.
-//! - A member that has lost its disk counts again only once a committed configuration names it.
-//! - A learner does not campaign, and neither does a removed member once a majority knows that it was removed.
+//! `membership` and `quorum`: checks membership changes, and the quorums that commit entries.
 //!
-//! And of `quorum`: a majority of the voters has durably what a leader commits.
+//! The `membership` oracle checks that:
+//! - Member records follow from the log by etcd's rules, and member lists are linearizable.
+//! - Configurations change one step at a time, and are committed by their own voters.
+//! - A member that has lost its disk counts for quorums again only after a committed configuration readmits it.
+//! - A learner never campaigns. A removed member does not campaign once a majority knows of the removal.
 //!
-//! etcd's rules are implemented here a second time, independently of the store: the records that a member publishes
-//! must be those that this implementation derives from the log.
+//! The `quorum` oracle checks that a majority of the voters has durably stored each entry that a leader commits.
+//!
+//! This file implements etcd's rules independently of the store. The records that a member publishes must equal the
+//! records that this implementation derives from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +40,7 @@ pub enum MemberReply<'a> {
     Changed(&'a [pb::Member]),
 }
 
-/// The membership according to the log, and what members and clients know of it.
+/// Tracks the membership according to the log, and the versions that members and clients have seen.
 #[derive(Debug, Default)]
 pub struct Membership {
     /// The records after the entry at an index, ascending.
@@ -103,10 +105,10 @@ impl Membership {
         self.committed.last().map(|(_, config)| config).into_iter().chain(self.uncommitted.values().flatten())
     }
 
-    /// A member applies these committed entries.
+    /// Checks the configuration changes in these committed entries.
     ///
     /// # Errors
-    /// A configuration must not follow the one before, or was not committed by the voters that it names.
+    /// A configuration is not a valid successor of the previous one, or was not committed by its own voters.
     pub fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
         for entry in entries {
             if entry.index != self.next {
@@ -135,7 +137,7 @@ impl Membership {
         for voters in [&config.voters, &config.outgoing].into_iter().filter(|voters| !voters.is_empty()) {
             let copies = self.durable_copies(voters, index, term);
             if copies <= voters.len() / 2 {
-                return wrong(format!("is committed, and only {copies} of {} voters have it durably", voters.len()));
+                return wrong(format!("is committed, but only {copies} of {} voters have it durably", voters.len()));
             }
         }
         self.joint_changes += u64::from(!config.outgoing.is_empty());
@@ -247,7 +249,7 @@ impl Membership {
         *first = commit.min(*first);
     }
 
-    /// A learner is promoted. It must have nine tenths of the leader's log. (etcd: isLearnerReady)
+    /// Checks that a promoted learner had at least 90% of the leader's log (etcd's `isLearnerReady`).
     fn check_ready(&mut self, id: NodeId) -> Verdict {
         let commit = self.promotions.remove(&id).unwrap_or_default();
         let log = self.incarnations.get(&id).and_then(|incarnation| self.logs.get(&(id, *incarnation)));
@@ -261,7 +263,7 @@ impl Membership {
         Err(Oracle::Membership.violation(text))
     }
 
-    /// A member's Raft has taken a step. `log`: what its disk has.
+    /// Checks a member's configuration and commit index after a Raft step. `log` is its durable log.
     ///
     /// # Errors
     /// Its configuration is neither the one in its log nor, if its log or its snapshot begins later, the one committed by
@@ -304,7 +306,7 @@ impl Membership {
         Ok(())
     }
 
-    /// The durable log on this machine now starts after `start`, with `config`.
+    /// Checks the configuration at `start`, the new start of the durable log on this machine.
     ///
     /// # Errors
     /// Another configuration is committed there.
@@ -319,7 +321,7 @@ impl Membership {
         self.committed.iter().rev().find(|(at, _)| *at <= index).map(|(_, config)| config)
     }
 
-    /// A member that had lost its disk counts again.
+    /// Checks the readmission of a member that had lost its disk.
     ///
     /// # Errors
     /// No committed configuration names its incarnation.
@@ -341,7 +343,7 @@ impl Membership {
         }
     }
 
-    /// The Raft status of a member has changed.
+    /// Checks that a member may campaign, if its new Raft status shows that it does.
     ///
     /// # Errors
     /// It campaigns although it is a learner, or although it was removed and a majority has known that for long.
@@ -364,11 +366,14 @@ impl Membership {
         if votes_max > config.voters.len() / 2 {
             return Ok(());
         }
-        let text = format!("{id}, long removed, began term {}: {votes_max} of {config} may vote for it", status.term);
+        let text = format!(
+            "{id} was removed long ago, but began term {}: {votes_max} of {config} may vote for it",
+            status.term
+        );
         Err(Oracle::Membership.violation(text))
     }
 
-    /// From now on, `id` ignores `peer` as a removed member.
+    /// Checks that `id` is right to ignore `peer` as a removed member.
     ///
     /// # Errors
     /// `peer` was not removed.
@@ -377,7 +382,7 @@ impl Membership {
         self.check_removed(peer, "is ignored by others")
     }
 
-    /// `id` is treated as a removed member, as `what` says.
+    /// Checks that `id` was removed. `what` describes how it was treated as removed.
     ///
     /// # Errors
     /// It was not removed.
@@ -395,7 +400,7 @@ impl Membership {
         self.promotions.insert(id, LogIndex(0));
     }
 
-    /// A member has published these records after applying up to `applied`.
+    /// Checks the records that a member has published at index `applied`.
     ///
     /// # Errors
     /// They do not follow from the log.
@@ -412,17 +417,17 @@ impl Membership {
         Err(Oracle::Membership.violation(text))
     }
 
-    /// The oldest version that a linearizable response to a request may show that is sent now; for
+    /// Returns the oldest version that a linearizable request may see if it is sent now. Pass it to
     /// [`Membership::check_reply`].
     #[must_use]
     pub fn floor(&self) -> usize {
         self.floor
     }
 
-    /// A client got a response to a request that it sent when [`Membership::floor`] was `floor`.
+    /// Checks the response to a request that was sent when [`Membership::floor`] returned `floor`.
     ///
     /// # Errors
-    /// The members were never those in the response, or no longer when the request was sent.
+    /// The member list never existed, or was already outdated when the request was sent.
     pub fn check_reply(&mut self, reply: &MemberReply<'_>, floor: usize) -> Verdict {
         let (list, floor) = match reply {
             MemberReply::List(list, true) | MemberReply::Changed(list) => (list, floor),
@@ -439,7 +444,7 @@ impl Membership {
             }
             (None, _) => {
                 let text = format!(
-                    "a client got the members {list:?}, which is no state since version {floor} of index {}",
+                    "a client got the members {list:?}, which match no state since version {floor} of index {}",
                     self.versions[floor].0
                 );
                 Err(Oracle::Membership.violation(text))
@@ -458,30 +463,30 @@ fn is_same((ours, theirs): (&Member, &pb::Member)) -> bool {
         && (&ours.peer_urls, &ours.client_urls) == (&theirs.peer_ur_ls, &theirs.client_ur_ls)
 }
 
-/// What is wrong with `next` as the configuration after `last`. (Raft §6)
+/// Returns the rule that `next` breaks as the successor of `last`, if any (Raft §6).
 fn wrong_step(last: &Configuration, next: &Configuration) -> Option<&'static str> {
     if !last.outgoing.is_empty() {
         let left = Configuration { outgoing: BTreeMap::new(), ..last.clone() };
-        return (*next != left).then_some("a joint configuration is followed by its incoming voters alone");
+        return (*next != left).then_some("a joint configuration must be followed by its incoming voters alone");
     }
     if next.outgoing.is_empty() {
         let has_same_voters = next.voters.keys().eq(last.voters.keys());
         if !has_same_voters {
-            return Some("voters change only by a joint configuration");
+            return Some("voters may change only through a joint configuration");
         }
         let is_readmitted =
             |(id, incarnation): &(&NodeId, &Incarnation)| last.voters.get(id).is_some_and(|old| old != *incarnation);
         let readmitted = next.voters.iter().filter(is_readmitted).count();
-        return (readmitted > 1).then_some("one member is readmitted at a time");
+        return (readmitted > 1).then_some("only one member may be readmitted at a time");
     }
     if next.outgoing != last.voters {
-        return Some("the outgoing voters of a joint configuration are the voters before it");
+        return Some("the outgoing voters of a joint configuration must be the previous voters");
     }
     let is_unknown = |(id, incarnation): (&NodeId, &Incarnation)| {
         let known = last.voters.get(id).or_else(|| last.learners.get(id));
         known != Some(incarnation) || incarnation.0 == 0
     };
-    next.voters.iter().any(is_unknown).then_some("a new voter was a learner before, with the same incarnation")
+    next.voters.iter().any(is_unknown).then_some("a new voter must have been a learner with the same incarnation")
 }
 
 #[cfg(test)]
@@ -509,9 +514,9 @@ mod tests {
             assert_eq!(wrong_step(&last, &next), None, "{last} {next}");
         }
         let wrong = [
-            (learns.clone(), left.clone(), "voters change only by"),
-            (config(&[1, 2, 3], &[], &[]), joint.clone(), "a new voter was a learner"),
-            (joint.clone(), config(&[1, 4], &[1, 2, 4], &[]), "a joint configuration is followed"),
+            (learns.clone(), left.clone(), "voters may change only through"),
+            (config(&[1, 2, 3], &[], &[]), joint.clone(), "a new voter must have been a learner"),
+            (joint.clone(), config(&[1, 4], &[1, 2, 4], &[]), "a joint configuration must be followed"),
             (learns, config(&[1, 2, 4], &[1, 2], &[]), "the outgoing voters of"),
         ];
         for (last, next, text) in wrong {

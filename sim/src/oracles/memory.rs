@@ -1,4 +1,5 @@
-//! `memory`: a member lets go of what nobody needs any more. No run is long enough for a leak to fill a machine.
+//! `memory`: a member frees data that is no longer needed. This is checked directly, because no run is long enough for
+//! a leak to exhaust memory.
 
 use quorate_core::raft::Role;
 
@@ -9,10 +10,11 @@ fn leak(member: usize, what: &str) -> Verdict {
     Err(Oracle::Memory.violation(format!("member {member} keeps {what}")))
 }
 
-/// A request has just timed out on a process that has never led, and so has no reads of other members.
+/// Checks the pending reads of a process on which a request has just timed out. The process has never led, so it holds
+/// no reads for other members.
 ///
 /// # Errors
-/// It has no leader, and more reads that nobody waits for than others.
+/// The process has no leader, and holds more abandoned reads than live ones.
 pub fn check_reads(member: usize, process: &Process) -> Verdict {
     let (reads, waiting) = (process.replica().memory_for_clients().1, process.requests_waiting());
     // A starting member has a read of its own.
@@ -20,10 +22,10 @@ pub fn check_reads(member: usize, process: &Process) -> Verdict {
     if process.status().leader.is_some() || reads <= 2 * waiting + 1 {
         return Ok(());
     }
-    leak(member, &format!("{reads} reads, and only {waiting} requests wait"))
+    leak(member, &format!("{reads} reads, but only {waiting} requests are waiting"))
 }
 
-/// The driver has had a turn.
+/// Checks the commands that a process holds after a turn of its driver.
 ///
 /// # Errors
 /// It follows a leader and keeps commands, although no request waits. It could propose them long after they timed out.
@@ -34,14 +36,15 @@ pub fn check_commands(member: usize, process: &Process) -> Verdict {
     }
     match process.replica().memory_for_clients().0 {
         0 => Ok(()),
-        bytes => leak(member, &format!("{bytes} bytes of commands that nobody waits for")),
+        bytes => leak(member, &format!("{bytes} bytes of commands that no request waits for")),
     }
 }
 
-/// The applier has nothing to do, and reads so many versions of its rows.
+/// Checks the number of row versions that an idle applier keeps open.
 ///
 /// # Errors
-/// That is more than the published one and, on a leader, those of snapshots for present and former followers.
+/// It keeps more than the published version and, on a leader, the versions in snapshots for current and former
+/// followers.
 pub fn check_versions(member: usize, process: &Process, versions: usize, machines: usize) -> Verdict {
     let needed = if process.status().role == Role::Leader { 2 * machines } else { 1 };
     if versions <= needed { Ok(()) } else { leak(member, &format!("{versions} versions of its rows")) }

@@ -104,7 +104,7 @@ impl StreamChecker {
         }
     }
 
-    /// The proxy sends `reply` to a client.
+    /// Checks a reply that the proxy sends to a client.
     ///
     /// # Errors
     /// The reply answers the wrong creation, or creates a watcher that no member has allowed.
@@ -136,7 +136,7 @@ impl StreamChecker {
         Ok(())
     }
 
-    /// The proxy ends a client's stream.
+    /// Checks that the proxy had a reason to end a client's stream.
     ///
     /// # Errors
     /// The stream could have continued.
@@ -161,11 +161,11 @@ impl StreamChecker {
     pub fn check_answered(&self, now: Nanos) -> Verdict {
         for (client, stream) in &self.streams {
             if let Some((_, create)) = stream.creations.front().filter(|(at, _)| at + IDLE_TIME_MIN < now) {
-                return violation(format!("{client:?} has got no answer to {create:?}"));
+                return violation(format!("{client:?} has received no answer to {create:?}"));
             }
             let is_overdue = |at: &&Nanos| (ANSWER_TIME_MAX..IDLE_TIME_MIN).contains(&(now - **at));
             if let Some(at) = stream.progress_requests.iter().find(is_overdue) {
-                return violation(format!("{client:?} has got no answer to its progress request at {at} ns"));
+                return violation(format!("{client:?} has received no answer to its progress request at {at} ns"));
             }
         }
         Ok(())

@@ -1,8 +1,9 @@
-//! `reads`: a linearizable read is confirmed only once its member has heard of a majority since the read arrived, from
-//! them or through others. Otherwise that majority might have another leader by then. (Raft thesis §6.4)
+//! `reads`: a member confirms a linearizable read only after it has heard from a majority, directly or indirectly,
+//! since the read arrived. Otherwise that majority might already have another leader (Raft thesis §6.4).
 //!
-//! The history shows a read that was confirmed too early only if there was such a leader, and it wrote what is read. This
-//! shows it each time. It knows nothing of the protocol: every frame carries a vector clock.
+//! The history check detects an early confirmation only if another leader existed and wrote the key that was read. This
+//! oracle does not need that coincidence. It attaches a vector clock to every frame, so it is independent of the
+//! protocol.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ pub use crate::env::event::VectorClock;
 use crate::env::member::CallId;
 use crate::time::Nanos;
 
-/// What each member has heard of the others. The members of the cluster must not change.
+/// Tracks when each member last heard from each other member. It requires a fixed membership.
 #[derive(Debug)]
 pub struct Reads {
     heard: Vec<VectorClock>,
@@ -20,7 +21,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// For so many members.
+    /// Creates the oracle for a cluster with this many members.
     #[must_use]
     pub fn new(members: usize) -> Self {
         Self { heard: vec![vec![0; members].into(); members], calls: BTreeMap::new() }
@@ -46,10 +47,10 @@ impl Reads {
         self.calls.insert((member, call.client), (call, now));
     }
 
-    /// Consensus has told `call` that it may read.
+    /// Checks that consensus was right to confirm the read of `call`.
     ///
     /// # Errors
-    /// It cannot know that yet.
+    /// The member has not heard from a majority since the call arrived.
     pub fn check_confirmed(&self, now: Nanos, member: usize, call: CallId) -> Verdict {
         let Some((_, arrived)) = self.calls.get(&(member, call.client)).filter(|(last, _)| *last == call) else {
             return Ok(());
@@ -58,8 +59,9 @@ impl Reads {
         if heard > all / 2 {
             return Ok(());
         }
-        let text =
-            format!("member {member} confirms {call:?}, and has heard of {heard} of {all} members since it came");
+        let text = format!(
+            "member {member} confirms {call:?}, but has heard from only {heard} of {all} members since it arrived"
+        );
         Err(Oracle::Reads.violation(text))
     }
 }

@@ -1,10 +1,11 @@
-//! `reference`: the results of the log, computed by a store too simple to be wrong. Each committed command is
-//! authorized by the reference monitor, checked against the alarms, and executed by the sequential model, once. All
-//! members must have the same results, revisions, compacted revisions and alarms.
+//! `reference`: compares the members with a simple reference store. The reference store processes each committed
+//! command once. It authorizes the command with the reference monitor, checks it against the alarms, and executes it on
+//! the sequential model. Every member must have the same results, revisions, compacted revisions and alarms.
 //!
-//! Two other promises are checked here:
-//! - `compaction`: automatic compaction keeps as much history as configured, and never lowers the compacted revision.
-//! - `lease`: a lease that is no longer renewed expires, and none too early: `reference/lifetimes.rs`.
+//! This file also checks two other oracles:
+//! - `compaction`: automatic compaction keeps the configured amount of history, and never lowers the compacted
+//!   revision.
+//! - `lease`: a lease expires if it is not renewed, but not early (`reference/lifetimes.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +71,7 @@ pub struct AutomaticCompaction {
     pub revision: Revision,
 }
 
-/// The reference.
+/// The reference store, with the states and results that members are compared against.
 #[derive(Debug)]
 pub struct Reference {
     mode: Option<AutoCompaction>,
@@ -258,7 +259,7 @@ impl Reference {
         &self.state(at).leases
     }
 
-    /// A member applies these committed entries. Returns the automatic compactions among them.
+    /// Executes committed entries on the reference store. Returns the automatic compactions among them.
     ///
     /// # Errors
     /// An automatic compaction removes too much history, or a member was denied its own command.
@@ -422,14 +423,14 @@ impl Reference {
         self.with_keys = with_keys;
     }
 
-    /// (etcd: --auto-compaction-mode)
+    /// Checks an automatic compaction against the configured mode (etcd's `--auto-compaction-mode`).
     fn check_compaction(&self, now: Nanos, at: Revision, before: Revision) -> Verdict {
         let fail = |text: String| Err(Oracle::Compaction.violation(text));
         if at <= before {
             return fail(format!("the compacted revision goes from {before} to {at}"));
         }
         match self.mode {
-            None => fail(format!("automatic compaction at {at}, which is off")),
+            None => fail(format!("automatic compaction at {at}, although it is disabled")),
             Some(AutoCompaction::Revisions { keep, .. }) if at.0 > self.model.revision().0 - keep => fail(format!(
                 "automatic compaction at {at}, which does not keep {keep} revisions up to {}",
                 self.model.revision()
@@ -450,7 +451,7 @@ impl Reference {
         }
     }
 
-    /// A member has applied a batch.
+    /// Checks the results of a batch that a member has applied.
     ///
     /// # Errors
     /// The results differ from the reference.
@@ -470,7 +471,7 @@ impl Reference {
         }
         for (origin, result) in &applied.results {
             let Some((index, expected)) = self.results.get(origin) else {
-                return fail(format!("the result of {origin:?} is {result:?}, and the log has no such command"));
+                return fail(format!("the result of {origin:?} is {result:?}, but the log has no such command"));
             };
             self.compared += 1;
             if !is_same_result(result, expected) {
@@ -480,7 +481,7 @@ impl Reference {
         Ok(())
     }
 
-    /// A member has published this state.
+    /// Checks a state that a member has published.
     ///
     /// # Errors
     /// It differs from the reference, or from the state that another member has published.
@@ -519,13 +520,14 @@ impl Reference {
         !self.model.leases().is_empty()
     }
 
-    /// No lease has been renewed for longer than the longest TTL.
+    /// Checks that all leases have expired. Call it only after no lease has been renewed for longer than the longest
+    /// TTL.
     ///
     /// # Errors
-    /// There still is a lease.
+    /// A lease still exists.
     pub fn check_leases_expired(&self) -> Verdict {
         let Some((lease, ttl)) = self.model.leases().first_key_value() else { return Ok(()) };
-        let text = format!("lease {lease}, granted for {} s and not renewed any more, has not expired", ttl.0);
+        let text = format!("lease {lease}, granted for {} s and no longer renewed, has not expired", ttl.0);
         Err(Oracle::Lease.violation(text))
     }
 
@@ -642,8 +644,8 @@ fn without_nested_revisions(mut txn: TxnResult) -> TxnResult {
     txn
 }
 
-/// Admits each proposal once. The rule is part of the replicated state: of each member, the store remembers the eight
-/// boots that it heard of last, and of each boot the last 1024 sequence numbers. Older ones are refused.
+/// Admits each proposal once. The rule is part of the replicated state. The store remembers each member's eight most
+/// recently seen boots, and the last 1024 sequence numbers of each boot. It rejects older proposals.
 #[derive(Debug, Default)]
 struct Deduplication {
     seen: BTreeSet<Origin>,

@@ -1,5 +1,5 @@
-//! `reload`: a member that loaded its rows now would have the state that it has. Real restarts show a difference only if
-//! somebody asks for it before it is overwritten.
+//! `reload`: loading a member's stored rows gives the state that the member has in memory. A real restart reveals a
+//! difference only if a client reads the affected data before it is overwritten.
 
 use quorate_core::NodeId;
 use quorate_core::parallel::Sequential;
@@ -8,10 +8,11 @@ use quorate_core::store::Store;
 
 use super::{Oracle, Verdict};
 
-/// `member` has `store` in memory, and these `rows`.
+/// Checks that loading `rows` gives the `store` that `member` has in memory.
 ///
 /// # Errors
-/// The rows cannot be loaded, or give another state. Keys are left to clients, who read them all the time.
+/// The rows cannot be loaded, or give a different state. Keys are not compared, because client reads check them
+/// constantly.
 pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
     let fail = |text: String| Err(Oracle::Reload.violation(format!("member {member} {text}")));
     let state = |store: &Store| {
@@ -22,9 +23,9 @@ pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict 
     match Store::load_as(NodeId(0), store.feature_level(), rows, &Sequential) {
         Err(error) => fail(format!("cannot load its rows: {error}")),
         Ok(loaded) if state(&loaded) != state(store) => {
-            fail(format!("has {:?}, and loads {:?}", state(store), state(&loaded)))
+            fail(format!("has {:?} in memory, but loads {:?}", state(store), state(&loaded)))
         }
-        Ok(loaded) if !loaded.knows_same_proposals(store) => fail("loads other proposals as applied".into()),
+        Ok(loaded) if !loaded.knows_same_proposals(store) => fail("loads a different set of applied proposals".into()),
         Ok(_) => Ok(()),
     }
 }

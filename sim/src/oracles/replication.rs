@@ -1,9 +1,9 @@
-//! `replication`: what a leader does with the answers of its followers.
-//! - It credits a follower only with entries that the follower has acknowledged in this term.
-//! - It sends entries or a snapshot to a follower that says again and again that it lacks some.
+//! `replication`: checks how a leader handles its followers' responses.
+//! - The leader credits a follower only with entries that the follower has acknowledged in the current term.
+//! - The leader sends entries or a snapshot to a follower that repeatedly reports missing entries.
 //!
-//! Clients notice a breach of the first only after several changes of the leader, and one of the second only if the
-//! next change of the leader does not come first.
+//! Clients rarely see these bugs. The first becomes visible only after several leader changes, and any leader change
+//! hides the second.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use quorate_core::{LogIndex, NodeId, Term};
 use super::{Oracle, Verdict};
 use crate::time::{MILLI, Nanos, SECOND};
 
-/// A follower that answers heartbeats for so long is sent what it lacks. A lost chunk of a snapshot is repeated after 1 s.
+/// A leader must send missing entries to a follower that has answered heartbeats for this long. The limit allows for
+/// lost snapshot chunks, which are resent after 1 s.
 const NEGLECT_MAX: Nanos = 3 * SECOND;
 
 /// What each leader has heard from its followers.
@@ -34,7 +35,7 @@ struct Follower {
     answered: (u64, Nanos),
     /// For how long it has answered heartbeats, lacked entries, and was sent none.
     neglected: Nanos,
-    /// A snapshot whose beginning it has lost. More of that is of no use to it.
+    /// A snapshot whose start the follower has lost. Further chunks of that snapshot do not count as progress.
     lost: Option<SnapshotId>,
 }
 
@@ -61,7 +62,8 @@ impl Replication {
         }
     }
 
-    /// A message arrives at `raft` on machine `leader`. `is_ready`: that member leads, and could read a snapshot at once.
+    /// Checks a message that arrives at `raft` on machine `leader`. `is_ready` is true if that member leads and could
+    /// read a snapshot immediately.
     ///
     /// # Errors
     /// The sender has been neglected for too long.
@@ -96,7 +98,7 @@ impl Replication {
             return Ok(());
         }
         let text = format!(
-            "member {leader} has {} entries in term {}, and for {} ms has sent nothing to {from}, which says to have {received}",
+            "member {leader} has {} entries in term {}, and for {} ms has sent nothing to {from}, which reports only {received}",
             status.last,
             status.term,
             follower.neglected / MILLI
@@ -104,7 +106,7 @@ impl Replication {
         Err(Oracle::Replication.violation(text))
     }
 
-    /// The leader on this machine has taken a step.
+    /// Checks a leader's match indexes after a step.
     ///
     /// # Errors
     /// One of its match indexes is beyond what the follower has acknowledged to it.

@@ -1,8 +1,9 @@
-//! What clients may expect of a member across its restarts:
-//! - `served`: a member never serves an older state than it has served before, whatever happened to its disk.
+//! Checks a member's guarantees to clients across restarts:
+//! - `served`: a member never serves an older state than it has served before, even if its disk was lost or damaged.
 //! - `published`: a member that reports ready is listed with the name and client URLs that it was started with.
-//! - `voting`: a member that reports ready votes, unless it is a learner or has waited several seconds for its vote.
-//! - `session`: a member accepts the token of every login that was sent after it had started.
+//! - `voting`: a member that reports ready is a voter, unless it is a learner or has waited several seconds to become
+//!   one.
+//! - `session`: a member accepts the token of every login that was sent after the member started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,21 +76,22 @@ impl Restarts {
         self.logins.keys()
     }
 
-    /// `member` serves its state after `applied`, or would serve it to any client that asked.
+    /// Checks the state at index `applied`, which `member` is serving to clients.
     ///
     /// # Errors
     /// The member has served a newer state before.
     pub fn check_served(&mut self, member: NodeId, applied: LogIndex) -> Verdict {
         let newest = self.served.entry(member).or_default();
         if applied < *newest {
-            let text = format!("member {member} serves its state after {applied}, but has served that after {newest}");
+            let text =
+                format!("member {member} serves the state at index {applied}, but has already served index {newest}");
             return Err(Oracle::Served.violation(text));
         }
         *newest = applied;
         Ok(())
     }
 
-    /// `member` has begun to report ready.
+    /// Checks that `member`, which has just become ready, has published its name and client URLs.
     ///
     /// # Errors
     /// No state since its start has listed the member with its name and client URLs.
@@ -103,7 +105,7 @@ impl Restarts {
         Err(Oracle::Published.violation(text))
     }
 
-    /// `member` has begun to report ready, and `config` is the last configuration that it knows to be committed.
+    /// Checks that `member`, which has just become ready, is a voter in `config`, its last committed configuration.
     ///
     /// # Errors
     /// A quorum of `config` can need another member in place of this one, so stopping that member would stop the cluster.
@@ -122,7 +124,8 @@ impl Restarts {
         Err(Oracle::Voting.violation(format!("member {member} reports ready before it votes in {config:?}")))
     }
 
-    /// `member` has refused `token`, whose session is open according to the log. Sessions expire after `ttl`.
+    /// Checks that `member` was right to reject `token`, whose session is open according to the log. Sessions expire
+    /// after `ttl`.
     ///
     /// # Errors
     /// The session was opened since the member last lost its sessions, and cannot have expired.

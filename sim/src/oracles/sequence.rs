@@ -1,4 +1,4 @@
-//! Values with consecutive numbers, such as log entries, of which the oldest can be pruned.
+//! A sequence of consecutively numbered values, such as log entries. The oldest values can be pruned.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,9 @@
-//! `space`: a member raises the NOSPACE alarm only if there is no space. The alarm stops all puts of the cluster until
-//! an operator clears it.
+//! `space`: a member raises the NOSPACE alarm only if a request exceeds the quota. A false alarm is serious, because it
+//! blocks all puts in the cluster until an operator clears it.
 //!
-//! A member raises it for a request that exceeds the quota, by a state that is not older than the request. So for each
-//! alarm that a member proposes, there must be another request that arrived at this member, and a state between the
-//! arrival and the alarm that has no space for the request and does not have this alarm yet.
+//! The member must decide on a state that is not older than the request. Each alarm that it proposes therefore needs
+//! its own request that arrived at that member. Between the arrival and the alarm, some state must have had no space
+//! for the request and must not have had the alarm yet.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use super::reference::Reference;
 use super::{Oracle, Verdict};
 use crate::time::{Nanos, SECOND};
 
-/// A member does not give up a proposal before this time. Until then, a call that raises an alarm ends only once the
-/// alarm is applied. (5 s by the member's clock)
+/// A lower bound on a member's proposal timeout, which is 5 s on the member's own clock. Before the timeout, a call
+/// that raises an alarm ends only when the alarm is applied.
 const PROPOSAL_TIMEOUT_MIN: Nanos = 4 * SECOND;
 
 /// A request that adds data.
@@ -93,7 +93,7 @@ impl Space {
         self.pending.retain(|_, request| request.member != member);
     }
 
-    /// The entry at `at` is a NOSPACE alarm of the member `id` on machine `member`.
+    /// Checks the NOSPACE alarm at index `at`, which member `id` on machine `member` has raised.
     ///
     /// # Errors
     /// There was space for each request that may have raised it.
@@ -117,7 +117,7 @@ impl Space {
         }
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();
         let text =
-            format!("member {member} raises NOSPACE at {at}, and the quota {quota} has space for all of {requests:?}");
+            format!("member {member} raises NOSPACE at {at}, but the quota {quota} has space for all of {requests:?}");
         Err(Oracle::Space.violation(text))
     }
 }

@@ -1,8 +1,8 @@
-//! `starvation`: a leader that serves later requests leaves no earlier one to time out.
+//! `starvation`: a leader that serves later requests does not let an earlier request time out.
 //!
-//! No time limit holds while there are faults, and a client that is told of a timeout just tries again. So time is measured
-//! in the leader's own progress: a round is over once it has answered a write and a linearizable read that came during that
-//! round. Whatever was due some rounds ago must be done.
+//! No fixed time limit applies during faults, and clients simply retry after a timeout. This oracle therefore measures
+//! time in rounds of the leader's own progress. A round ends when the leader has answered a write and a linearizable
+//! read that both arrived during that round. Work that was due several rounds ago must be finished.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,16 +13,17 @@ use quorate_core::{RequestId, Term};
 use super::{Oracle, Verdict};
 use crate::time::Nanos;
 
-/// Nothing takes a leader so many rounds.
+/// A leader must finish any due work within this many rounds.
 const ROUNDS: usize = 10;
 
 /// The last rounds of each leader.
 #[derive(Debug)]
 pub struct Starvation {
-    /// A round takes at least so long: what a leader cannot do at once, it tries again after a heartbeat or a few.
+    /// The minimum length of a round. It allows for work that a leader retries after a few heartbeats.
     round_min: Nanos,
     members: BTreeMap<usize, Rounds>,
-    /// The last request of each member before it installed a snapshot. If that has a command's effect, it lacks the result.
+    /// Each member's last request before it installed a snapshot. A snapshot may contain a command's effect, but not
+    /// its result.
     before_snapshot: BTreeMap<usize, RequestId>,
 }
 
@@ -60,8 +61,8 @@ impl Starvation {
         self.before_snapshot.insert(member, last);
     }
 
-    /// The leader of `term` has answered request `id`; `last` is the newest one that it has. If that ends a round: the time
-    /// before which nothing may have been due that is still not done.
+    /// Records that the leader of `term` has answered request `id`. `last` is its newest request. If this ends a round,
+    /// returns a time such that all work due before it must be finished.
     pub fn observe_answer(
         &mut self,
         now: Nanos,
@@ -87,17 +88,17 @@ impl Starvation {
         rounds.long_ago().map(|(since, _)| since)
     }
 
-    /// A member has given request `id` up, which needs nothing but a quorum.
+    /// Checks a failure of request `id`, which needs only a quorum to succeed.
     ///
     /// # Errors
-    /// It has timed out, although it came before the last rounds.
+    /// The request timed out, although it arrived more than [`ROUNDS`] rounds ago.
     pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
         let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed);
         let may_be_answered = self.before_snapshot.get(&member).is_none_or(|last| id > *last);
         match self.members.get(&member).and_then(Rounds::long_ago) {
             Some((since, before)) if is_timeout && may_be_answered && id <= before => {
                 let text =
-                    format!("request {id} of member {member} has timed out, which has served others since {since}");
+                    format!("request {id} timed out on member {member}, which has served other requests since {since}");
                 Err(Oracle::Starvation.violation(text))
             }
             _ => Ok(()),

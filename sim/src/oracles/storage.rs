@@ -90,6 +90,7 @@ pub(crate) fn check_state_survives(env: &Env, member: usize) -> Verdict {
     if machine.damage.is_unreliable() || machine.backends.is_complete(generation) {
         return Ok(());
     }
-    let text = format!("the durable log of member {member} continues state {generation}, which is gone");
+    let text =
+        format!("the durable log of member {member} depends on state generation {generation}, which no longer exists");
     Err(Oracle::Backend.violation(text))
 }

@@ -1,7 +1,7 @@
-//! `terms`: members that talk to each other agree on the term. One that is refused a pre-vote learns the later term of the
-//! refusal, and a leader of an earlier term is told that this is over. (Raft §5.1)
+//! `terms`: members that can communicate agree on the term (Raft §5.1). A member whose pre-vote is rejected adopts the
+//! later term in the rejection, and a stale leader is informed of the later term.
 //!
-//! Otherwise there is no leader, or a member without one, until the next fault happens to end that.
+//! Otherwise the cluster, or one member, could stay without a leader until another fault happens to resolve that.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use quorate_core::{NodeId, Term};
 
 use super::{Oracle, Verdict};
 
-/// A message may arrive just when the member stops listening to its sender.
+/// The number of ignored messages that is tolerated, because a message may arrive just as the member stops listening to
+/// its sender.
 const IGNORED_MAX: u32 = 2;
 
 /// For a member's machine and a peer: the member's term, and how many messages of that peer have had no effect in it.
@@ -29,10 +30,10 @@ impl Terms {
         self.0.remove(&(member, to));
     }
 
-    /// A message arrives at a member that has dealt with all earlier ones.
+    /// Checks a message that arrives at a member that has processed all earlier messages.
     ///
     /// # Errors
-    /// Several like it have had no effect.
+    /// The member has ignored several such messages.
     pub fn check_message(&mut self, member: usize, status: &Status, from: NodeId, message: &Message) -> Verdict {
         let needs_effect = match message.body {
             Body::PreVoteReply { granted: false, .. } => message.term > status.term,

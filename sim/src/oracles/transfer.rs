@@ -1,5 +1,5 @@
-//! `transfer`: the answer to a request to transfer leadership is true, also during faults. That a transfer succeeds on a
-//! healed cluster is the promise `availability`.
+//! `transfer`: the response to a leadership transfer is correct, even during faults. The `availability` oracle checks
+//! that a transfer succeeds on a healed cluster.
 
 use quorate_core::error::Error;
 use quorate_core::raft::{Role, Status};
@@ -24,6 +24,6 @@ pub fn check(member: usize, TransferAnswer { to, answer, statuses }: &TransferAn
     if statuses.iter().any(justifies) {
         return Ok(());
     }
-    let text = format!("member {member} answers {answer:?} to a transfer to {to}, and has had {statuses:?}");
+    let text = format!("member {member} answers {answer:?} to a transfer to {to}, but its statuses were {statuses:?}");
     Err(Oracle::Transfer.violation(text))
 }

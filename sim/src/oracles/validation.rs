@@ -1,6 +1,7 @@
-//! `validation`: a request that etcd's API calls invalid is never carried out, and no other one is refused as invalid.
+//! `validation`: a request that is invalid in etcd's API is never executed, and a valid request is never rejected as
+//! invalid.
 //!
-//! The rules are stated here once more, as simply as possible, for the request that the client sent.
+//! This file implements the rules independently of the server, and applies them to the request as the client sent it.
 
 use quorate_core::error::Error;
 use quorate_core::request::{KeyRange, PutRequest, RequestOp, TxnRequest};
@@ -13,10 +14,11 @@ pub use crate::plan::workload::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX, 
 /// The longest TTL of a lease, in seconds. (etcd: MaxLeaseTTL)
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// Checks that `op` was rightly carried out (`refusal` is `None`), or not refused for a defect that it lacks.
+/// Checks that `op` is valid if it was executed (`refusal` is `None`), and that it has the reported defect if it was
+/// rejected as invalid.
 ///
 /// # Errors
-/// It was not.
+/// An invalid request was executed, or a request was rejected for a defect that it does not have.
 pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
     let fail = |text: String| Err(Oracle::Validation.violation(text));
     let mut defects = Vec::new();
@@ -53,7 +55,7 @@ pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
     };
     match refusal {
         _ if is_right => Ok(()),
-        None => fail(format!("{op:?} was carried out in spite of {defects:?}")),
+        None => fail(format!("{op:?} was executed, although it is invalid: {defects:?}")),
         Some(error) => fail(format!("{op:?} was refused with {error:?}; its defects are {defects:?}")),
     }
 }
@@ -104,8 +106,8 @@ fn of_txn(txn: &TxnRequest, ops_max: usize, defects: &mut Vec<Error>) {
     }
 }
 
-/// Whether one of the two may put a key that the other one may put or delete. It does not call `KeyRange::contains`,
-/// since the oracle would share a mistake in that with the member.
+/// Whether either operation may put a key that the other may put or delete. This avoids `KeyRange::contains`, because a
+/// bug there would affect both the oracle and the member.
 fn overlap(one: &RequestOp, two: &RequestOp) -> bool {
     match (one, two) {
         (RequestOp::Txn(txn), other) | (other, RequestOp::Txn(txn)) => {

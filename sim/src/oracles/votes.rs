@@ -1,6 +1,7 @@
-//! `votes`: a member leads a term only if a quorum has voted for it in that term. (Raft §5.2)
+//! `votes`: a member leads a term only if a quorum has voted for it in that term (Raft §5.2).
 //!
-//! Otherwise a term may have two leaders, or one that lacks committed entries, but only if several rare things coincide.
+//! A violation could give a term two leaders, or a leader that lacks committed entries. Those outcomes need several
+//! rare events to coincide, so this oracle checks the votes directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use quorate_core::{NodeId, Term};
 
 use super::{Oracle, Verdict};
 
-/// For a candidate and a term: who has sent it a vote.
+/// The members that have voted for each candidate in each term.
 #[derive(Debug, Default)]
 pub struct Votes(BTreeMap<(NodeId, Term), BTreeSet<NodeId>>);
 
@@ -19,7 +20,7 @@ impl Votes {
         self.0.entry((candidate, term)).or_default().insert(voter);
     }
 
-    /// The member `id` has just become leader.
+    /// Checks the votes of member `id`, which has just become leader.
     ///
     /// # Errors
     /// Too few of the voters, or of the outgoing ones, have voted for it.

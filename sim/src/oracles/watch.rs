@@ -1,20 +1,19 @@
-//! `watch`: a watcher gets the events that happened, over all its connections. This file passes each response to
-//! `quorate_jepsen::watch`, which compares it with the whole history. There are nine promises:
-//! - *ordered*, *unique*, *atomic* and *reliable*: each event comes once and in order, all events of a revision come in
-//!   one response, and none is missing (`Watcher::events`), not even at the end ([`check_complete`]).
-//! - *resumable*: a watcher that reconnects from the revision after its last event gets everything from there on, or
-//!   the error that this revision is compacted, if it is (`Watcher::canceled`). [`check_notifications`] creates a new
-//!   checker for it.
-//! - *bookmarkable*: a progress notification of a revision comes after all events up to there (`Watcher::progress`).
-//!   It never takes a watcher back (`workload/watcher.rs`). That there are such notifications while nothing changes is
-//!   the promise `progress`, checked by each actor in `Actor::check_progress`.
-//! - *prev_kv*: an event has the previous key-value pair if requested, and only then (`Watcher::compare`).
-//! - *is-create*: an event has the create revision and the version of the store (`Watcher::compare`).
-//! - *filter*: a watcher gets all events in its range that its filters do not drop, and no others
-//!   (`Watcher::expected`).
+//! `watch`: a watcher receives the correct events, even across reconnections. This file passes each response to
+//! `quorate_jepsen::watch`, which compares it with the history. It checks nine guarantees:
+//! - *ordered*, *unique*, *atomic* and *reliable*: events arrive once and in order, and all events of a revision are in
+//!   one response. No event is missing during the run (`Watcher::events`) or at its end ([`check_complete`]).
+//! - *resumable*: a watcher that reconnects at the revision after its last event receives all later events. If that
+//!   revision is compacted, it receives a compaction error instead (`Watcher::canceled`). [`check_notifications`]
+//!   creates a new checker for the reconnected watcher.
+//! - *bookmarkable*: a progress notification follows all events up to its revision (`Watcher::progress`), and never
+//!   moves a watcher backwards (`plan/workload/watcher.rs`). The separate `progress` oracle checks that idle watchers
+//!   receive such notifications (`Actor::check_progress`).
+//! - *prev_kv*: an event includes the previous key-value pair exactly if it was requested (`Watcher::compare`).
+//! - *is-create*: an event's create revision and version match the store (`Watcher::compare`).
+//! - *filter*: a watcher receives exactly the events in its range that pass its filters (`Watcher::expected`).
 //!
-//! Violations of the protocol itself, such as a response for a watcher that is not on the stream, have the same name.
-//! They are noticed by the actors that read the responses.
+//! The actors that read the responses report protocol errors under the same oracle name. An example is a response for a
+//! watcher that is not on the stream.
 
 use quorate_api::mvccpb;
 use quorate_core::Revision;

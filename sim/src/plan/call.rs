@@ -1,4 +1,5 @@
-//! Calls of clients: encoded protobuf in, the member's real handlers, encoded protobuf or a status out.
+//! Client calls. Each passes an encoded protobuf request to the member's real handlers, and returns an encoded response
+//! or an error status.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -14,7 +15,7 @@ mod streamed_range;
 
 use streamed_range::StreamedRange;
 
-/// The methods that clients call; what travels beside the encoded request.
+/// The gRPC methods that clients call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Rpc {
@@ -60,18 +61,18 @@ pub enum Rpc {
     MoveLeader,
 }
 
-/// Why a call brought no reply.
+/// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// The member said so.
+    /// The member returned an error status.
     Status(Status),
-    /// Nobody listened: the request was never seen.
+    /// The connection was refused, so the member never received the request.
     Refused,
-    /// The connection broke: the request may have been seen or not.
+    /// The connection broke. The member may or may not have received the request.
     Broken,
 }
 
-/// What a call came to.
+/// The result of a call.
 pub type Answer = Result<Bytes, CallError>;
 
 /// A [`Call`] with an encoded reply.
@@ -100,7 +101,7 @@ pub trait AnyCall {
     fn reply(self: Box<Self>, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Bytes, Status>;
 }
 
-/// Looks up who the caller is.
+/// Looks up the caller's identity.
 pub type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 
 impl<C: Call<Reply: prost::Message>> AnyCall for C {
@@ -117,10 +118,10 @@ impl<C: Call<Reply: prost::Message>> AnyCall for C {
     }
 }
 
-/// The call of an encoded request. `is_anonymous`: the client sent no token.
+/// Decodes a request into a call. `is_anonymous` is true if the client sent no token.
 ///
 /// # Errors
-/// gRPC's status for what is no such message.
+/// Returns gRPC's status for a malformed message.
 pub fn decode_call(rpc: Rpc, request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCall>, Status> {
     match rpc {
         Rpc::Range => boxed::<pb::RangeRequest>(request, is_anonymous),
@@ -173,7 +174,7 @@ fn boxed<M: Method>(request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCal
 /// Decodes a request.
 ///
 /// # Errors
-/// gRPC's status for what is no such message.
+/// Returns gRPC's status for a malformed message.
 fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
     M::decode(request).map_err(|error| Status::new(Code::Internal, error.to_string()))
 }

@@ -1,5 +1,5 @@
-//! Faults as data: what the nemesis does and when. They are drawn before the run, and can be printed, edited and
-//! replayed.
+//! The schedule lists the faults that the nemesis injects, with their times. It is generated before the run, and can be
+//! printed, edited and replayed.
 
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
@@ -9,111 +9,116 @@ mod file;
 
 pub use file::{FILE_BYTES_MAX, ParseError, ScheduleFile, parse};
 
-/// What is wrong with a [straggler](Fault::Straggler).
+/// The way in which a [straggler](Fault::Straggler) is impaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Impairment {
-    /// Its process is down.
+    /// The member's process is down.
     Down,
-    /// It neither sends nor receives messages.
+    /// The member neither sends nor receives messages.
     Isolated,
-    /// It receives no messages.
+    /// The member receives no messages.
     Deaf,
-    /// It sends no messages.
+    /// The member sends no messages.
     Mute,
-    /// Its syncs take hundreds of times as long.
+    /// The member's disk syncs take hundreds of times longer than usual.
     Slow,
 }
 
-/// One fault. Members are numbered from 0. Faults with a `span` or a `down` time end by themselves.
+/// A fault to inject. Members are numbered from 0, and durations are in nanoseconds. A fault with a `span` or `down`
+/// field ends automatically after that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The process is killed and restarts after `down`. Unsynced writes stay in the page cache.
     Kill {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
-    /// The process stops gracefully and restarts after `down` with another build, newer or older. Skipped if a member could then
-    /// meet a feature level that it does not support: others may still act on what it said before.
+    /// The process stops gracefully and restarts after `down` with a newer or older build. The fault is skipped if the
+    /// cluster could then reach a feature level that the member does not support, because other members may still act
+    /// on the level that it advertised earlier.
     Upgrade {
-        /// The member.
+        /// The affected member.
         member: usize,
         /// The highest feature level that the new build supports.
         level: u32,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
-    /// The machine loses power, and any part of the unsynced writes is lost. It restarts after `down`.
+    /// The machine loses power and restarts after `down`. Any subset of its unsynced writes may be lost.
     Power {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
     /// The machine loses power and gets an empty disk. Skipped if the cluster could not survive another lost disk.
     Wipe {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
-    /// The process is killed, and its log is damaged where it must not lose anything. Skipped like [`Fault::Wipe`].
+    /// The process is killed, and a synced part of its log is corrupted. Skipped under the same condition as
+    /// [`Fault::Wipe`].
     LogBitRot {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
-    /// Once, a member applies something else than was committed. It must detect that and be rebuilt.
+    /// A member applies one entry that differs from the committed entry. The member must detect the divergence and be
+    /// rebuilt.
     Divergence {
-        /// The member.
+        /// The affected member.
         member: usize,
     },
-    /// A scrub finds damage in a member's applied state. The member must be rebuilt, when it is its turn.
+    /// A member is notified of corruption in its applied state, as if by a scrub. The member must be rebuilt. Damaged
+    /// members are rebuilt one at a time.
     StateBitRot {
-        /// The member.
+        /// The affected member.
         member: usize,
     },
     /// The process is killed, and its applied state is unusable when it restarts after `down`; its log is intact.
     /// Skipped if no other member could restore that state.
     LoseState {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
     /// All members lose power at once.
     Blackout {
-        /// How long the first one is down; each other one is down a little longer than the one before.
+        /// The downtime of the first member. Each further member stays down slightly longer than the previous one.
         down: Nanos,
     },
-    /// The process does nothing for a while. Its clock goes on, and messages wait for it.
+    /// The process is paused for `span`. Its clock keeps running, and incoming messages are queued.
     Pause {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
     /// The members in `side` and the others cannot communicate.
     Partition {
-        /// The members on one side, a bit each.
+        /// The members on one side, as a bit mask. Bit `n` stands for member `n`.
         side: u64,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// No message arrives in one direction.
+    /// All messages from one member to another are dropped. The opposite direction is unaffected.
     Cut {
         /// The sender.
         from: usize,
         /// The receiver.
         to: usize,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
     /// Links lose, duplicate, delay and reorder messages.
     LossyLinks {
-        /// The links.
+        /// The affected links.
         links: LinkSelector,
         /// Messages lost, per million.
         loss_ppm: u64,
@@ -121,123 +126,124 @@ pub enum Fault {
         duplicate_ppm: u64,
         /// Messages that later ones may overtake, per million.
         reorder_ppm: u64,
-        /// Additional delay of such a message, at most.
+        /// The maximum additional delay of a reordered message.
         reorder_delay_max: Nanos,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
     /// A member's syncs take `factor` times as long.
     SlowDisk {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How many times as long.
+        /// The slowdown factor.
         factor: u64,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// No sync of a member's log ends for a while.
+    /// Syncs of a member's log block until `span` has passed.
     DiskStall {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
     /// A member's applier takes `factor` times as long, so that committed entries wait to be applied.
     SlowApply {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How many times as long.
+        /// The slowdown factor.
         factor: u64,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// The next such operation on the disk of a member's log fails.
+    /// The next disk operation of the given kind on a member's log fails.
     DiskError {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// The operation.
+        /// The kind of operation that fails.
         operation: DiskOperation,
     },
     /// The disk of a member's log is nearly full.
     DiskFull {
-        /// The member.
+        /// The affected member.
         member: usize,
         /// Free bytes.
         room: u64,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// A member crashes between two changes of the disk of its log, in the middle of an operation.
+    /// A member crashes in the middle of an operation, between two changes to the disk that holds its log.
     CrashPoint {
-        /// The member.
+        /// The affected member.
         member: usize,
         /// The number of changes before the crash.
         changes: u32,
-        /// The machine loses power; otherwise only the process ends.
+        /// If true, the machine loses power. Otherwise only the process is killed.
         power: bool,
-        /// How long it is down.
+        /// The time until the member restarts.
         down: Nanos,
     },
-    /// Links have little bandwidth, and drop messages that would wait too long.
+    /// Links have limited bandwidth, and drop messages that would be queued for too long.
     Throttle {
-        /// The links.
+        /// The affected links.
         links: LinkSelector,
-        /// Bytes a second.
+        /// The bandwidth in bytes per second.
         bandwidth: u64,
-        /// Messages that would wait longer are dropped.
+        /// The maximum queueing time. Messages that would wait longer are dropped.
         queue: Nanos,
-        /// How long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// The rate of a member's monotonic clock changes, for good.
+    /// The rate of a member's monotonic clock changes permanently.
     ClockRate {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// How much too fast it runs, in parts per million.
+        /// The drift in parts per million. A positive value makes the clock run fast.
         ppm: i64,
     },
-    /// A machine's wall clock jumps. No promise depends on it; the monotonic clock goes on as before.
+    /// A machine's wall clock jumps. The monotonic clock is unaffected, and no guarantee depends on the wall clock.
     WallClock {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// Seconds forward, or back if negative.
+        /// The jump in seconds. A negative value sets the clock back.
         by: i64,
     },
-    /// Each new leader suffers a fault soon after its election: it is cut off, paused or killed, or others are with it.
+    /// Each new leader is partitioned, paused or killed soon after its election. The fault may also affect other
+    /// members.
     DisruptLeaders {
         /// Maximum time from the election to the fault.
         after: Nanos,
         /// How long new leaders are disrupted.
         span: Nanos,
     },
-    /// Each new leader is cut off soon after its election, until the next one is.
+    /// Each new leader is isolated soon after its election, and stays isolated until the next leader is isolated.
     IsolateLeaders {
         /// Maximum time from the election to the cut.
         after: Nanos,
         /// How long new leaders are cut off.
         span: Nanos,
     },
-    /// Members are killed or cut off just when they have joined, changed their configuration or stored a part of a snapshot.
+    /// Members are killed or isolated just after they join, change their configuration or store a snapshot chunk.
     DisruptTransitions {
-        /// For how long.
+        /// The duration of the fault.
         span: Nanos,
     },
-    /// The leader is asked to transfer leadership to `member`. If that is the leader, it chooses a successor itself.
+    /// The leader is asked to transfer leadership to `member`. If `member` already leads, it chooses a successor.
     Transfer {
         /// The transfer target.
         member: usize,
     },
-    /// When faults end, the other members are healed first and must make progress without this one.
+    /// A member stays impaired when the other faults end. The other members must make progress without it.
     Straggler {
-        /// The member.
+        /// The affected member.
         member: usize,
-        /// What is wrong with it until it is healed, too.
+        /// The way in which the member is impaired until it is healed.
         impairment: Impairment,
     },
 }
 
 impl Fault {
-    /// The same fault with all times rounded down to microseconds, the resolution of schedule files.
+    /// Returns this fault with all times rounded down to microseconds, the resolution of schedule files.
     #[must_use]
     pub fn in_micros(mut self) -> Self {
         let round = |span: &mut Nanos| *span = *span / MICRO * MICRO;
@@ -278,7 +284,7 @@ impl Fault {
         self
     }
 
-    /// How long it lasts; 0 if it ends at once or never.
+    /// Returns the fault's duration, or 0 if the fault is instantaneous or permanent.
     #[must_use]
     pub fn span(&self) -> Nanos {
         match *self {
@@ -312,7 +318,7 @@ impl Fault {
         }
     }
 
-    /// The members that it affects, a bit each; 0 if it affects all or the leader.
+    /// Returns the affected members as a bit mask, or 0 if the fault affects all members or whichever member leads.
     #[must_use]
     pub fn members(&self) -> u64 {
         match *self {
@@ -348,21 +354,21 @@ impl Fault {
     }
 }
 
-/// A fault and when it is injected.
+/// A fault and the time at which it is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// When.
+    /// The injection time, in nanoseconds since the start of the run.
     pub at: Nanos,
     /// The fault.
     pub fault: Fault,
 }
 
-/// A line of a schedule file that changes a setting of its seed.
+/// A line of a schedule file that overrides one of the seed's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// When faults and clients end.
+    /// The time at which faults and clients stop.
     Duration(Nanos),
-    /// When clients begin.
+    /// The time at which clients start.
     ClientsFrom(Nanos),
     /// The number of clients of keys and leases.
     Clients(usize),
@@ -376,7 +382,7 @@ pub enum Setting {
     Controllers(usize),
     /// See [`crate::plan::swarm::Setup::variation`].
     Variation(u64),
-    /// Clients do what the script in the file says, and nothing else.
+    /// Clients replay the file's script instead of choosing random actions.
     Script,
     /// Log entries kept for lagging followers.
     CatchupEntries(u64),

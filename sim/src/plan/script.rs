@@ -1,8 +1,8 @@
-//! Scripts: what clients do, as data. A script is recorded in one run and repeated in others, which makes failures
-//! shrinkable.
+//! A script lists the clients' actions. It is recorded in one run and replayed in others, so that failures can be
+//! shrunk.
 //!
-//! A client that draws its next action sends something else as soon as one response differs. A script does not: each
-//! request has its time, its member and its bytes, and leaving one out does not change the others.
+//! A random client changes all its later requests as soon as one response differs. In a script, each request has a
+//! fixed time, member and content, so removing one request does not change the others.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,7 +26,8 @@ use crate::time::{MICRO, Nanos};
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientAction {
-    /// When, in whole microseconds; later if the client's last call has not ended by then.
+    /// The time of the action, rounded to microseconds. The action is delayed if the client's previous call is still in
+    /// flight.
     pub at: Nanos,
     /// A client of keys for an [`ActionKind::Request`], otherwise a client of watches.
     pub client: usize,
@@ -169,7 +170,7 @@ pub fn is_client_action(line: &str) -> bool {
 }
 
 impl ClientAction {
-    /// The action as text for people.
+    /// Returns a readable description of the action.
     #[must_use]
     pub fn describe(&self) -> String {
         match &self.kind {
@@ -225,7 +226,7 @@ impl FromStr for ClientAction {
         let (mut client, mut member, mut patience, mut request, mut new) = (None, None, None, None, Vec::new());
         let (mut token_choice, mut id) = (None, None);
         for word in words {
-            let (name, value) = word.split_once('=').ok_or_else(|| format!("{word} is no name=value"))?;
+            let (name, value) = word.split_once('=').ok_or_else(|| format!("expected name=value, found {word}"))?;
             let number = || value.parse::<usize>().map_err(|_| format!("{word} is not a number"));
             let twice = match name {
                 "client" => client.replace(number()?).is_some(),
@@ -233,7 +234,8 @@ impl FromStr for ClientAction {
                 "patience" if verb == "ask" => patience.replace(span(value)?).is_some(),
                 "token" if verb == "ask" && value == "own" => token_choice.replace(TokenChoice::Latest).is_some(),
                 "token" if verb == "ask" => {
-                    let token = String::from_utf8(unhex(value)?.to_vec()).map_err(|_| format!("{value} is no text"))?;
+                    let token =
+                        String::from_utf8(unhex(value)?.to_vec()).map_err(|_| format!("{value} is not UTF-8 text"))?;
                     token_choice.replace(TokenChoice::Fixed(token.into())).is_some()
                 }
                 "id" if verb == "cancel-watch" => {
@@ -251,13 +253,13 @@ impl FromStr for ClientAction {
                     let rpc = method.ok_or_else(|| format!("{verb} has no {name}="))?;
                     let bytes = unhex(value)?;
                     let decoded =
-                        decode_request(*rpc, &bytes).ok_or_else(|| format!("{value} is no request of {name}"))?;
+                        decode_request(*rpc, &bytes).ok_or_else(|| format!("{value} is not a valid {name} request"))?;
                     check_unchanged(word, &bytes, &decoded.encode())?;
                     request.replace((*rpc, bytes)).is_some()
                 }
             };
             if twice {
-                return Err(format!("{name}= twice"));
+                return Err(format!("{name}= is given twice"));
             }
         }
         let client = client.ok_or("no client=")?;
@@ -277,7 +279,7 @@ impl FromStr for ClientAction {
             "watch-more" => ActionKind::WatchMore { new },
             "cancel-watch" => ActionKind::CancelWatch { id: id.ok_or("no id=")? },
             "progress" => ActionKind::Progress,
-            other => return Err(format!("clients do not {other}")),
+            other => return Err(format!("unknown client action {other}")),
         };
         Ok(Self { at, client, kind })
     }
@@ -300,14 +302,16 @@ pub fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
     })
 }
 
-/// Clients decode a request of a script and encode it again. That must not drop or change a field.
+/// Checks that a scripted request survives being decoded and encoded again, which clients do before they send it.
 fn check_unchanged(word: &str, written: &[u8], sent: &[u8]) -> Result<(), String> {
     if written == sent { Ok(()) } else { Err(format!("{word}: a simulated client would send {} instead", Hex(sent))) }
 }
 
 fn span(text: &str) -> Result<Nanos, String> {
     let micros = text.strip_suffix("us").and_then(|digits| digits.parse::<Nanos>().ok());
-    micros.and_then(|micros| micros.checked_mul(MICRO)).ok_or_else(|| format!("{text} is not a span in us"))
+    micros
+        .and_then(|micros| micros.checked_mul(MICRO))
+        .ok_or_else(|| format!("{text} is not a duration in microseconds, such as 500us"))
 }
 
 struct Hex<'a>(&'a [u8]);
@@ -481,7 +485,7 @@ mod tests {
             ("5us ask client=1 member=1 patience=1us", "no request"),
             ("5us ask client=1 member=1 patience=1us fry=00", "ask has no fry="),
             ("5us ask client=1 member=1 patience=1us Put=0", "0 is not hex"),
-            ("5us ask client=1 member=1 patience=1us Put=ff", "ff is no request of Put"),
+            ("5us ask client=1 member=1 patience=1us Put=ff", "ff is not a valid Put request"),
             ("5us ask client=1 member=1 patience=1us Put=0a016b#1201", "0a016b#1201 is not hex"),
             // A physical compaction, a request with an unknown field, and a watcher with an unknown filter.
             (
@@ -496,10 +500,10 @@ mod tests {
                 "5us watch-more client=1 new=0a016b2a0107",
                 "new=0a016b2a0107: a simulated client would send 0a016b instead",
             ),
-            ("5us ask client=1 member=1 patience=1us Alarm=0802", "0802 is no request of Alarm"),
-            ("5us watch client=1 client=1 member=2", "client= twice"),
+            ("5us ask client=1 member=1 patience=1us Alarm=0802", "0802 is not a valid Alarm request"),
+            ("5us watch client=1 client=1 member=2", "client= is given twice"),
             ("5us progress member=1", "progress has no member="),
-            ("soon progress client=1", "soon is not a span in us"),
+            ("soon progress client=1", "soon is not a duration in microseconds, such as 500us"),
         ];
         for (line, because) in wrong {
             assert_eq!(line.parse::<ClientAction>(), Err(because.into()), "{line}");

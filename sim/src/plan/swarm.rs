@@ -1,8 +1,7 @@
-//! Draws everything that a seed decides before a run: the cluster, its settings, the classes of faults and their
-//! schedule.
+//! Generates the setup of a run from its seed: the cluster, its settings, the fault classes and the fault schedule.
 //!
-//! Each seed switches whole classes of faults on or off (swarm testing, Groce et al. 2012): a run in which everything
-//! happens hides bugs that only a few kinds of events together can cause.
+//! Each seed enables a random subset of the fault classes (swarm testing, Groce et al. 2012). Enabling all classes in
+//! every run would hide bugs that appear only when some kinds of fault are absent.
 
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
+mod describe;
 mod draw;
 mod faults;
 pub mod policies;
@@ -67,10 +67,10 @@ pub fn stream(seed: u64, purpose: Stream, number: usize) -> Rng {
 /// Maximum number of machines: links are numbered with three bits for each end.
 pub const MACHINES_MAX: usize = 8;
 
-/// Clients of keys go on for a while after [`Setup::duration`], but for less than this.
+/// An upper bound on how long key clients continue after [`Setup::duration`].
 const EXTRA_TIME_MAX: Nanos = 300 * SECOND;
 
-/// A day.
+/// The maximum duration of a run, one day.
 const DURATION_MAX: Nanos = 86_400 * SECOND;
 
 /// The classes of faults that a run has.
@@ -124,9 +124,9 @@ pub struct Knobs {
     pub segment_bytes: u64,
     /// Interval of lease checkpoints.
     pub lease_checkpoint: Nanos,
-    /// Bytes of unread responses from which on a watch stream counts as slow.
+    /// A watch stream counts as slow when it has this many bytes of unread responses.
     pub stream_bytes_max: u64,
-    /// Bytes from which on a watch response is sent in fragments.
+    /// A watch response of this many bytes is sent in fragments.
     pub fragment_bytes: u64,
     /// Bytes of recent events in memory.
     pub ring_bytes_max: u64,
@@ -136,7 +136,7 @@ pub struct Knobs {
     pub apply_inputs_max: usize,
     /// Batches between two flushes of the backend, on average.
     pub flush_batches: u64,
-    /// An unanswered read index request is sent again after this.
+    /// An unanswered read index request is retried after this time.
     pub read_retry: Nanos,
     /// Committed entries that may wait to be applied before proposals are refused.
     pub apply_lag_max: u64,
@@ -211,11 +211,11 @@ pub struct Mix {
     pub txns: u64,
     /// The weight of compactions.
     pub compactions: u64,
-    /// Steps that may concern leases, in percent; from 18 on they include all kinds of lease operations.
+    /// The percentage of steps that may concern leases. A value of 18 or more includes every kind of lease operation.
     pub leases: u64,
 }
 
-/// How long things take inside a member.
+/// The latencies of a member's operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Latencies {
     /// From the arrival of an input to the turn of the driver that takes it.
@@ -226,17 +226,17 @@ pub struct Latencies {
     pub apply: Nanos,
     /// Loading the state of a snapshot, in addition to `apply`.
     pub restore: Nanos,
-    /// Between client and member.
+    /// The network delay between a client and a member.
     pub client: Nanos,
 }
 
-/// Everything drawn before a run starts.
+/// All inputs of a run that are chosen before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The seed of all random streams.
     pub seed: u64,
-    /// Another value gives members, disks and networks other random streams: faults and clients stay the same, and
-    /// things happen at slightly different times. 0 unless set.
+    /// Selects other random streams for members, disks and the network. Faults and clients stay the same, but the
+    /// timing differs slightly. The default is 0.
     pub variation: u64,
     /// The number of initial members.
     pub members: usize,
@@ -256,16 +256,16 @@ pub struct Setup {
     pub clients_from: Nanos,
     /// The number of keys that clients use.
     pub keys: u64,
-    /// What clients do with them.
+    /// The mix of operations on those keys.
     pub mix: Mix,
     /// When the nemesis and the clients stop and healing begins.
     pub duration: Nanos,
     /// The classes of faults.
     pub classes: Classes,
-    /// The last initial member starts so much later than the others, which begin without it.
-    /// (`--initial-cluster-majority`)
+    /// The delay before the last initial member starts. The other members bootstrap without it
+    /// (`--initial-cluster-majority`).
     pub late_start: Option<Nanos>,
-    /// Then that member has the data of a former cluster.
+    /// Whether the member that starts late has the data of a former cluster.
     pub has_former_data: bool,
     /// Settings of the members.
     pub knobs: Knobs,
@@ -275,7 +275,7 @@ pub struct Setup {
     pub latencies: Latencies,
     /// Quality of links without faults.
     pub network: Quality,
-    /// Links that are worse than that until healing begins, and their quality.
+    /// Links that are worse than `network` until healing begins, each with its quality.
     pub degraded_links: Vec<(LinkSelector, Quality)>,
     /// Per machine: the value at which its monotonic clock starts, and its drift in ppm.
     pub clocks: Vec<(u64, i64)>,
@@ -283,9 +283,10 @@ pub struct Setup {
     pub wall_clocks: Vec<i64>,
     /// The faults that the nemesis injects.
     pub schedule: Vec<ScheduledFault>,
-    /// From this time on, all random streams are those of another future, which has this number. (`explain/causality.rs`)
+    /// The time at which all random streams are replaced, and the number that selects the new streams. See
+    /// `explain/causality.rs`.
     pub future: Option<(Nanos, u64)>,
-    /// What clients do; `None`: they draw it themselves.
+    /// The clients' actions. If `None`, clients choose their actions randomly.
     pub script: Option<Arc<[ClientAction]>>,
 }
 
@@ -331,7 +332,7 @@ impl Setup {
             policies,
             latencies: Latencies {
                 turn: pick(rng, &[(3, 10), (1, 100)]) * MICRO,
-                // A vote is sent after a sync: with slower disks nobody could be elected.
+                // A vote is sent only after a sync, so slower disks would prevent any election.
                 sync: (pick(rng, &[(1, 100), (2, 1_000), (1, 10_000)]) * MICRO).min(election / 30),
                 apply: pick(rng, &[(3, 100), (1, 2_000), (1, 20_000)]) * MICRO,
                 restore: pick(&mut stream(seed, Stream::Backend, 1_000), &[(3, 0), (1, 300), (1, 3_000)]) * MILLI,
@@ -346,12 +347,12 @@ impl Setup {
             script: None,
         };
         if setup.latencies.apply >= MILLI {
-            // Each read of history takes a turn of the applier. With one revision a read, watchers would never catch
+            // Each read of history takes a turn of the applier. With one revision per read, watchers would never catch
             // up.
             setup.knobs.history_bytes_max = setup.knobs.history_bytes_max.max(2_000);
         }
         if setup.latencies.apply >= 10 * MILLI {
-            // So does each message of a watcher. Taken one by one, they alone would keep the applier busy.
+            // Each watcher message also takes a turn. Handled one at a time, these messages would saturate the applier.
             setup.knobs.apply_inputs_max = setup.knobs.apply_inputs_max.max(20);
         }
         setup.degraded_links = draw::degraded_links(&setup);
@@ -385,7 +386,7 @@ impl Setup {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
-    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). That is so in half of the seeds.
+    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). Half of the seeds have drills.
     #[must_use]
     pub fn has_drills(&self) -> bool {
         stream(self.seed, Stream::Drill, 0).chance(1, 2)
@@ -405,7 +406,7 @@ impl Setup {
         }
     }
 
-    /// Whether the schedule and the script fit the cluster.
+    /// Checks that the schedule and the script are valid for this cluster.
     ///
     /// # Errors
     /// The first fault or client action that names a member or client that does not exist, or that would have no
@@ -447,34 +448,40 @@ impl Setup {
                 | Fault::IsolateLeaders { .. } => 0,
             };
             let wrong = match scheduled.fault {
-                Fault::SlowDisk { factor: 0, .. } | Fault::SlowApply { factor: 0, .. } => Some("a factor of 0"),
-                Fault::SlowDisk { factor: 1_000_000.., .. } | Fault::SlowApply { factor: 1_000_000.., .. } => {
-                    Some("a factor of a million or more")
+                Fault::SlowDisk { factor: 0, .. } | Fault::SlowApply { factor: 0, .. } => {
+                    Some("the factor must not be 0")
                 }
-                Fault::Throttle { bandwidth: 0..1_000, .. } => Some("less than 1000 bytes a second"),
-                Fault::Cut { from, to, .. } if from == to => Some("a link from a member to itself"),
+                Fault::SlowDisk { factor: 1_000_000.., .. } | Fault::SlowApply { factor: 1_000_000.., .. } => {
+                    Some("the factor must be less than a million")
+                }
+                Fault::Throttle { bandwidth: 0..1_000, .. } => {
+                    Some("the bandwidth must be at least 1000 bytes per second")
+                }
+                Fault::Cut { from, to, .. } if from == to => Some("a member has no link to itself"),
                 Fault::LossyLinks { links: LinkSelector { from: Some(from), to: Some(to) }, .. }
                 | Fault::Throttle { links: LinkSelector { from: Some(from), to: Some(to) }, .. }
                     if from == to =>
                 {
-                    Some("a link from a member to itself")
+                    Some("a member has no link to itself")
                 }
-                Fault::Partition { side: 0, .. } => Some("nobody is on that side"),
-                Fault::Partition { side, .. } if side >> self.machines() != 0 => Some("a member that does not exist"),
+                Fault::Partition { side: 0, .. } => Some("that side has no members"),
+                Fault::Partition { side, .. } if side >> self.machines() != 0 => {
+                    Some("that side includes a member that does not exist")
+                }
                 Fault::Partition { side, .. } if side.count_ones() as usize == self.machines() => {
-                    Some("nobody is on the other side")
+                    Some("the other side has no members")
                 }
                 Fault::DisruptLeaders { .. } | Fault::IsolateLeaders { .. } if self.machines() == 1 => {
-                    Some("the only member leads: name it by its number")
+                    Some("a cluster of one member has no leader changes; use a fault with member=0")
                 }
                 Fault::Straggler { .. } if self.churn.is_some() => {
-                    Some("the membership changes, so there are no stragglers")
+                    Some("stragglers are not supported while the membership changes")
                 }
                 Fault::Straggler { .. } if 2 * stragglers(None) >= self.members => {
-                    Some("the others would be no majority")
+                    Some("the other members would not form a majority")
                 }
                 Fault::Straggler { member, .. } if stragglers(Some(member)) > 1 => Some("it is a straggler already"),
-                _ if scheduled.at > self.duration => Some("a time behind the end of the run"),
+                _ if scheduled.at > self.duration => Some("the time is after the end of the run"),
                 _ => None,
             };
             if let Some(wrong) = wrong {
@@ -484,7 +491,7 @@ impl Setup {
                 return Err(format!("{scheduled}: there are {} members", self.machines()));
             }
             if matches!(scheduled.fault, Fault::ClockRate { ppm, .. } if ppm.abs() > DRIFT_PPM_MAX) {
-                return Err(format!("{scheduled}: the declared drift is {DRIFT_PPM_MAX} ppm"));
+                return Err(format!("{scheduled}: the maximum clock drift is {DRIFT_PPM_MAX} ppm"));
             }
         }
         self.check_script()
@@ -510,7 +517,7 @@ impl Setup {
             };
             let extra_time = if matches!(action.kind, ActionKind::Request { .. }) { EXTRA_TIME_MAX } else { 0 };
             if action.at > self.duration + extra_time {
-                return Err(format!("{action}: a time behind the end of the run"));
+                return Err(format!("{action}: the time is after the end of the run"));
             }
             if action.client >= clients {
                 return Err(format!("{action}: there are {clients} such clients"));
@@ -531,7 +538,7 @@ impl Setup {
             self.set(setting)?;
         }
         if let (None, Some(action)) = (&self.script, file.client_actions.first()) {
-            return Err(format!("{action}: without `{}` clients draw what they do", Setting::Script));
+            return Err(format!("{action}: client actions require the line `{}`", Setting::Script));
         }
         if self.script.is_some() {
             self.script = Some(file.client_actions.into());
@@ -555,10 +562,10 @@ impl Setup {
         lines.join("\n") + "\n"
     }
 
-    /// Changes a setting.
+    /// Overrides a setting.
     ///
     /// # Errors
-    /// The value makes no sense.
+    /// Returns a message if the value is out of range.
     pub fn set(&mut self, setting: Setting) -> Result<(), String> {
         match setting {
             Setting::Variation(variation) => self.variation = variation,
@@ -602,38 +609,6 @@ impl Setup {
         };
         let changed = sets(self).into_iter().zip(sets(other)).filter(|(ours, theirs)| ours != theirs);
         changed.map(|(ours, _)| ours).chain(self.script.as_ref().map(|_| Setting::Script)).collect()
-    }
-
-    /// The settings as comments of a schedule file.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        let Self {
-            seed,
-            members,
-            churn,
-            contest,
-            control_plane,
-            clients,
-            keys,
-            mix,
-            classes,
-            late_start,
-            has_former_data,
-            knobs,
-            policies,
-            latencies,
-            network,
-            degraded_links,
-            clocks,
-            wall_clocks,
-            ..
-        } = self;
-        let proxy = self.proxy().map_or(String::new(), |proxy| format!("\n# {proxy:?}"));
-        format!(
-            "# seed {seed}: {members} members, {clients} clients, {keys} keys\n# {mix:?}\n# {churn:?}\n# {contest:?}\n# {control_plane:?}\n# \
-             {classes:?}\n# late start: {late_start:?}, with former data: {has_former_data}\n# {knobs:?}\n# {policies:?}\n# {latencies:?}\n# {network:?}\n# {degraded_links:?}\n# \
-             clocks {clocks:?}, wall clocks ahead by {wall_clocks:?} s{proxy}"
-        )
     }
 }
 

@@ -1,4 +1,4 @@
-//! What clients and members send each other, encoded.
+//! Encodes and decodes the protobuf messages between clients and members.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -37,7 +37,7 @@ pub fn physical_compaction(revision: Revision) -> (Rpc, Bytes) {
     (Rpc::Compact, pb::CompactionRequest { revision: revision.0, physical: true }.encode_to_vec().into())
 }
 
-/// The error behind a status, found by its text as etcd's clients do.
+/// Returns the error that a status represents. Like etcd's clients, this matches on the message text.
 #[must_use]
 pub fn error(status: &Status) -> Option<Error> {
     wire::error(&status.message)

@@ -1,5 +1,5 @@
-//! What clients do: each sends one operation after the other (a closed loop). They share few keys, so that their
-//! operations conflict.
+//! Generates the clients' operations. Each client sends one operation at a time (a closed loop). Clients share a small
+//! set of keys, so that their operations conflict.
 
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp,
@@ -37,7 +37,7 @@ pub type Token = std::sync::Arc<str>;
 /// The longest TTL that clients ask for.
 pub const TTL_MAX: Ttl = Ttl(20);
 
-/// What a client knows of the store, and may refer to.
+/// A client's knowledge of the store, which its requests may refer to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// The highest revision seen.
@@ -56,7 +56,7 @@ pub struct Generator {
     mix: Mix,
     client: usize,
     written: u64,
-    /// The key and the value of the last put: compares that name them often hold.
+    /// The key and value of the last put. Compares that use them are likely to succeed.
     last_put: (Blob, Blob),
 }
 
@@ -72,8 +72,8 @@ impl Generator {
         self.rng = reseeded(&self.rng, sample);
     }
 
-    /// Whether this client sends nothing but linearizable reads. A client that also writes waits for a write soon after
-    /// its member is cut off, and then sends no read there that might be answered with old data.
+    /// Whether this client sends only linearizable reads. Such clients are needed to detect stale reads, because a
+    /// client that also writes soon blocks on a write when its member is partitioned.
     #[must_use]
     pub fn only_reads(&self) -> bool {
         self.client % 4 == 1
@@ -105,8 +105,8 @@ impl Generator {
         if self.only_reads() || number >= self.mix.leases { 99 } else { number % 18 }
     }
 
-    /// A key that clients share. Every third begins with the one before it, and goes on with bytes that encodings and
-    /// comparisons of prefixes stumble over.
+    /// Draws one of the shared keys. Every third key extends the previous key with bytes that are edge cases for
+    /// encodings and prefix comparisons.
     pub fn key(&mut self) -> Blob {
         const SUFFIXES: [&[u8]; 5] = [b"\0", b"\xff", b"\0\xff\0", b"/a/key/that/is/longer/than/the/others", b"\x01"];
         let key = self.rng.below(self.keys);
@@ -154,7 +154,7 @@ impl Generator {
             0 => (put.ignore_value, put.value) = (true, Blob::EMPTY),
             1 => (put.ignore_lease, put.lease) = (true, None),
             2 if self.rng.chance(1, 3) => put.value = Blob::EMPTY,
-            // The same value again is a change like any other.
+            // Writing the same value again must still create a revision.
             2 => (put.key, put.value) = self.last_put.clone(),
             _ => {}
         }
@@ -264,7 +264,8 @@ impl Generator {
         }
     }
 
-    /// The store refuses a txn that may write a key twice. So mostly nothing is written after a delete or a nested txn.
+    /// Draws one branch of a transaction. It rarely writes after a delete or a nested transaction, because the store
+    /// rejects a transaction that may write a key twice.
     fn branch(&mut self, known: Known, nesting: u32, reads_only: bool) -> Vec<RequestOp> {
         let mut branch = Vec::new();
         let mut has_written = false;
@@ -286,7 +287,8 @@ impl Generator {
                         range.serializable = false;
                     }
                     if matches!(branch.last(), Some(RequestOp::Put(_))) && self.rng.chance(1, 2) {
-                        // What the txn has just written, now or at about the revision before.
+                        // Read the key that the transaction has just written, at the current revision or near the
+                        // previous one.
                         range.range = KeyRange::Key(self.last_put.0.clone());
                         range.revision = self
                             .rng

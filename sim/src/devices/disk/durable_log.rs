@@ -1,4 +1,5 @@
-//! What every power cut leaves of a member's log, read from the bytes that the disk has synced, whatever the member says.
+//! The part of a member's log that survives any power cut. It is read from the synced bytes on the disk, so it does not
+//! depend on what the member reports.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -1,4 +1,5 @@
-//! A file of the simulated disk: what programs read, what is durable, and what a power cut makes of the difference.
+//! A file on the simulated disk. It tracks both the visible and the durable contents, and decides which unsynced writes
+//! survive a power cut.
 
 use std::collections::BTreeSet;
 

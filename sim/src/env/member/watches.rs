@@ -1,5 +1,5 @@
-//! Watch streams. Requests are authorized one after the other, and the server's own [`watch::Stream`] carries them to
-//! the hub and orders the replies.
+//! A member's watch streams. Requests are authorized in order. The server's own [`watch::Stream`] passes them to the
+//! hub and orders the replies.
 
 use std::collections::VecDeque;
 

@@ -188,14 +188,14 @@ impl RequiredCalls {
                 let (leader, successor) = (env.leader(), attempt.successor);
                 expect(
                     leader == successor,
-                    format!("it succeeds, and member {leader:?} leads instead of {successor:?}"),
+                    format!("it succeeds, but member {leader:?} leads instead of {successor:?}"),
                 )
             }
             (Required::PhysicalCompaction, Some(ClientRequest::Op(_, Op::Compact(revision)))) => {
                 let left = values_before(env, attempt.member, *revision);
                 expect(
                     left <= 1,
-                    format!("it succeeds, and {left} values of {KEY} before revision {revision} are stored"),
+                    format!("it succeeds, but {left} values of {KEY} before revision {revision} are stored"),
                 )
             }
             (Required::Members(members::Task::Add { .. }), _) => {
@@ -206,7 +206,7 @@ impl RequiredCalls {
                 let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref());
                 let votes =
                     leader.is_some_and(|leader| leader.replica().raft().status().config.voters.contains_key(id));
-                expect(votes, "it succeeds, and the member is no voter".into())
+                expect(votes, "it succeeds, but the member is not a voter".into())
             }
             (_, Some(ClientRequest::KeepAlive(_))) => {
                 let reply: pb::LeaseKeepAliveResponse = wire::message(reply);

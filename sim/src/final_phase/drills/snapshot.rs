@@ -1,9 +1,9 @@
-//! A follower is cut off until the leader's log no longer reaches it. Then it must catch up while the writes continue.
-//! It must install a snapshot, and receive the entries that were written meanwhile.
+//! The snapshot drill. A follower is isolated until the leader has discarded entries that it needs. The follower must
+//! then catch up while writes continue, by installing a snapshot and receiving the entries that follow it.
 //!
-//! A leader keeps only a limited log for such a follower (`core/src/raft/snapshot.rs`), so no member can promise this
-//! under every load. The load stays within that limit. While the snapshot is sent, it adds `catchup_bytes` and as many
-//! bytes as the follower has stored. Afterwards it adds one entry for every two that the follower applies.
+//! A leader retains only a limited log for such a follower (`core/src/raft/snapshot.rs`), so catching up is not
+//! guaranteed under every load. The drill stays within that limit. During the transfer it writes `catchup_bytes` plus
+//! as many bytes as the follower has stored. Afterwards it writes one entry for every two that the follower applies.
 
 use quorate_core::LogIndex;
 

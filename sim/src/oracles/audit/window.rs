@@ -1,4 +1,4 @@
-//! The states that a member may have had while it handled a call, and whether any of them justifies its answer.
+//! Checks that an answer is justified by at least one of the states that the member may have had during the call.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
@@ -19,7 +19,8 @@ use crate::plan::workload::Token;
 use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed, wire_permission};
 use crate::plan::workload::client::ClientRequest;
 
-/// The states by which a call may be answered.
+/// The range of states from which a call may have been answered. Each check returns the reason why an answer is wrong,
+/// and `audit.rs` adds the call's details to make a violation.
 pub(super) struct Window<'a> {
     pub(super) reference: &'a Reference,
     pub(super) call: &'a Call,
@@ -29,8 +30,8 @@ pub(super) struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// The first state that may decide a linearizable request: the one with all that was committed when the request
-    /// arrived.
+    /// Returns the oldest state that may answer a linearizable request. It includes every entry that was committed when
+    /// the request arrived.
     pub(super) fn since(&self) -> u64 {
         self.arrival.committed.0.min(self.applied.0)
     }
@@ -58,19 +59,21 @@ impl Window<'_> {
                     if !is_serializable(op) {
                         self.check_not_stale()?;
                     }
-                    self.allows(now).map_err(|error| format!("it had to be denied: {error}"))
+                    self.allows(now).map_err(|error| format!("it should have been denied: {error}"))
                 }
             },
             // Authorized by the member's own state, before anything is done.
             ClientRequest::KeepAlive(_) | ClientRequest::Background(BackgroundTask::Defragment) => {
                 self.any_from(self.arrival.applied.0.min(self.since()), |at| self.allows(at).is_ok())
             }
-            ClientRequest::TimeToLive(_) => self.allows(now).map_err(|error| format!("it had to be denied: {error}")),
+            ClientRequest::TimeToLive(_) => {
+                self.allows(now).map_err(|error| format!("it should have been denied: {error}"))
+            }
             ClientRequest::Background(BackgroundTask::Login { name, password }) => {
                 self.check_login(name, password, bytes)
             }
             ClientRequest::Background(BackgroundTask::Change(command)) => {
-                // What the log has is what the member has made of the request.
+                // The log must contain the command that the member derived from the request.
                 let is_made = self.reference.has_auth_change(command, LogIndex(self.since()), now);
                 let is_made = if is_made { Ok(()) } else { Err("the log has no such change".into()) };
                 self.some_state_allows(&Command::Auth(command.clone())).and(is_made)
@@ -79,25 +82,29 @@ impl Window<'_> {
                 if let Some(command) = task.alarm_command() {
                     return self.some_state_allows(&command).and_then(|()| self.check_alarm_change(&command, bytes));
                 }
-                self.allows(now).map_err(|error| format!("it had to be denied: {error}"))?;
+                self.allows(now).map_err(|error| format!("it should have been denied: {error}"))?;
                 self.check_read(task, bytes)
             }
         }
     }
 
-    /// The reply names the alarm that was raised, or that was on and is cleared. Some state since the request shows the
-    /// change.
+    /// Checks that the reply names the alarm that was raised or cleared, and that some state since the request shows
+    /// the change.
     fn check_alarm_change(&self, command: &Command, bytes: &Bytes) -> Result<(), String> {
         let (Command::RaiseAlarm(alarm) | Command::ClearAlarm(alarm)) = *command else { return Ok(()) };
         let is_raised = matches!(command, Command::RaiseAlarm(_));
         let was = |is_on: bool| self.states(self.since()).any(|at| self.reference.has_alarm(alarm, at) == is_on);
         let named = named_alarms(bytes);
         let is_named_rightly = if named.is_empty() { !is_raised } else { named == [alarm] && was(true) };
-        if is_named_rightly && was(is_raised) { Ok(()) } else { Err(format!("it names {named:?}, unlike the log")) }
+        if is_named_rightly && was(is_raised) {
+            Ok(())
+        } else {
+            Err(format!("it names {named:?}, which differs from the log"))
+        }
     }
 
-    /// A refusal that states a fact about alarms, users, roles or revisions is true. The reference checks the refusals of
-    /// commands, and the model those of reads of keys.
+    /// Checks an error that states a fact about alarms, users, roles or revisions. Errors of commands are checked by
+    /// the reference store, and errors of key reads by the model.
     fn check_reason(&self, status: &Status) -> Result<(), String> {
         let says = |error: Error| *status == error.into();
         let (monitor, (newest, compacted)) =
@@ -119,23 +126,23 @@ impl Window<'_> {
             }
             _ => true,
         };
-        if is_true { Ok(()) } else { Err("the log contradicts that".into()) }
+        if is_true { Ok(()) } else { Err("the log contradicts this reason".into()) }
     }
 
-    /// The user of the session had this password when the session was opened.
+    /// Checks that the user had this password when the session was opened.
     fn check_login(&self, name: &str, password: &str, bytes: &Bytes) -> Result<(), String> {
         let reply: pb::AuthenticateResponse = wire::message(bytes.clone());
         let session = self.reference.session(&reply.token).ok_or("the log has no such session")?;
         if session.user != name {
-            return Err(format!("the session is {}'s", session.user));
+            return Err(format!("the session belongs to {}", session.user));
         }
         if session.opened.0 <= self.since() || !session.had_hash(&hash_password(password)) {
-            return Err(format!("the password was another one when the session was opened by {}", session.opened));
+            return Err(format!("the user had a different password when the session was opened by {}", session.opened));
         }
         Ok(())
     }
 
-    /// The state that answered has everything that was committed when the request arrived.
+    /// Checks that the answering state includes every entry that was committed when the request arrived.
     fn check_not_stale(&self) -> Result<(), String> {
         if self.applied < self.arrival.committed {
             return Err("it was answered from a state that is older than the request".into());
@@ -143,7 +150,8 @@ impl Window<'_> {
         Ok(())
     }
 
-    /// A login fails by a state that is not older than the request, in which authentication is off or the password wrong.
+    /// Checks that authentication was disabled, or the password was wrong, in some state that is not older than the
+    /// request.
     fn check_failed_login(&self, name: &str, password: &str, status: &Status) -> Result<(), String> {
         let hash = hash_password(password);
         let is_justified = if *status == Error::AuthFailed.into() {
@@ -154,13 +162,13 @@ impl Window<'_> {
             return Ok(());
         };
         self.check_not_stale()?;
-        if is_justified { Ok(()) } else { Err("authentication was on, and the password right".into()) }
+        if is_justified { Ok(()) } else { Err("authentication was enabled and the password was correct".into()) }
     }
 
-    /// A response about users, roles, alarms or leases is true, and not older than the request.
+    /// Checks that a response about users, roles, alarms or leases is correct and not stale.
     fn check_read(&self, task: &BackgroundTask, bytes: &Bytes) -> Result<(), String> {
         let monitor = self.reference.monitor(self.applied);
-        let expect = |is_right: bool| if is_right { Ok(()) } else { Err(format!("the log says {monitor:?}")) };
+        let expect = |is_right: bool| if is_right { Ok(()) } else { Err(format!("the log implies {monitor:?}")) };
         // A list of leases is not linearizable. (etcd)
         let is_local = matches!(task, BackgroundTask::HashKv(_) | BackgroundTask::Defragment | BackgroundTask::Leases);
         if !is_local {
@@ -192,12 +200,12 @@ impl Window<'_> {
             BackgroundTask::Alarms => {
                 let alarms = self.reference.alarms_at(self.applied);
                 let is_right = named_alarms(bytes).iter().eq(alarms);
-                if is_right { Ok(()) } else { Err(format!("the log says {alarms:?}")) }
+                if is_right { Ok(()) } else { Err(format!("the log implies {alarms:?}")) }
             }
             BackgroundTask::Leases => {
                 let leases = self.reference.leases(self.applied);
                 let is_right = listed(bytes).into_iter().eq(leases.iter().copied());
-                if is_right { Ok(()) } else { Err(format!("the log says {leases:?}")) }
+                if is_right { Ok(()) } else { Err(format!("the log implies {leases:?}")) }
             }
             _ => Ok(()),
         }
@@ -207,7 +215,7 @@ impl Window<'_> {
         if *status == Error::AuthOldRevision.into() {
             let changes = |at: u64| self.reference.monitor(LogIndex(at)).changes;
             let changed = changes(self.applied.0) - changes(self.arrival.applied.0.min(self.since()));
-            let text = || format!("users changed only {changed} times meanwhile: it had to be tried again");
+            let text = || format!("users changed only {changed} times meanwhile: it should have been retried");
             return if changed >= RETRIES { Ok(()) } else { Err(text()) };
         }
         if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request {
@@ -307,7 +315,7 @@ impl Window<'_> {
     }
 }
 
-/// How often a member tries a request again, at least, when users or roles have changed.
+/// The minimum number of times that a member retries a request when users or roles change.
 const RETRIES: u64 = 9;
 
 /// The alarms in a reply, in order.

@@ -1,20 +1,21 @@
-//! Responses to `LeaseTimeToLive` are true:
-//! - The lease exists, or does not, at some time between request and response.
-//! - The granted TTL is the one that it was granted.
-//! - The remaining TTL is one that some leader's clock within the declared drift can show.
-//! - The keys are those that are attached to the lease at the revision of the response, which is not older than any
-//!   revision that a client had seen when it sent the request.
+//! Checks responses to `LeaseTimeToLive`:
+//! - The lease existed, or did not exist, as reported at some time during the call.
+//! - The granted TTL matches the grant.
+//! - The remaining TTL is possible on some leader's clock, allowing for the maximum drift.
+//! - The keys are those attached to the lease at the response's revision. That revision is at least as new as any
+//!   revision that a client had seen before the request was sent.
 //!
-//! The remaining TTL counts from the last grant or renewal, or from the time at which the leader took over. A new
-//! leader may give a lease its full TTL again, and an election timeout more. So there are two bounds:
-//! - At least, the lease lives for its TTL after the last renewal was sent that was answered before the request was
-//!   sent.
-//! - At most, it lives for its TTL after the last renewal that can have taken effect. A renewal that a client or
-//!   another member requested may take effect at any time until the leader replies to it.
+//! The remaining TTL counts from the last grant, renewal or leader change. A new leader may give a lease its full TTL
+//! plus an election timeout. The remaining TTL therefore has two bounds:
+//! - The lower bound counts from the sending of the last renewal that was acknowledged before this request was sent.
+//! - The upper bound counts from the last renewal that may have taken effect. A renewal from a client or another member
+//!   may take effect at any time until the leader replies to it.
 //!
-//! Lease checkpoints are not considered here: the mutant K03, which ignores them, is noticed since leases do not end.
+//! This file ignores lease checkpoints. Mutant K03, which also ignores them, is detected because its leases never
+//! expire.
 //!
-//! Clients use the IDs that they choose again and again. Of these it is unknown which lease a response means.
+//! Clients reuse the lease IDs that they choose themselves. For those IDs, the oracle cannot tell which lease a
+//! response refers to.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ const REFUSED_RETRY: Nanos = 5 * SECOND;
 const MILLION: u128 = 1_000_000;
 const DRIFT: u128 = DRIFT_PPM_MAX.unsigned_abs() as u128;
 
-/// Who requests the renewal of a lease.
+/// The sender of a lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Requester {
     /// A client.
@@ -65,7 +66,7 @@ impl Requester {
     }
 }
 
-/// What changes a leader's lease clock at its next turn.
+/// An event that changes a leader's lease timers at its next turn.
 #[derive(Clone, Copy, Debug)]
 enum ClockEvent {
     /// The member becomes leader and starts the clocks of all leases.
@@ -79,13 +80,13 @@ enum ClockEvent {
 struct Request {
     id: LeaseId,
     sent: Nanos,
-    /// When it was sent, the lease was promised to live until then.
+    /// The lease's guaranteed minimum expiry time when the request was sent.
     until: Nanos,
     /// The newest revision that any client had seen when it was sent.
     seen: Revision,
 }
 
-/// What the lease clocks of leaders may show.
+/// Tracks the bounds on the remaining TTL that a leader may report.
 #[derive(Debug)]
 pub(super) struct TimeToLive {
     /// How much longer than its TTL a lease may live when a leader takes over.
@@ -207,7 +208,7 @@ impl Leases {
         self.time_to_live.requests.remove(&(call.client, call.call));
     }
 
-    /// A client gets the response. Returns its revision.
+    /// Checks a response that a client has received, and returns its revision.
     ///
     /// # Errors
     /// The response is wrong.
@@ -230,7 +231,7 @@ impl Leases {
             Err(Oracle::Lease.violation(text))
         };
         if reply.id != id.0 {
-            return fail(format!("that is lease {}", reply.id));
+            return fail(format!("the response names lease {}", reply.id));
         }
         if revision < seen {
             return fail(format!("a client had seen {seen} before"));
@@ -262,7 +263,7 @@ impl Leases {
         Ok(revision)
     }
 
-    /// Whether a clock may show this remaining time, which is rounded down to seconds.
+    /// Checks that the remaining TTL, which is rounded down to seconds, is possible on some clock.
     fn check_remaining(
         &self,
         request: &Request,
@@ -273,15 +274,15 @@ impl Leases {
         let Request { id, sent, until, .. } = *request;
         let min = u128::from(until.saturating_sub(now)) * (MILLION + DRIFT) / MILLION;
         if !is_reused(id) && remaining + u128::from(SECOND + MICRO) < min {
-            return Err(format!("it was promised to live until {until}"));
+            return Err(format!("it was guaranteed to live until {until}"));
         }
         let latest = self.expires_by(id, lifetime, now);
         let max = u128::from(latest.saturating_sub(sent)) * (MILLION - DRIFT) / MILLION;
         let is_possible = remaining == 0 || remaining <= max + u128::from(MICRO);
-        if is_possible { Ok(()) } else { Err(format!("by any clock it has expired at {latest}")) }
+        if is_possible { Ok(()) } else { Err(format!("it must have expired by {latest}, even with clock drift")) }
     }
 
-    /// When the lease has expired by any leader's clock, if nothing happens after `now`.
+    /// Returns the latest time at which the lease can expire on any leader's clock, if nothing happens after `now`.
     pub(super) fn expires_by(&self, id: LeaseId, lifetime: &Lifetime, now: Nanos) -> Nanos {
         let TimeToLive { renewals, last_take_over, grace, .. } = &self.time_to_live;
         let ttl = lifetime.ttl_max();
@@ -308,7 +309,7 @@ impl Leases {
             });
             let is_right = *revision <= kv.revision() && said.iter().eq(attached.iter().copied());
             if !is_right {
-                let text = format!("lease {id} is said to have {said:?} at {revision}, it has {attached:?}");
+                let text = format!("lease {id} is reported with keys {said:?} at {revision}, but has {attached:?}");
                 return Err(Oracle::Lease.violation(text));
             }
         }

@@ -87,7 +87,7 @@ impl CacheChecker {
         Self { is_ordered, reads, writes, permissions_changed_at: 0, revisions }
     }
 
-    /// The proxy passes on the successful `reply` to a call that is no range.
+    /// Records a successful `reply` to a call other than a range.
     pub fn observe_change(&mut self, now: Nanos, rpc: Rpc, request: &Bytes, reply: &Bytes) {
         let (request, reply) = (request.clone(), reply.clone());
         let mut writes = Vec::new();
@@ -133,7 +133,7 @@ impl CacheChecker {
         self.reads.drain(..self.reads.iter().take_while(|read| is_old(read.asked_at)).count());
     }
 
-    /// At time `now` the proxy passes on a member's `reply` to a range that arrived at `asked_at`.
+    /// Checks and records a member's `reply` to a range, which arrived at `asked_at` and is answered at `now`.
     ///
     /// # Errors
     /// The reply breaks the ordering.
@@ -167,7 +167,7 @@ impl CacheChecker {
         }
     }
 
-    /// The cache answers `request` with `reply`, while all members have compacted the revisions below `compacted`.
+    /// Checks a `reply` from the cache. All members have compacted the revisions below `compacted`.
     ///
     /// # Errors
     /// The cache must not serve that reply.

@@ -1,5 +1,5 @@
-//! `lease`: what the log says of a lease, and the next leader would go by, does not end it early. Unlike the answers to
-//! clients, the log also tells leases apart that have the same ID.
+//! `lease`: the lease records in the log never shorten a lease's lifetime. This matters because the next leader relies
+//! on them. Unlike responses to clients, the log also distinguishes leases that reuse an ID.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Lifetime {
 }
 
 impl Lifetimes {
-    /// A command that succeeds is committed.
+    /// Checks the effect of a successful committed command on lease lifetimes.
     ///
     /// # Errors
     /// An expiry or a checkpoint ends a lease before its first TTL is over.
@@ -51,7 +51,7 @@ impl Lifetimes {
         Ok(())
     }
 
-    /// A client is told that the renewal has succeeded which it sent at `sent`.
+    /// Checks a successful renewal that a client sent at time `sent`.
     ///
     /// # Errors
     /// The lease still has a checkpoint from before.
@@ -69,6 +69,6 @@ impl Lifetime {
             return Ok(());
         }
         Err(Oracle::Lease
-            .violation(format!("the log ends lease {id} at {end}, and had granted it until {}", self.until)))
+            .violation(format!("the log ends lease {id} at {end}, but had granted it until {}", self.until)))
     }
 }

@@ -1,7 +1,7 @@
-//! `rows`: nothing is left over. A member stores the rows that its state needs, and no others: one that stayed would take
-//! space for ever, and might come back with the next start.
+//! `rows`: a member stores the rows that its state needs, and no others. A leftover row would waste space forever, and
+//! its data might reappear after a restart.
 //!
-//! How many rows there must be of each kind follows from the log. What is in them is read by clients.
+//! The expected number of rows of each kind follows from the log. Client reads check the contents of the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -27,11 +27,11 @@ const VALUE: u8 = 0x20;
 const RECORD_BYTES: usize = 64;
 /// What the quota counts for a lease. (`core/src/store/lease.rs`)
 const LEASE_BYTES: u64 = 64;
-/// Behind the last kind.
+/// An exclusive upper bound on the row kinds.
 const END: u8 = 0x22;
 
 impl Reference {
-    /// A member that has applied everything up to `at`, and has nothing left to remove, stores these rows.
+    /// Checks the rows of a member that has applied all entries up to `at` and has no pending removals.
     ///
     /// # Errors
     /// They are not those of the state after `at`. Nothing is compared unless that is the last committed entry.

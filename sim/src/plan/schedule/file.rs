@@ -1,4 +1,4 @@
-//! Schedule files: how their lines are written and parsed.
+//! Prints and parses schedule files.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,16 +17,16 @@ pub const FILE_BYTES_MAX: u64 = 256 << 20;
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of `name=value` fields of a fault: more than any fault has.
 const FIELDS_MAX: usize = 16;
-/// Maximum of all spans: a day, as long as the longest run.
+/// Maximum duration of a fault or a timeout. It equals the longest run, one day.
 const SPAN_MAX: Nanos = 86_400 * SECOND;
 /// Maximum factor of a fault that slows something down: ten times what a seed draws.
 const FACTOR_MAX: u64 = 10_000;
 /// Maximum product of such factors that apply at the same time.
 const SLOWDOWN_MAX: u64 = 1_000_000_000;
-/// Every message.
+/// A rate of 100%, in parts per million.
 const PPM_MAX: u64 = 1_000_000;
 
-/// Words that older files use for what has another name now.
+/// Names that older files use, each with its current name.
 const FORMER_NAMES: [(&str, &str); 15] = [
     ("rot", "log-bit-rot"),
     ("skew", "divergence"),
@@ -67,13 +67,13 @@ pub struct ScheduleFile {
 /// Parses a schedule file, which has one setting, fault or client action on each line.
 ///
 /// # Errors
-/// The first line that is none of these or makes no sense, with its number.
+/// Reports the first invalid line with its number, or overlapping slowdowns that exceed the limit.
 pub fn parse(text: &str) -> Result<ScheduleFile, ParseError> {
     let mut file = ScheduleFile::default();
     for (number, line) in text.lines().enumerate().map(|(n, line)| (n + 1, line.trim())) {
         file.add(line).map_err(|error| ParseError(format!("line {number}: {error}")))?;
     }
-    // The duration comes first: whether other settings make sense depends on it.
+    // The duration comes first, because the valid range of other settings depends on it.
     file.settings.sort_by_key(|setting| !matches!(setting, Setting::Duration(_)));
     // By time, as they are printed. Simultaneous ones keep their order.
     file.faults.sort_by_key(|fault| fault.at);
@@ -87,11 +87,13 @@ impl ScheduleFile {
         match line {
             "" => {}
             _ if line.len() > LINE_BYTES_MAX => {
-                return Err(ParseError(format!("it is longer than the limit of {LINE_BYTES_MAX} bytes")));
+                return Err(ParseError(format!("the line is longer than the limit of {LINE_BYTES_MAX} bytes")));
             }
             _ if line.starts_with('#') => match (self.seed, seed_of(line)?) {
                 (Some(seed), Some(other)) if seed != other => {
-                    return Err(ParseError(format!("it is for seed {other}, and a line before it for seed {seed}")));
+                    return Err(ParseError(format!(
+                        "this line names seed {other}, but an earlier line names seed {seed}"
+                    )));
                 }
                 (seed, other) => self.seed = seed.or(other),
             },
@@ -105,7 +107,7 @@ impl ScheduleFile {
             _ if script::is_client_action(line) => {
                 let action: ClientAction = line.parse().map_err(ParseError)?;
                 if matches!(action.kind, ActionKind::Request { patience: SPAN_MAX.., .. }) {
-                    return Err(ParseError(format!("{action}: a patience of a day or more")));
+                    return Err(ParseError(format!("{action}: the timeout (patience=) must be less than a day")));
                 }
                 self.client_actions.push(action);
             }
@@ -130,7 +132,9 @@ fn check_slowdowns(faults: &[ScheduledFault]) -> Result<(), ParseError> {
         lasting.retain(|(end, _)| *end > fault.at);
         lasting.push((fault.at.saturating_add(fault.fault.span()), factor));
         if lasting.iter().map(|(_, factor)| *factor).fold(1, u64::saturating_mul) > SLOWDOWN_MAX {
-            return Err(ParseError(format!("{fault}: too slow, together with the faults that have not ended by then")));
+            return Err(ParseError(format!(
+                "{fault}: too slow: the factors of overlapping faults multiply to more than {SLOWDOWN_MAX}"
+            )));
         }
     }
     Ok(())
@@ -169,7 +173,7 @@ impl FromStr for Setting {
         let (name, value) = line
             .strip_prefix("set ")
             .and_then(|rest| rest.trim().split_once('='))
-            .ok_or_else(|| ParseError(format!("{line} is not set name=value")))?;
+            .ok_or_else(|| ParseError(format!("expected `set name=value`, found `{line}`")))?;
         let number = || value.parse::<u64>().map_err(|_| ParseError(format!("{value} is not a number")));
         let count = || value.parse::<usize>().map_err(|_| ParseError(format!("{value} is not a number")));
         Ok(match current_name(name) {
@@ -184,7 +188,7 @@ impl FromStr for Setting {
             "catchup-entries" => Self::CatchupEntries(number()?),
             "flush-batches" => Self::FlushBatches(number()?),
             "clients-follow" if value == "script" => Self::Script,
-            other => return Err(ParseError(format!("there is no setting {other}"))),
+            other => return Err(ParseError(format!("unknown setting {other}"))),
         })
     }
 }
@@ -198,7 +202,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// Stands behind the name of a fault; empty for all links.
+/// Prints the `from=` and `to=` fields of a fault. Prints nothing for all links.
 impl fmt::Display for LinkSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut end = |name: &str, member: Option<usize>| member.map_or(Ok(()), |member| write!(f, " {name}={member}"));
@@ -286,7 +290,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Why a line is not a [`ScheduledFault`].
+/// An error in a schedule file, or in one of its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError(String);
 
@@ -298,18 +302,19 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// The `name=number` pairs behind a fault's name.
+/// The `name=number` pairs after a fault's name.
 struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
 impl Fields<'_> {
     fn get<T: FromStr>(&self, name: &str) -> Result<T, ParseError> {
-        let (_, text) = self.0.iter().find(|(key, _)| *key == name).ok_or_else(|| ParseError(format!("no {name}=")))?;
+        let (_, text) =
+            self.0.iter().find(|(key, _)| *key == name).ok_or_else(|| ParseError(format!("missing field {name}=")))?;
         text.parse().map_err(|_| ParseError(format!("{name}={text} is not a number")))
     }
 
     fn at_most(&self, name: &str, max: u64) -> Result<u64, ParseError> {
         let value = self.get(name)?;
-        if value > max { Err(ParseError(format!("{name}={value} is more than {max}"))) } else { Ok(value) }
+        if value > max { Err(ParseError(format!("{name}={value} exceeds the maximum of {max}"))) } else { Ok(value) }
     }
 
     fn span(&self, name: &str) -> Result<Nanos, ParseError> {
@@ -322,7 +327,7 @@ impl Fields<'_> {
         let text = self.get::<String>("impairment")?;
         let impairment = IMPAIRMENTS.iter().find(|(_, name)| *name == text).map(|(impairment, _)| *impairment);
         impairment.ok_or_else(|| {
-            ParseError(format!("impairment={text} is none of {}", IMPAIRMENTS.map(|(_, name)| name).join(", ")))
+            ParseError(format!("impairment={text} is not one of {}", IMPAIRMENTS.map(|(_, name)| name).join(", ")))
         })
     }
 
@@ -335,7 +340,9 @@ impl Fields<'_> {
 
 fn parse_span(text: &str) -> Result<Nanos, ParseError> {
     let micros = text.strip_suffix("us").and_then(|digits| digits.parse::<Nanos>().ok());
-    micros.and_then(|micros| micros.checked_mul(MICRO)).ok_or_else(|| ParseError(format!("{text} is not a span in us")))
+    micros
+        .and_then(|micros| micros.checked_mul(MICRO))
+        .ok_or_else(|| ParseError(format!("{text} is not a duration in microseconds, such as 500us")))
 }
 
 impl FromStr for ScheduledFault {
@@ -344,10 +351,11 @@ impl FromStr for ScheduledFault {
     fn from_str(line: &str) -> Result<Self, ParseError> {
         let mut words = line.split_whitespace();
         let at = parse_span(words.next().unwrap_or_default())?;
-        let name = words.next().map(current_name).ok_or_else(|| ParseError("no fault behind the time".into()))?;
+        let name =
+            words.next().map(current_name).ok_or_else(|| ParseError("expected a fault after the time".into()))?;
         let fields = words.map(|word| match word.split_once('=') {
             Some((key, value)) => Ok((current_name(key), value)),
-            None => Err(ParseError(format!("{word} is no name=value"))),
+            None => Err(ParseError(format!("expected name=value, found {word}"))),
         });
         let fields = Fields(fields.collect::<Result<_, _>>()?);
         if fields.0.len() > FIELDS_MAX {
@@ -355,7 +363,7 @@ impl FromStr for ScheduledFault {
         }
         for (n, (key, _)) in fields.0.iter().enumerate() {
             if fields.0[..n].iter().any(|(other, _)| other == key) {
-                return Err(ParseError(format!("{key}= twice")));
+                return Err(ParseError(format!("{key}= is given twice")));
             }
         }
         let fault = match name {
@@ -488,7 +496,7 @@ mod tests {
         assert_eq!(parse("# seed 7: 3 members\n# seed 7\n# seed 8 fails too").map(|file| file.seed), Ok(Some(7)));
         assert_eq!(
             parse("# seed 7: 3 members\n# seed 8: 5 members"),
-            Err(ParseError("line 2: it is for seed 8, and a line before it for seed 7".into()))
+            Err(ParseError("line 2: this line names seed 8, but an earlier line names seed 7".into()))
         );
     }
 
@@ -547,10 +555,10 @@ mod tests {
 
     #[test]
     fn errors_name_the_wrong_word() {
-        assert_eq!(parse("set fate=1\nset luck=2"), Err(ParseError("line 2: there is no setting luck".into())));
+        assert_eq!(parse("set fate=1\nset luck=2"), Err(ParseError("line 2: unknown setting luck".into())));
         assert_eq!(parse("\n5us fry x=1"), Err(ParseError("line 2: unknown fault fry".into())));
         assert_eq!("5us fry member=1".parse::<ScheduledFault>(), Err(ParseError("unknown fault fry".into())));
-        assert_eq!("5us kill member=1".parse::<ScheduledFault>(), Err(ParseError("no down=".into())));
+        assert_eq!("5us kill member=1".parse::<ScheduledFault>(), Err(ParseError("missing field down=".into())));
         assert_eq!("5us heal-all span=1us".parse::<ScheduledFault>(), Err(ParseError("unknown fault heal-all".into())));
         assert_eq!(
             "5us kill member=1 down=1us span=2us".parse::<ScheduledFault>(),
@@ -558,7 +566,7 @@ mod tests {
         );
         assert_eq!(
             "5us kill member=1 member=2 down=1us".parse::<ScheduledFault>(),
-            Err(ParseError("member= twice".into()))
+            Err(ParseError("member= is given twice".into()))
         );
         assert!("soon kill".parse::<ScheduledFault>().is_err());
     }

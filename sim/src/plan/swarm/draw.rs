@@ -1,4 +1,4 @@
-//! Draws the parts of a [`Setup`], each value with its probability.
+//! The probability distributions of the values in a [`Setup`].
 
 use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
@@ -71,13 +71,13 @@ pub(super) fn control_plane(seed: u64, policies: &Policies) -> Option<ControlPla
     is_drawn.then_some(plane)
 }
 
-/// The classes of faults, for a cluster with so many initial members.
+/// Draws the fault classes for a cluster with `members` initial members.
 pub(super) fn classes(rng: &mut Rng, seed: u64, members: usize, churn: Option<&Churn>, policies: &Policies) -> Classes {
     // The operator's oracles do not know the alarms that members raise and clear by themselves.
     let allows_damage = !policies.has_operator();
-    // Without a majority of other members no member is rebuilt, and nothing is changed any more.
+    // Rebuilding a member needs a majority of other members. Without one, the cluster could make no further changes.
     let is_static = members >= 3 && churn.is_none();
-    // Always on with churn: members that are rebuilt while others join or leave are rare enough.
+    // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
     let divergence = churn.is_some() || (members >= 3 && stream(seed, Stream::Churn, 1_000).chance(1, 3));
     let lose_state = (churn.is_some() || members >= 3) && stream(seed, Stream::Churn, 1_002).chance(1, 3);
     // The probe, which shows that the others make progress, cannot log in, and nobody frees space for it.
@@ -113,8 +113,8 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, members: usize, churn: Option<&C
     }
 }
 
-/// When the last member starts of a cluster that begins with a majority. As long as it has not joined, one lost disk can
-/// cost everything: so there are none in such a run.
+/// Draws the start time of the last member in a cluster that bootstraps with only a majority. Such runs have no disk
+/// losses, because one lost disk could lose all data before that member joins.
 pub(super) fn late_start(seed: u64, members: usize, churn: Option<&Churn>, classes: &Classes) -> Option<Nanos> {
     let rng = &mut stream(seed, Stream::LateStart, 0);
     let keeps_disks = !classes.wipe && !classes.log_bit_rot && !classes.lose_state;
@@ -122,8 +122,8 @@ pub(super) fn late_start(seed: u64, members: usize, churn: Option<&Churn>, class
     is_late.then(|| rng.below(30 * SECOND))
 }
 
-/// The mix of operations. In half of the seeds it is the usual one; in the others some operations are missing and
-/// others are frequent. There are always puts: without them there would be nothing to read.
+/// Draws the mix of operations. Half of the seeds use the default mix. The others omit some operations and favor
+/// others. Every mix has puts, because otherwise there would be nothing to read.
 pub(super) fn mix(seed: u64) -> Mix {
     let rng = &mut stream(seed, Stream::Workload, 1_000);
     let usual = Mix { puts: 35, ranges: 25, deletes: 12, txns: 25, compactions: 3, leases: 18 };
@@ -173,7 +173,7 @@ pub(super) fn knobs(rng: &mut Rng, seed: u64, election: Nanos) -> Knobs {
 pub(super) fn network(rng: &mut Rng, election: Nanos) -> Quality {
     Quality {
         delay_min: pick(rng, &[(1, 20), (2, 200), (1, 5_000)]) * MICRO,
-        // At most what elections still succeed with.
+        // Delays stay short enough for elections to succeed.
         delay_tail: pick(rng, &[(2, 20 * MICRO), (4, 200 * MICRO), (2, 10 * MILLI), (1, election / 20)]),
         bandwidth: pick(rng, &[(3, 0), (1, 1 << 20)]),
         ..Quality::HEALTHY

@@ -1,10 +1,10 @@
-//! Draws the schedule of faults: single faults by class, and patterns of many.
+//! Generates the fault schedule: single faults of each class, and patterns of several faults.
 //!
-//! How to add a fault:
-//! 1. a variant of [`Fault`], and its line of text in `schedule/file.rs`;
-//! 2. what it does to the cluster, in `nemesis/faults.rs`;
-//! 3. a switch in [`Classes`](super::Classes), drawn in `swarm/draw.rs`;
-//! 4. a line in [`draw_schedule`], with a stream number that was never used.
+//! To add a fault:
+//! 1. Add a variant to [`Fault`], and its syntax to `schedule/file.rs`.
+//! 2. Implement its effect in `nemesis/faults.rs`.
+//! 3. Add a switch to [`Classes`](super::Classes), draw it in `swarm/draw.rs`, and name it in `swarm/describe.rs`.
+//! 4. Add a line to [`draw_schedule`], with a stream number that has never been used.
 
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
@@ -16,8 +16,8 @@ use crate::devices::network::LinkSelector;
 use crate::plan::schedule::{Fault, Impairment, ScheduledFault};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
-/// Draws the faults of every class that is on. Each class has its own stream, so that one class more or less does not
-/// change the faults of the others.
+/// Draws the faults of every enabled class. Each class has its own random stream, so enabling one class does not change
+/// the faults of the others.
 pub(super) fn draw_schedule(setup: &Setup) -> Vec<ScheduledFault> {
     let mut schedule = Vec::new();
     let Setup { classes, duration, .. } = *setup;
@@ -183,7 +183,7 @@ fn isolated_leaders(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFau
     faults
 }
 
-/// A minority at most is impaired until the others were healed and have made progress.
+/// Impairs at most a minority of the members until the others have been healed and have made progress.
 fn stragglers(setup: &Setup, _begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
     let rng = &mut stream(setup.seed, Stream::Schedule, 33);
     if !setup.classes.straggler {
@@ -240,8 +240,8 @@ fn rolling_restarts(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFau
     faults
 }
 
-/// Members are restarted one by one with a build that supports the next feature level. Some upgrades stop half way; of
-/// these, some are rolled back and others go on later.
+/// Restarts members one by one with a build that supports the next feature level. Some upgrades stop halfway, and are
+/// later rolled back or resumed.
 fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
     let (rng, mut faults) = (&mut stream(setup.seed, Stream::Upgrade, 0), Vec::new());
     let (mut at, mut level) = (begin + micros(rng, 20 * SECOND), FEATURE_LEVEL.0);

@@ -1,4 +1,5 @@
-//! Settings of the whole cluster: authentication, a quota, automatic compaction. Each is on in a share of the seeds.
+//! Cluster-wide settings: authentication, the quota and automatic compaction. Each is enabled for a fraction of the
+//! seeds.
 
 use std::time::Duration;
 

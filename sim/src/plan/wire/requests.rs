@@ -1,4 +1,4 @@
-//! Decodes requests: those of a recorded script are sent again, and the oracles must know what they ask for.
+//! Decodes the requests of a recorded script, because the oracles need their contents when they are replayed.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,5 +1,5 @@
-//! The cache of a controller: a list of all objects, and the changes that a watch has reported since. (Kubernetes:
-//! reflector)
+//! A controller's cache, like the reflector in Kubernetes. It starts from a list of all objects and applies watch
+//! events.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ pub struct Caller<P = Pending> {
 }
 
 impl<P> Caller<P> {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(member: usize) -> Self {
         Self { member, pending: None, calls: 0 }

@@ -1,4 +1,4 @@
-//! A client of keys and leases. It sends one request at a time, and now and then changes the member that it talks to.
+//! A client of keys and leases. It sends one request at a time, and occasionally switches to another member.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -54,14 +54,15 @@ pub struct HeldLease {
 pub enum Renewal {
     /// Never: it lets the lease expire.
     Never,
-    /// Never: just before it expires, the client revokes it, and asks for the same ID without waiting for the answer.
+    /// The client never renews the lease. Just before it expires, the client revokes it and requests the same ID
+    /// without waiting for the answer.
     Replace {
         /// When.
         due: Nanos,
     },
     /// At random, more often than it has to.
     Random,
-    /// Whenever a third of the TTL has passed, as etcd's clients do, until the client is gone without a word.
+    /// After each third of the TTL, as etcd's clients do, until the client abandons the lease.
     EachThird {
         /// When the next renewal is due.
         due: Nanos,
@@ -100,7 +101,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(generator: Generator, member: usize) -> Self {
         Self {

@@ -34,7 +34,7 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(rng: Rng, interval: Nanos, member: usize) -> Self {
         Self { rng, interval, caller: Caller::new(member), version: 0, revision: None, target: None }

@@ -1,10 +1,10 @@
-//! A client that contends for a lock or an election, as etcd's client library and its Lock and Election services do.
-//! Each client puts a key with a lease under one prefix, and the client whose key was created first has its turn.
-//! (etcd: clientv3/concurrency)
+//! A client that contends for a lock or an election, like etcd's `clientv3/concurrency` package and its Lock and
+//! Election services. Each client puts a leased key under a shared prefix. The client with the oldest key holds the
+//! lock or leads.
 //!
-//! The holder of a lock writes to a protected key, guarded by the create revision of its own key as a fencing token. A
-//! leader writes proclamations to its own key. Some clients stop renewing their leases. Some are paused during their
-//! turn, and go on writing afterwards.
+//! A lock holder writes to a protected key, using the create revision of its own key as a fencing token. A leader
+//! writes proclamations to its own key. Some clients stop renewing their leases. Others are paused while they hold the
+//! lock, and resume writing afterwards.
 
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::error::Error;
@@ -124,7 +124,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// An event that the lock checker has to judge.
+/// An event for the `lock` oracle to check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockEvent {
     /// The contender has its turn: its key, created at `place`, was the oldest one at revision `at`.
@@ -134,7 +134,7 @@ pub enum LockEvent {
         /// The revision of the answer that showed this.
         at: Revision,
     },
-    /// Its key, or its lease, is gone, though it did nothing to end it.
+    /// The contender's key or lease is gone, although the contender did not release it.
     Lost {
         /// The lease.
         lease: LeaseId,
@@ -143,7 +143,7 @@ pub enum LockEvent {
     },
 }
 
-/// What shows a contender that its turn is over.
+/// The response from which a contender learns that it has lost the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossEvidence {
     /// The answer to a renewal.
@@ -156,7 +156,7 @@ pub enum LossEvidence {
     GuardedWrite,
 }
 
-/// A contender: it has a session, and at most one request in flight beside a renewal.
+/// A client that contends for the lock. It has a session, and at most one request in flight besides a renewal.
 #[derive(Clone, Debug)]
 pub struct Contender {
     rng: Rng,
@@ -174,7 +174,7 @@ pub struct Contender {
     pub watch: Option<WatchConnection>,
     /// The client's process is paused until this time.
     pub paused_until: Nanos,
-    /// The number of the latest timer. Earlier ones are void.
+    /// The number of the latest timer. Earlier timers are ignored.
     pub timer: u64,
     stage: Stage,
     calls: u64,
@@ -185,7 +185,7 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(rng: Rng, number: usize, contest: Contest, member: usize) -> Self {
         Self {
@@ -371,7 +371,7 @@ impl Contender {
     /// Handles the outcome of its operation.
     ///
     /// # Errors
-    /// No correct store gives this answer.
+    /// Returns a description if the answer is impossible for a correct store.
     pub fn handle_outcome(
         &mut self,
         op: &Op,
@@ -439,7 +439,7 @@ impl Contender {
                     self.drop_session();
                 }
             }
-            // It learned nothing, and repeats the request or goes on writing.
+            // The outcome is uninformative, so the contender retries the request or continues writing.
             _ => {}
         }
         Ok(None)

@@ -1,8 +1,9 @@
-//! A controller of a control plane, using etcd as API servers do. It lists all objects page by page, at one revision,
-//! and watches them from there on. That keeps a cache up to date, from which the controller creates, updates and
-//! deletes objects. Each write is guarded by the mod revision of its object. If the object has changed, the answer
-//! contains its present state, and the controller tries again with that. (kube-apiserver: storage/etcd3/store.go;
-//! client-go: reflector and pager)
+//! A controller that uses the store as a Kubernetes API server does (kube-apiserver's `storage/etcd3/store.go`, and
+//! client-go's reflector and pager).
+//!
+//! It lists all objects page by page at one revision, and then watches them to keep its cache current. Based on the
+//! cache, it creates, updates and deletes objects. Each write is conditional on the object's mod revision. If the
+//! object has changed, the response contains its current state, and the controller retries with that state.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
@@ -93,7 +94,7 @@ pub struct Controller {
     pub informer: Option<Informer>,
     /// Earlier caches that have not been checked yet.
     pub past_informers: Vec<Informer>,
-    /// The number of the latest timer. Earlier ones are void.
+    /// The number of the latest timer. Earlier timers are ignored.
     pub timer: u64,
     /// What happened since the counters were last collected.
     pub counters: CacheCounters,
@@ -106,7 +107,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(rng: Rng, number: usize, plane: ControlPlane, member: usize) -> Self {
         Self {

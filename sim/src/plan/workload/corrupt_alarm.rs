@@ -1,4 +1,4 @@
-//! An operator who raises the CORRUPT alarm by hand, and clears it about a second later.
+//! An operator who raises the CORRUPT alarm manually, and clears it about a second later.
 
 use quorate_core::NodeId;
 use quorate_core::rng::Rng;

@@ -1,4 +1,4 @@
-//! The user as whom a client sends requests: its name, passwords and token.
+//! A client's user name, passwords and token.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Requests at the limits: long keys, large values, extreme TTLs, and compactions that wait until the rows are gone.
+//! Extreme requests: long keys, large values, extreme TTLs and physical compactions.
 //!
-//! In a share of the runs, a few of the operations that clients have drawn are changed in one of these ways.
+//! In a fraction of the runs, a few of the generated operations are modified in one of these ways.
 
 use quorate_core::request::{KeyRange, PutRequest, RequestOp};
 use quorate_core::rng::Rng;

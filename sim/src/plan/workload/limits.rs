@@ -1,4 +1,4 @@
-//! The limits on requests that simulated members have, and that clients test.
+//! The request limits of simulated members. Clients send requests that test these limits.
 
 /// The longest list of a txn. The lists of a nested txn may have what those around it leave. (etcd: `--max-txn-ops`)
 pub const TXN_OPS_MAX: usize = 128;

@@ -46,14 +46,14 @@ pub struct Observer {
     pub watch: Option<WatchConnection>,
     /// Everything that it saw.
     pub spans: Vec<ObservedSpan>,
-    /// The number of the latest timer. Earlier ones are void.
+    /// The number of the latest timer. Earlier timers are ignored.
     pub timer: u64,
     places: BTreeMap<Blob, Leader>,
     connections: u64,
 }
 
 impl Observer {
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(rng: Rng, member: usize) -> Self {
         Self {

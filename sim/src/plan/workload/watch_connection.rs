@@ -1,4 +1,4 @@
-//! A watch with a stream of its own, which is opened again where it broke.
+//! A single watch on its own stream. If the stream breaks, the watch resumes where it stopped.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
@@ -80,7 +80,7 @@ impl WatchConnection {
                     self.watcher.progress(header)?;
                 }
             }
-            _ => return Err(format!("a message to no watcher of the stream: {response:?}")),
+            _ => return Err(format!("a message for a watcher that is not on the stream: {response:?}")),
         }
         let notifications = &mut self.watcher.notifications;
         Ok((header, if self.is_checked { notifications[known..].to_vec() } else { std::mem::take(notifications) }))

@@ -53,7 +53,8 @@ impl WatchIds {
     /// # Errors
     /// The reply does not fit that create.
     pub(super) fn answer(&mut self, reply: &pb::WatchResponse) -> Result<(usize, Outcome), String> {
-        let create = self.creates.pop_front().ok_or_else(|| format!("a reply to no create: {reply:?}"))?;
+        let create =
+            self.creates.pop_front().ok_or_else(|| format!("a create reply without a pending create: {reply:?}"))?;
         let is_duplicate = create.id != 0 && self.watchers.contains_key(&create.id);
         let is_refusal = reply.watch_id == -1 && reply.canceled && reply.events.is_empty();
         let outcome = match (is_refusal, reply.cancel_reason.as_str()) {

@@ -1,5 +1,5 @@
-//! A client of watches: one stream with several watchers. It reads messages at its own pace, and opens the stream again
-//! where it broke.
+//! A watch client with several watchers on one stream. It reads messages at its own pace. If the stream breaks, the
+//! watchers resume where they stopped.
 
 use std::collections::VecDeque;
 
@@ -99,7 +99,7 @@ pub struct Watcher {
     compacted: Option<Revision>,
     /// The first revision to ask for on the next stream; `None`: from now on.
     pub next: Option<Revision>,
-    /// It was canceled for good.
+    /// The watcher was canceled permanently.
     pub finished: bool,
     /// The client has asked to cancel it.
     is_unwanted: bool,
@@ -162,7 +162,7 @@ impl WatchClient {
         self.finished_totals.0 + self.watchers.iter().map(|watcher| watcher.changes).sum::<usize>()
     }
 
-    /// Begins with `member`.
+    /// Creates a client that starts on `member`.
     #[must_use]
     pub fn new(generator: Generator, member: usize, audits: bool) -> Self {
         Self {
@@ -414,7 +414,7 @@ impl WatchClient {
         }
         if response.watch_id == -1 {
             if response.canceled || !response.events.is_empty() {
-                return Err(format!("a message to the whole stream: {response:?}"));
+                return Err(format!("unexpected message for the whole stream: {response:?}"));
             }
             for (_, number) in self.ids.in_use() {
                 let watcher = &mut self.watchers[number];
@@ -439,7 +439,7 @@ impl WatchClient {
 }
 
 impl Watcher {
-    /// The request that creates this watcher, from where it broke.
+    /// Returns the request that creates this watcher, resuming after its last event.
     #[must_use]
     pub fn create(&self) -> pb::WatchCreateRequest {
         let (key, range_end) = wire::key_range(&self.options.range);
@@ -457,7 +457,7 @@ impl Watcher {
         }
     }
 
-    /// The same for a new stream.
+    /// Returns the request that recreates this watcher on a new stream.
     pub fn reconnect(&mut self) -> pb::WatchCreateRequest {
         self.live = false;
         self.partial.clear();
@@ -467,7 +467,7 @@ impl Watcher {
     /// The watcher that this encoded request creates.
     ///
     /// # Errors
-    /// The bytes are no such request.
+    /// Returns an error if the bytes are not a valid create request.
     pub fn from_create(create: Bytes) -> Result<Self, prost::DecodeError> {
         let create = pb::WatchCreateRequest::decode(create)?;
         let options = WatchOptions {
@@ -526,7 +526,7 @@ impl Watcher {
         }
         if response.created {
             if self.live || response.canceled || !response.events.is_empty() {
-                return Err(format!("not the expected answer to a create: {response:?}"));
+                return Err(format!("unexpected answer to a create: {response:?}"));
             }
             self.live = true;
             self.from = self.next;
@@ -538,7 +538,7 @@ impl Watcher {
             return Err(format!("a message before the answer to the create: {response:?}"));
         }
         if response.fragment && !self.takes_fragments {
-            return Err(format!("a fragment, although none were asked for: {response:?}"));
+            return Err(format!("a fragment, although fragmentation was not requested: {response:?}"));
         }
         if response.events.is_empty() && !self.partial.is_empty() {
             return Err(format!("a message instead of the next fragment: {response:?}"));
@@ -570,8 +570,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// etcd's clients resume after the revision of a progress notification. From an earlier one they would get events
-    /// that they have already, or did not ask for.
+    /// Handles a progress notification. Its revision must not go backwards, because etcd's clients resume after that
+    /// revision. They would then receive duplicate events, or events that they did not request.
     pub(super) fn progress(&mut self, revision: Revision) -> Result<(), String> {
         if let Some(next) = self.next.filter(|next| revision.next() < *next) {
             return Err(format!("progress to {revision} for a watcher that waits for {next}"));
