@@ -18,7 +18,7 @@ pub struct Effort {
     pub from: u64,
     /// How often each mutant has to be killed.
     pub tries: u64,
-    /// A mutant is given up after so many CPU seconds, all tries together.
+    /// The CPU time limit for one mutant, in seconds, summed over all tries.
     pub cpu_seconds_max: f64,
 }
 

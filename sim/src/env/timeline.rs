@@ -29,7 +29,7 @@ pub struct TimedEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum TimelineEvent {
-    /// The nemesis injected a fault into these members (a bit each), which ends at `until`.
+    /// The nemesis injected a fault into these members (a bit mask), which ends at `until`.
     Fault { text: String, members: u64, until: Nanos },
     /// A member's process started.
     Started { member: usize, text: String },

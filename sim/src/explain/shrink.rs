@@ -168,7 +168,7 @@ fn with_shorter_gaps(setup: &Setup, gap_max: Nanos, only: Option<usize>) -> Setu
         }
         before = at;
         event.set_at((at - saved) / MICRO * MICRO);
-        // Clients go on during healing: shorter gaps there do not shorten the time before it.
+        // Clients continue during healing, but shorter gaps there do not shorten the time before it.
         if at <= setup.duration {
             duration = setup.duration - saved;
         }
@@ -301,7 +301,7 @@ impl Search<'_> {
         let until = |setup: &Setup| events(setup).iter().filter(|event| event.at() <= at).count();
         let (mut low, mut high) = (0, until(&self.best.setup));
         if self.best.setup.script.is_none() {
-            // Clients without a script go on until the end: only what is behind the violation can be left out.
+            // Clients without a script run until the end, so only events after the violation can be removed.
             let mut candidate = self.prefix(high);
             candidate.duration = ((at + SECOND) / MILLI * MILLI).max(DURATION_MIN).min(self.best.setup.duration);
             if candidate != self.best.setup {

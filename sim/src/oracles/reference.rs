@@ -559,7 +559,7 @@ impl Session {
     }
 }
 
-/// The same change without the password or its hash.
+/// Returns `command` without the password or its hash.
 fn without_password(command: &AuthCommand) -> AuthCommand {
     let mut command = command.clone();
     if let AuthCommand::UserAdd { password, .. } | AuthCommand::UserChangePassword { password, .. } = &mut command {

@@ -55,7 +55,7 @@ impl Replication {
         }
     }
 
-    /// The member on machine `leader` is told that `from` needs this snapshot from its beginning.
+    /// Records a report to machine `leader` that `from` needs this snapshot from its beginning.
     pub fn observe_lost_snapshot(&mut self, leader: usize, from: NodeId, snapshot: SnapshotId) {
         if let Some(follower) = self.followers.get_mut(&(leader, from)) {
             follower.lost = Some(snapshot);

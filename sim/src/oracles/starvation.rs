@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// Request 1 waits, while so many pairs of requests are answered, each pair `pause` after the last.
+    /// Request 1 waits, while this many pairs of requests are answered, each pair `pause` after the last.
     fn may_time_out(pairs: u64, pause: Nanos, second: &Response) -> bool {
         let mut starvation = Starvation::new(100);
         for id in 2..2 + 2 * pairs {

@@ -25,7 +25,7 @@ impl Terms {
         self.0.retain(|(other, _), _| *other != member);
     }
 
-    /// The member on this machine tells `to` that its term is over.
+    /// Records that the member on this machine has notified `to` of a later term.
     pub fn observe_stale_sent(&mut self, member: usize, to: NodeId) {
         self.0.remove(&(member, to));
     }

@@ -190,7 +190,7 @@ impl Generator {
         DeleteRangeRequest { range, prev_kv: self.rng.chance(1, 3) }
     }
 
-    /// A revision close to those known. Now and then it does not exist yet, or has been compacted.
+    /// Draws a revision close to the known ones. Occasionally it does not exist yet, or has been compacted.
     fn revision(&mut self, known: Known) -> Revision {
         let newest = u64::try_from(known.revision.0.max(1)).expect("revisions are positive");
         let back = if self.rng.chance(1, 5) { self.rng.below(newest + 1) } else { self.rng.below(20.min(newest)) };

@@ -21,13 +21,13 @@ pub(super) struct ActiveCall {
     call: Box<dyn AnyCall>,
 }
 
-/// A call that goes on in a task of its own.
+/// A call that continues in its own task.
 pub struct ResumedCall {
     call: ActiveCall,
     next: Next,
 }
 
-/// What a call goes on with.
+/// The point at which a call resumes.
 enum Next {
     /// Consensus' answer to this request.
     Answer(RequestId, Result<Response, Error>),
@@ -41,7 +41,7 @@ pub enum CallProgress {
     Answered(Result<Bytes, Status>),
     /// It waits for consensus, or for a physical compaction.
     Waiting,
-    /// It has sent a part of its reply, and goes on once the client has taken that.
+    /// It has sent a part of its reply, and resumes once the client has read that part.
     Streaming(ResumedCall),
 }
 

@@ -51,7 +51,7 @@ impl Outbox {
         Self { stream: watch::Stream::new(stream), waiting: VecDeque::new(), unread: 0 }
     }
 
-    /// The client has read responses of so many bytes.
+    /// The client has read this many bytes of responses.
     pub(super) fn taken(&mut self, bytes: u64) {
         self.unread -= bytes;
     }

@@ -80,7 +80,7 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, members: usize, churn: Option<&C
     // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
     let divergence = churn.is_some() || (members >= 3 && stream(seed, Stream::Churn, 1_000).chance(1, 3));
     let lose_state = (churn.is_some() || members >= 3) && stream(seed, Stream::Churn, 1_002).chance(1, 3);
-    // The probe, which shows that the others make progress, cannot log in, and nobody frees space for it.
+    // Stragglers need the probe to show that the others make progress. The probe can neither log in nor free space.
     let allows_probe = is_static && !policies.auth && policies.quota_bytes.is_none();
     let members = churn.map_or(members, |churn| churn.machines);
     Classes {

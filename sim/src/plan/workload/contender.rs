@@ -67,7 +67,7 @@ pub struct Session {
 /// How a contender ends its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
-    /// Deletes its key, whoever created it. (etcd: Unlock)
+    /// Deletes its key unconditionally. (etcd: Unlock)
     Delete,
     /// Deletes its key if the create revision is still the same. (etcd: Resign)
     Guarded,
@@ -353,7 +353,7 @@ impl Contender {
         })
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value.
     fn value(&mut self, fence: Option<(&Blob, Revision)>) -> Blob {
         self.written += 1;
         let mut text = format!("{}.{}", self.number, self.written);
@@ -434,7 +434,7 @@ impl Contender {
             (Stage::Releasing { release: Release::Delete, .. }, None) => self.drop_session(),
             (Stage::Releasing { release, .. }, Some(_)) => {
                 self.stage = Stage::Idle;
-                // A request that is still in flight could take a place in the queue that nobody knows of.
+                // A request that is still in flight could leave an orphaned key in the queue.
                 if release == Release::Revoke || session.may_still_enqueue {
                     self.drop_session();
                 }

@@ -259,7 +259,7 @@ impl Controller {
         Op::Txn(TxnRequest { compare: vec![guard], success: vec![then], failure: or_else })
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value.
     fn write(&mut self, key: &Blob) -> PutRequest {
         self.written += 1;
         let mut value = format!("controller {} {}", self.number, self.written).into_bytes();

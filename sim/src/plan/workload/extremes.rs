@@ -45,7 +45,7 @@ impl Extremes {
         self.has_physical_compactions && client % 4 == 2
     }
 
-    /// Now and then makes `op` extreme. Returns whether it did.
+    /// Occasionally makes `op` extreme. Returns whether it did.
     pub fn apply(&mut self, op: &mut Op) -> bool {
         if !self.has_large_requests || !self.rng.chance(1, 100) {
             return false;

@@ -105,7 +105,7 @@ impl Admin {
                 let member = &self.known[at];
                 let machine =
                     member.peer_ur_ls.first().and_then(|url| crate::plan::addresses::machine_of_url(url)).unwrap_or(0);
-                // Now and then the URL of another member.
+                // Occasionally use the URL of another member.
                 let machine = if self.rng.chance(1, 8) { self.below(members) } else { machine };
                 let id = NodeId(self.known[at].id);
                 Task::Update { id, url: peer_url(machine, 2380 + self.rng.below(3)) }

@@ -143,7 +143,7 @@ pub struct WatchClient {
     events: Vec<mvccpb::Event>,
     /// The client is reading a message. It reads one at a time.
     pub reading: bool,
-    /// It reads slowly now and then.
+    /// The client occasionally reads slowly.
     slow: bool,
     /// One of its watchers always watches all keys from the beginning. The events of that one show which operations of
     /// unknown outcome took effect.
@@ -380,7 +380,7 @@ impl WatchClient {
         self.generator.chance(1, 20) || blind
     }
 
-    /// Sets whether it reads slowly now and then.
+    /// Sets whether the client occasionally reads slowly.
     pub fn set_slow(&mut self, slow: bool) {
         self.slow = slow && !self.audits;
     }
