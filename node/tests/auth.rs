@@ -139,6 +139,24 @@ async fn permissions_are_refused_before_they_are_too_large_to_store() {
     assert_eq!(role.perm.len(), taken);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn observe_ends_when_the_caller_loses_the_permission() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = started(&directory, 1);
+    secured(&nodes).await;
+    let (root, reader) = (token(&nodes[0], "root").await.unwrap(), token(&nodes[0], "reader").await.unwrap());
+    let channel = nodes[0].channel().await;
+    unary(channel.clone(), &root, put("b/1", "public")).await.unwrap();
+    let request = with(&reader, LeaderRequest { name: "b".into() });
+    let mut observed = ElectionClient::new(channel.clone()).observe(request).await.unwrap().into_inner();
+    assert_eq!(observed.message().await.unwrap().unwrap().kv.unwrap().value, "public");
+
+    let revoke = pb::AuthUserRevokeRoleRequest { name: "reader".into(), role: "r".into() };
+    unary(channel.clone(), &root, revoke).await.unwrap();
+    unary(channel, &root, put("b/1", "secret")).await.unwrap();
+    assert_eq!(observed.message().await.unwrap_err().message(), DENIED.1);
+}
+
 /// Makes a call with a token.
 type Call = Box<dyn Fn(Channel, String) -> Pin<Box<dyn Future<Output = (Code, String)>>>>;
 

@@ -367,6 +367,23 @@ async fn clients_do_not_notice_that_a_member_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_still_starting_gets_no_calls() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = started(directory.path(), 1);
+    // This member listens, but keeps waiting for the other member of its own cluster.
+    let other_directory = tempfile::tempdir().unwrap();
+    let mut starting = cluster(other_directory.path(), 2).remove(0);
+    starting.start();
+    starting.wait_listening().await;
+    nodes.insert(0, starting);
+    let proxy = Proxy::grpc(directory.path(), &nodes, &[]);
+    let mut kv = KvClient::new(proxy.channel().await);
+    for n in 0..20 {
+        kv.put(put("k", &n.to_string())).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn proxies_name_themselves_or_those_that_are_registered_as_members() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = started(folder.path(), 1);

@@ -184,3 +184,11 @@ async fn origins_and_sizes_are_limited_and_a_closed_socket_ends_its_call() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_socket_without_a_call_does_not_hold_up_the_stop() {
+    // With this election timeout, a stopping member waits up to 25 seconds for calls in flight.
+    let mut server = Listening::member(&quorate(), "http", &["--election-timeout=10000"]).await;
+    let _idle = Socket::open(&server, "/v3/kv/range", "").await;
+    server.terminate_within(Duration::from_secs(15));
+}

@@ -74,6 +74,20 @@ fn endless_input_is_refused() {
 }
 
 #[test]
+fn other_blocks_in_the_system_bundle_are_skipped() {
+    let directory = tempfile::tempdir().unwrap();
+    let bundle = directory.path().join("bundle.pem");
+    let plain = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
+    std::fs::write(&bundle, plain.replace("CERTIFICATE", "TRUSTED CERTIFICATE") + &plain).unwrap();
+    let endpoint = format!("unixs://{}", directory.path().join("absent.sock").display());
+    let words = ["get", "a", "--dial-timeout=200ms", "--command-timeout=200ms"];
+    let output = quoratectl(&endpoint, &words).env("SSL_CERT_FILE", &bundle).output().unwrap();
+    // The command gets as far as connecting.
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("absent.sock") && !error.contains("bundle.pem"), "{error}");
+}
+
+#[test]
 fn an_endless_page_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("endless.sock");

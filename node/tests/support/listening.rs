@@ -88,6 +88,12 @@ impl Listening {
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal).unwrap();
     }
+
+    /// Sends SIGTERM, and fails unless the process exits within `timeout`.
+    pub(crate) fn terminate_within(&mut self, timeout: Duration) {
+        self.signal(Signal::TERM);
+        self.process.wait_timeout(timeout).unwrap();
+    }
 }
 
 fn channel(url: &str) -> Channel {
