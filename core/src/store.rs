@@ -25,6 +25,7 @@ mod alarm;
 mod apply;
 mod auth;
 mod compact;
+mod damage;
 mod dedup;
 mod downgrade;
 mod etcd_entry;

@@ -331,7 +331,7 @@ async fn a_state_that_nobody_can_restore_stays_as_it_is_and_so_does_the_log() {
         let before = (names(&nodes[last], "wal"), names(&nodes[last], "kv"), names(&nodes[last], ""));
         nodes[last].start();
         assert_eq!(nodes[last].wait_end(Duration::from_secs(20)), Some(1), "{}", nodes[last].log());
-        assert!(nodes[last].log().contains("nobody can restore it"), "{}", nodes[last].log());
+        assert!(nodes[last].log().contains("no other member can restore it"), "{}", nodes[last].log());
         assert_eq!((names(&nodes[last], "kv"), names(&nodes[last], "")), (before.1, before.2));
         let lost: Vec<&String> = before.0.iter().filter(|name| !names(&nodes[last], "wal").contains(name)).collect();
         assert!(lost.is_empty(), "{lost:?}");

@@ -310,5 +310,5 @@ async fn a_process_that_ends_at_damaged_data_is_rebuilt_when_it_starts_again() {
     assert!(nodes[1].log().contains("the backend cannot be read"), "{}", nodes[1].log());
     nodes[1].start();
     comes_back(&mut nodes, 1).await;
-    assert!(nodes[1].log().contains("was found damaged"), "{}", nodes[1].log());
+    assert!(nodes[1].log().contains("is marked as damaged"), "{}", nodes[1].log());
 }

@@ -262,8 +262,8 @@ async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
     let mut altered = whole.clone();
     altered[9000] ^= 1;
     assert!(refused(&altered, false).starts_with("expected sha256 ["));
-    assert!(refused(&whole[..8192], true).starts_with("the file is cut off: 8192 of at least "));
-    assert!(refused(&whole[..100], true).starts_with("the file is cut off: 100 of at least "));
+    assert!(refused(&whole[..8192], true).starts_with("the file is truncated: 8192 of at least "));
+    assert!(refused(&whole[..100], true).starts_with("the file is truncated: 100 of at least "));
     assert!(refused(&[0; 9000], true).starts_with("invalid database: "));
     // Without its checksum it is as good as it ever was, and a damaged page is found by itself.
     let mut damaged = whole[..whole.len() - 32].to_vec();
@@ -338,7 +338,7 @@ async fn a_cluster_moves_from_etcd_and_back() {
     run(&format!("snapshot save {}", from.display()));
     let running =
         restore(&plan(&cluster(folder.path(), 1)[0], &folder.path().join("theirs.etcd")), &mut go_on).unwrap_err();
-    assert!(running.to_string().ends_with("is in use: stop etcd before, or take a snapshot of it"), "{running}");
+    assert!(running.to_string().ends_with("is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`"), "{running}");
     etcd.stop();
 
     // From a snapshot, and from the data directory of the stopped etcd.

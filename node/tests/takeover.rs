@@ -207,7 +207,7 @@ async fn an_interrupted_takeover_is_done_again_or_finished() {
     // The original is not taken over again.
     fs::rename(&member, folder.path().join("aside")).unwrap();
     fs::rename(&original, &member).unwrap();
-    refused(&mut node, "it was taken over before, and its cluster may have gone on since");
+    refused(&mut node, "it was taken over before, and its cluster may have accepted writes since");
 }
 
 /// The server ends with an error that has this text, and changes nothing.
@@ -229,7 +229,7 @@ async fn damaged_directories_are_refused_and_left_as_they_are() {
     let (db, log) = (member(&node).join("snap/db"), member(&node).join("wal"));
     let whole = fs::read(&db).unwrap();
     File::options().write(true).open(&db).unwrap().set_len(20_480).unwrap();
-    refused(&mut node, "the file is cut off: 20480 of at least");
+    refused(&mut node, "the file is truncated: 20480 of at least");
     fs::write(&db, "an encrypted file, perhaps").unwrap();
     refused(&mut node, "invalid database");
     fs::write(&db, &whole).unwrap();

@@ -8,7 +8,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
 use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX, merged};
@@ -16,6 +16,7 @@ use super::export::Change;
 use super::hash::{Effect, StateHasher, digest};
 use super::index::Meta;
 use super::quota::LogicalSize;
+use super::damage::Damage;
 use super::records::RecordLoader;
 use super::rows::{self, CompactionCursor, LeaseRow, Put, Record, Totals};
 use super::{LeaseRecord, Members, Store};
@@ -261,7 +262,7 @@ impl IndexedHistory {
             }
             last = Some((main, sub));
             revision = revision.max(main);
-            index_change(&mut store, &mut records, floor, &change).map_err(|error| ImportError(error).into())
+            index_change(&mut store, &mut records, floor, &change).map_err(|damage| ImportError(damage.to_string()).into())
         })?;
         let leases = &store.view.leases;
         let orphans = leases.attachments().filter(|(lease, _)| !leases.contains(*lease));
@@ -280,20 +281,20 @@ fn bumped<H: History>(history: &H, floor: Revision, bump: u64) -> Result<Revisio
     })?;
     let bumped = i64::try_from(bump).ok().and_then(|bump| newest.0.checked_add(bump));
     let bumped = bumped.filter(|bumped| *bumped < i64::MAX - 1);
-    Ok(Revision(bumped.ok_or_else(|| ImportError(format!("revision {newest} cannot be moved on by {bump}")))?))
+    Ok(Revision(bumped.ok_or_else(|| ImportError(format!("revision {newest} cannot be bumped by {bump}")))?))
 }
 
 /// Adds one change to the index.
-fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, change: &Change) -> Result<(), String> {
+fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, change: &Change) -> Result<(), Damage> {
     let Change { kv, sub, deleted, value_bytes } = change;
     let main = kv.mod_revision;
     if kv.value.len() != *value_bytes as usize || kv.value.len() > codec::MESSAGE_BYTES_MAX {
-        return Err(format!("the value of {:?} at revision {main}.{sub} has {} bytes", kv.key, kv.value.len()));
+        return Err(Damage::ValueSize { key: kv.key.clone(), main, sub: *sub, bytes: kv.value.len() });
     }
     if kv.key.is_empty() {
         // etcdutl leaves an empty key where it bumped the revision.
         let is_bump = main <= floor;
-        return if is_bump { Ok(()) } else { Err(format!("an empty key at revision {main}.{sub}")) };
+        return if is_bump { Ok(()) } else { Err(Damage::EmptyKey { main, sub: *sub }) };
     }
     if main <= floor {
         // At or below the floor, only the newest revision of each key is retained.

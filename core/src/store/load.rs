@@ -1,11 +1,11 @@
 //! Loads a store from its rows.
 
-use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
 use core::ops::ControlFlow;
 
 use super::compact::Progress;
+use super::damage::Damage;
 use super::rows::{self, CompactionCursor, Kind, LeaseRow, Totals};
 use super::{LoadError, Store, TooNew, records};
 use crate::blob::Source;
@@ -28,7 +28,7 @@ pub(super) fn load(
     {
         return Err(TooNew { level, supported }.into());
     }
-    load_rows(member, supported, rows, parallel).map_err(LoadError::Damaged)
+    load_rows(member, supported, rows, parallel).map_err(|damage| LoadError::Damaged(damage.to_string()))
 }
 
 pub(super) fn applied_index(rows: &dyn Rows) -> LogIndex {
@@ -42,18 +42,16 @@ fn load_rows(
     supported: FeatureLevel,
     rows: &(dyn Rows + Sync),
     parallel: &impl Parallel,
-) -> Result<Store, String> {
+) -> Result<Store, Damage> {
     let mut store = Store::empty(member, supported);
     let Some(totals) = rows.get(&rows::totals()) else {
-        return each(rows, Kind::Any, |key, _| {
-            Err(format!("row {key:?} without a row that says where the state stands"))
-        })
+        return each(rows, Kind::Any, |key, _| Err(Damage::MissingTotals(key.to_vec())))
         .map(|()| store);
     };
     let totals: Totals = decode("the totals", &totals)?;
     let ordered = totals.revision.0 >= 1 && totals.floor <= totals.revision && totals.index.0 > 0;
     if !ordered || !totals.logical_size.is_consistent() {
-        return Err(format!("contradictory totals: {totals:?}"));
+        return Err(Damage::Totals(totals));
     }
     store.applied = (totals.index, totals.term);
     store.hash = totals.hash;
@@ -64,7 +62,7 @@ fn load_rows(
     if let Some(row) = rows.get(&rows::compaction_cursor()) {
         let cursor: CompactionCursor = decode("the progress of compaction", &row)?;
         if cursor.main > totals.floor {
-            return Err(format!("compaction has come to {}, above the floor {}", cursor.main, totals.floor));
+            return Err(Damage::Compaction { cursor: cursor.main, floor: totals.floor });
         }
         store.compaction = Progress { cursor, ..Progress::default() };
     }
@@ -73,7 +71,7 @@ fn load_rows(
     auth(&mut store, rows)?;
     members(&mut store, rows)?;
     each(rows, Kind::Alarms, |key, _| {
-        let alarm = rows::parse_alarm(key).ok_or("an alarm row's key is damaged")?;
+        let alarm = rows::parse_alarm(key).ok_or(Damage::RowKey("an alarm"))?;
         Arc::make_mut(&mut store.view.alarms).insert(alarm);
         Ok(())
     })?;
@@ -82,56 +80,56 @@ fn load_rows(
         store.view.downgrade = Some(Arc::from(target));
     }
     each(rows, Kind::Windows, |key, row| {
-        let (member, boot) = rows::parse_window(key).ok_or("a deduplication row's key is damaged")?;
+        let (member, boot) = rows::parse_window(key).ok_or(Damage::RowKey("a deduplication window"))?;
         store.dedup.restore(member, boot, decode("a deduplication window", &row)?);
         Ok(())
     })?;
     each(rows, Kind::Retired, |key, row| {
-        let member = NodeId(rows::parse_id(key).ok_or("a row key of retired boots is damaged")?);
+        let member = NodeId(rows::parse_id(key).ok_or(Damage::RowKey("retired boots"))?);
         store.dedup.restore_retired(member, decode("retired boots", &row)?);
         Ok(())
     })?;
     records::load(&mut store, rows, parallel)?;
     let keys = store.view.index.len();
     if keys != totals.keys {
-        return Err(format!("records of {keys} keys in a store of {}", totals.keys));
+        return Err(Damage::KeyCount { found: keys, expected: totals.keys });
     }
     Ok(store)
 }
 
-fn leases(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
+fn leases(store: &mut Store, rows: &dyn Rows) -> Result<(), Damage> {
     each(rows, Kind::Leases, |key, row| {
-        let id = LeaseId(rows::parse_id(key).ok_or("a lease row's key is damaged")?.cast_signed());
+        let id = LeaseId(rows::parse_id(key).ok_or(Damage::RowKey("a lease"))?.cast_signed());
         let LeaseRow { ttl, remaining } = decode("a lease", &row)?;
         store.view.leases.grant(Lease { id, ttl }, remaining);
         Ok(())
     })
 }
 
-fn members(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
+fn members(store: &mut Store, rows: &dyn Rows) -> Result<(), Damage> {
     let members = Arc::make_mut(&mut store.view.members);
     each(rows, Kind::Members, |key, row| {
-        let id = NodeId(rows::parse_id(key).ok_or("a member row's key is damaged")?);
+        let id = NodeId(rows::parse_id(key).ok_or(Damage::RowKey("a member"))?);
         let member: Member = decode("a member", &row)?;
         if member.id != id {
-            return Err(format!("member {} is stored as {id}", member.id));
+            return Err(Damage::MemberId { member: member.id, id });
         }
         members.restore(member);
         Ok(())
     })?;
     each(rows, Kind::Removed, |key, row| {
-        let id = NodeId(rows::parse_removed(key).ok_or("the row key of a removed member is damaged")?);
+        let id = NodeId(rows::parse_removed(key).ok_or(Damage::RowKey("a removed member"))?);
         let stored: NodeId = decode("a removed member", &row)?;
         if stored != id {
-            return Err(format!("removed member {stored} is stored as {id}"));
+            return Err(Damage::RemovedMemberId { member: stored, id });
         }
         members.restore_removed(id);
         Ok(())
     })
 }
 
-fn auth(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
-    let name = |key: &[u8]| String::from_utf8(key.to_vec()).map_err(|_| "a user's or a role's row key is damaged");
+fn auth(store: &mut Store, rows: &dyn Rows) -> Result<(), Damage> {
+    let name = |key: &[u8]| String::from_utf8(key.to_vec()).map_err(|_| Damage::RowKey("a user or role"));
     let auth = Arc::make_mut(&mut store.view.auth);
     if let Some(row) = rows.get(&rows::auth()) {
         auth.restore(decode("the state of authentication", &row)?);
@@ -144,10 +142,10 @@ fn auth(store: &mut Store, rows: &dyn Rows) -> Result<(), String> {
         auth.restore_user(name(key)?, decode("a user", &row)?);
         Ok(())
     })?;
-    auth.contradiction().map_or(Ok(()), Err)
+    auth.contradiction().map_or(Ok(()), |reason| Err(Damage::Auth(reason)))
 }
 
-fn each(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob) -> Result<(), String>) -> Result<(), String> {
+fn each(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob) -> Result<(), Damage>) -> Result<(), Damage> {
     let mut result = Ok(());
     rows::all(rows, kind, |key, row| {
         result = visit(key, row);
@@ -156,6 +154,6 @@ fn each(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob) -> Resul
     result
 }
 
-fn decode<T: bincode::Decode<Source>>(what: &str, row: &[u8]) -> Result<T, String> {
-    codec::decode_copying(row).map_err(|error| format!("{what}: {error}"))
+fn decode<T: bincode::Decode<Source>>(what: &'static str, row: &[u8]) -> Result<T, Damage> {
+    codec::decode_copying(row).map_err(|error| Damage::Undecodable { what, error })
 }

@@ -7,12 +7,11 @@
 //! 2. The remaining records are added in batches of consecutive revisions. Each batch is added in key order, so that
 //!    every lookup lands close to the previous one.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::Store;
+use super::damage::Damage;
 use super::index::{Index, Meta, Newest};
 use super::revisions::Rev;
 use super::rows::{self, Record};
@@ -36,7 +35,7 @@ const CHUNKS_AT_ONCE: usize = 8;
 const PASSED_MAX: usize = 64;
 
 /// Loads all records into the index of `store`. The store's revision, floor and leases must already be loaded.
-pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl Parallel) -> Result<(), String> {
+pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl Parallel) -> Result<(), Damage> {
     let (revision, floor) = (store.view.revision, floor(store.view.floor));
     let ranges = parallel.map(rows::record_ranges(rows), &|(from, to)| Range::read(rows, &from, &to, revision, floor));
     let mut last = (floor, u32::MAX);
@@ -51,7 +50,7 @@ pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl 
         later.extend(range.later);
     }
     if last.0 < revision {
-        return Err(format!("records end at revision {}, the store is at {revision}", last.0));
+        return Err(Damage::MissingRecords { last: last.0, revision });
     }
     let mut keys = Vec::new();
     for part in parallel.map(divide(runs), &Part::merge) {
@@ -64,7 +63,7 @@ pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl 
     add_later(store, rows, &later, parallel)?;
     for (lease, key) in store.view.leases.attachments() {
         if !store.view.leases.contains(lease) {
-            return Err(format!("{key:?} is attached to lease {lease}, which does not exist"));
+            return Err(Damage::MissingLease { key, lease });
         }
     }
     Ok(())
@@ -87,7 +86,7 @@ struct Range {
 }
 
 impl Range {
-    fn read(rows: &dyn Rows, from: &[u8], to: &[u8], revision: Revision, floor: Revision) -> Result<Self, String> {
+    fn read(rows: &dyn Rows, from: &[u8], to: &[u8], revision: Revision, floor: Revision) -> Result<Self, Damage> {
         let (mut range, mut chunk, mut result) = (Self::default(), Chunk::default(), Ok(()));
         let mut add = |key: &[u8], row| {
             let (place, record) = parse(key, row)?;
@@ -208,7 +207,7 @@ fn add_later(
     rows: &(dyn Rows + Sync),
     later: &[Place],
     parallel: &impl Parallel,
-) -> Result<(), String> {
+) -> Result<(), Damage> {
     let floor = floor(store.view.floor);
     for places in later.chunks(CHUNKS_AT_ONCE * CHUNK_RECORDS) {
         for mut read in parallel.map(places.chunks(CHUNK_RECORDS).collect(), &|places| read_sorted(rows, places)) {
@@ -225,7 +224,7 @@ fn add_later(
 }
 
 /// Reads as many of the records at `later` as fit in a chunk, sorted by key. Also returns the places that did not fit.
-fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), String> {
+fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), Damage> {
     let mut chunk = Chunk::default();
     while let Some(first) = later.first().filter(|_| !chunk.is_full()) {
         let (mut passed, mut result) = (0, Ok(()));
@@ -264,7 +263,7 @@ impl RecordLoader {
         Self { revision, floor, last: (floor, u32::MAX) }
     }
 
-    pub(super) fn add(&mut self, store: &mut Store, main: Revision, sub: u32, record: &Record) -> Result<(), String> {
+    pub(super) fn add(&mut self, store: &mut Store, main: Revision, sub: u32, record: &Record) -> Result<(), Damage> {
         check_revision(main, self.revision)?;
         if main > self.floor {
             check_order(self.last, (main, sub))?;
@@ -274,25 +273,25 @@ impl RecordLoader {
     }
 }
 
-fn parse(key: &[u8], row: Blob) -> Result<(Place, Record), String> {
-    let (main, sub) = rows::parse_record(&key[1..]).ok_or("a record's key is damaged")?;
-    let record = Record::decode(row).ok_or_else(|| format!("the record of revision {main}.{sub} is malformed"))?;
+fn parse(key: &[u8], row: Blob) -> Result<(Place, Record), Damage> {
+    let (main, sub) = rows::parse_record(&key[1..]).ok_or(Damage::RowKey("a record"))?;
+    let record = Record::decode(row).ok_or(Damage::MalformedRecord { main, sub })?;
     Ok(((main, sub), record))
 }
 
-fn check_revision(main: Revision, newest: Revision) -> Result<(), String> {
+fn check_revision(main: Revision, newest: Revision) -> Result<(), Damage> {
     if main.0 < 2 || main > newest {
-        return Err(format!("a record of revision {main} in a store at revision {newest}"));
+        return Err(Damage::RevisionOutOfRange { main, newest });
     }
     Ok(())
 }
 
 /// Checks that `next` directly follows `last`. Above the floor, this detects every missing record except the last
 /// changes of a revision.
-fn check_order(last: Place, next: Place) -> Result<(), String> {
+fn check_order(last: Place, next: Place) -> Result<(), Damage> {
     let expected = if next.0 == last.0 { (last.0, last.1.wrapping_add(1)) } else { (last.0.next(), 0) };
     if next != expected {
-        return Err(format!("revision {}.{} follows {}.{}", next.0, next.1, last.0, last.1));
+        return Err(Damage::Gap { last, next });
     }
     Ok(())
 }
@@ -322,12 +321,12 @@ fn newest((main, sub): Place, record: &Record) -> Newest {
     }
 }
 
-fn contradiction((main, sub): Place, key: &Blob) -> String {
-    format!("{key:?} at revision {main}.{sub} does not follow from its state before")
+fn contradiction((main, sub): Place, key: &Blob) -> Damage {
+    Damage::KeyHistory { key: key.clone(), main, sub }
 }
 
 /// Adds a record that is newer than all added records of its key. No record added so far may be newer than `through`.
-fn add(store: &mut Store, key: &[u8], next: Newest, through: Revision, floor: Revision) -> Result<(), String> {
+fn add(store: &mut Store, key: &[u8], next: Newest, through: Revision, floor: Revision) -> Result<(), Damage> {
     let place = (next.last().main(), next.last().sub());
     let put = (!next.last().is_tombstone()).then(|| next.meta());
     let known = store.view.index.get(key);

@@ -47,7 +47,7 @@ pub enum BoltError {
     #[error("invalid database: {0}")]
     Foreign(String),
     /// It is shorter than it says.
-    #[error("the file is cut off: {found} of at least {expected} bytes")]
+    #[error("the file is truncated: {found} of at least {expected} bytes")]
     Truncated {
         /// Its length in bytes.
         found: u64,

@@ -12,6 +12,7 @@
 //! Everything here turns bytes into values. `quorate_storage::takeover` reads the files.
 
 mod access;
+mod entry_error;
 mod members;
 mod request;
 mod roster;
@@ -36,6 +37,7 @@ use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, T
 use sha2::{Digest as _, Sha256};
 
 use self::access::Access;
+use self::entry_error::EntryError;
 use self::roster::Roster;
 use self::rules::Release;
 
@@ -124,7 +126,7 @@ pub fn takeover_with(
     // etcd up to 3.4 notes the consistent index only when keys are written.
     let (start_index, start_term) = if database.applied >= log.snapshot.0 {
         let term = log.applied_term.or(database.term);
-        let missing = || Unsupported(format!("neither log nor database has the term of entry {}", database.applied));
+        let missing = || Unsupported(format!("neither the log nor the database has the term of entry {}", database.applied));
         (database.applied, term.ok_or_else(missing)?)
     } else {
         log.snapshot
@@ -186,7 +188,7 @@ pub fn takeover_with(
     let configured = committed.as_ref().unwrap_or(&members);
     let (cluster, member) = (log.cluster, log.member);
     if configured.get(member).is_none() && !configured.is_removed(member) {
-        return Err(Unsupported(format!("member {member}, whose log this is, is not among the members that it names")));
+        return Err(Unsupported(format!("the log belongs to member {member}, which is not in the member list")));
     }
     let incarnation = incarnation(cluster, member);
     let recovered = Recovered {
@@ -234,7 +236,7 @@ fn checked(entry: Entry) -> Result<Entry, Unsupported> {
     if let Payload::Command(bytes) = &entry.payload
         && let Err(error) = codec::decode::<Envelope>(bytes.0.clone())
     {
-        return Err(Unsupported(format!("entry {} of etcd's log: {}", entry.index, request::advise(error))));
+        return Err(EntryError::Request(error.into()).at(entry.index.0));
     }
     Ok(entry)
 }

@@ -164,7 +164,7 @@ pub enum BootError {
     #[error("the write-ahead log: {0}")]
     Io(#[from] io::Error),
     /// The applied state cannot be used, and the others cannot restore it.
-    #[error("the applied state cannot be used, and as far as the log says nobody can restore it: {0}")]
+    #[error("the applied state cannot be used, and according to the log no other member can restore it: {0}")]
     State(String),
     /// The system failed while the applied state was opened.
     #[error("the applied state cannot be opened: {0}")]

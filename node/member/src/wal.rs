@@ -196,7 +196,7 @@ impl<D: Disk> Wal<D> {
         config: &Configuration,
     ) -> Result<Self, WalError> {
         if exists(&mut disk)? {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "there is a write-ahead log already").into());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a write-ahead log already exists").into());
         }
         let checkpoint = Checkpoint::new(identity.clone(), *hard_state, config.clone());
         Ok(Self::begin(disk, options, &file_name(1), 1, 0, checkpoint, Layout::default())?)
@@ -411,7 +411,7 @@ impl<D: Disk> Wal<D> {
     /// Runs `act` on the disk and the name of the newest segment's file, and refuses everything after it has failed.
     fn guard<T>(&mut self, act: impl FnOnce(&mut D, &str) -> io::Result<T>) -> io::Result<T> {
         if let Some(first) = &self.failed {
-            return Err(io::Error::other(format!("the write-ahead log failed before: {first}")));
+            return Err(io::Error::other(format!("the write-ahead log is unusable after an earlier error: {first}")));
         }
         let result = act(&mut self.disk, &self.name);
         self.failed = result.as_ref().err().map(ToString::to_string);

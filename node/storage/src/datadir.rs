@@ -75,7 +75,7 @@ pub enum DataDirError {
     #[error("data directory {0} is in use by another process")]
     Locked(PathBuf),
     /// Written by a newer build.
-    #[error("data directory {path} has format {format}, newer than this program's {FORMAT}: use the newer program")]
+    #[error("data directory {path} has format {format}, newer than this program's {FORMAT}: use a newer version of Quorate")]
     Newer {
         /// Its `member` folder.
         path: PathBuf,
@@ -83,7 +83,7 @@ pub enum DataDirError {
         format: u32,
     },
     /// Written by a build with a feature that this one lacks.
-    #[error("data directory {path} uses feature {feature:?}, which this program does not have")]
+    #[error("data directory {path} uses feature {feature:?}, which this version of Quorate does not support")]
     Feature {
         /// Its `member` folder.
         path: PathBuf,
@@ -92,18 +92,18 @@ pub enum DataDirError {
     },
     /// Whoever was to make it has not finished.
     #[error(
-        "{0} is not complete: a snapshot is being restored there, or that was interrupted. Restore it again, or move its \
+        "{0} is not complete: a snapshot restore is running or was interrupted. Run the restore again, or move its \
          subdirectory `restoring` aside"
     )]
     Incomplete(PathBuf),
     /// It contains something, but no data of Quorate.
     #[error(
-        "{0} is not a quorate data directory: its member folder has no valid `format` file. Check --data-dir. If Quorate \
+        "{0} is not a quorate data directory: its `member` directory has no valid `format` file. Check --data-dir. If Quorate \
          wrote this directory, put `member/format` back: the file is the same for all members of a release"
     )]
     Foreign(PathBuf),
     /// etcd wrote it.
-    #[error("{0} is a data directory of etcd: start quorate on it")]
+    #[error("{0} is a data directory of etcd: start quorate on it to convert it")]
     Etcd(PathBuf),
 }
 
@@ -294,7 +294,7 @@ pub(super) async fn when_free<T, E: std::fmt::Display>(
         match attempt().await {
             Err(error) if is_locked(&error) => {
                 if warned.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
-                    warn!("{error}; waiting until it ends");
+                    warn!("{error}; waiting for the lock to be released");
                     warned = Some(Instant::now());
                 }
             }

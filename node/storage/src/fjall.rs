@@ -129,7 +129,7 @@ impl Backends for FjallBackends {
             self.fill(generation)?.finish()?;
         }
         if let Some(why) = damage::noted(&path, damage::DAMAGED) {
-            return Err(BackendError::Damaged(format!("backend: {} was found damaged: {why}", path.display())));
+            return Err(BackendError::Damaged(format!("backend: {} is marked as damaged: {why}", path.display())));
         }
         clean(&path).map_err(failed)?;
         damage::check_manifests(&path)?;

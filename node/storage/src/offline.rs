@@ -46,7 +46,7 @@ pub enum OfflineError {
     #[error(transparent)]
     TooNew(#[from] TooNew),
     /// Its state was lost; the other members have it.
-    #[error("the state ends at entry {applied}, and the log begins after entry {start}")]
+    #[error("the applied state ends at entry {applied}, but the log begins after entry {start}")]
     StateLost {
         /// The last entry that the state contains.
         applied: LogIndex,

@@ -33,7 +33,7 @@ pub enum FileError {
         error: io::Error,
     },
     /// A running etcd has it, and may be writing to it.
-    #[error("{} is in use: stop etcd before, or take a snapshot of it", .0.display())]
+    #[error("{} is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`", .0.display())]
     Locked(PathBuf),
     /// It has no checksum, as the file in a data directory has none. (etcd's text)
     #[error("snapshot missing hash but --skip-hash-check=false")]

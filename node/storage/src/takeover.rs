@@ -46,7 +46,7 @@ use crate::snapshot_file::{DiskFile, FileError};
 
 /// Why etcd's data directory was not taken over. It is as it was.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot take over etcd's data directory {}, which is left as it is: {reason}", path.display())]
+#[error("cannot take over etcd's data directory {}, which is unchanged: {reason}", path.display())]
 pub struct TakeoverError {
     /// The data directory.
     pub path: PathBuf,
@@ -59,8 +59,8 @@ pub struct TakeoverError {
 pub enum Reason {
     /// That happened before.
     #[error(
-        "it was taken over before, and its cluster may have gone on since. To join that cluster, move {} out of the \
-         data directory and start with --initial-cluster-state existing. To begin anew from this state and lose all \
+        "it was taken over before, and its cluster may have accepted writes since. To join that cluster, move {} out of the \
+         data directory and start with --initial-cluster-state existing. To start again from this state and lose all \
          later writes, make sure that no member runs on Quorate any more, and remove the marker file {}",
         member.display(), mark.display()
     )]
@@ -72,12 +72,12 @@ pub enum Reason {
     },
     /// The original of another takeover is in the way.
     #[error(
-        "{} is there already, from another takeover, so `member` may be an outdated copy of etcd's data. If it is the \
+        "{} already exists from another takeover, so `member` may be an outdated copy of etcd's data. If it is the \
          data that you want, move member.etcd out of the data directory", .0.display()
     )]
     Occupied(PathBuf),
     /// Its database is older than its snapshot.
-    #[error("its database contains entries up to {applied}, less than its snapshot, which has {snapshot}")]
+    #[error("its database contains entries up to {applied}, but its snapshot contains entries up to {snapshot}")]
     OldDatabase {
         /// The last entry in the database.
         applied: LogIndex,
@@ -295,7 +295,7 @@ impl Paths {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
             })?;
             filling.finish()?;
-            info!(revision = imported.revision.0, keys = imported.keys, "the state of etcd's database is complete");
+            info!(revision = imported.revision.0, keys = imported.keys, "finished importing etcd's database");
             Ok::<_, Reason>(imported.revision)
         };
         if is_restored {

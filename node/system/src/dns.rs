@@ -158,7 +158,7 @@ fn records(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
     let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
     let reply = Packet::parse(reply).map_err(|error| invalid(error.to_string()))?;
     if !is_reply_to(&reply, query) {
-        return Err(invalid("the answer is for another question".to_owned()));
+        return Err(invalid("the DNS reply does not match the query".to_owned()));
     }
     let can_know =
         reply.has_flags(PacketFlag::AUTHORITATIVE_ANSWER) || reply.has_flags(PacketFlag::RECURSION_AVAILABLE);
@@ -166,7 +166,7 @@ fn records(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
         RCODE::NoError if reply.answers.is_empty() && !can_know => return Err(invalid("lame referral".to_owned())),
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Vec::new()),
-        code => return Err(invalid(format!("the name server says {code:?}"))),
+        code => return Err(invalid(format!("the name server returned {code:?}"))),
     }
     let mut records = Vec::new();
     for answer in &reply.answers {

@@ -138,7 +138,7 @@ impl<S: Source> Reader<S> {
                 best = other;
             }
         }
-        let Meta { page_bytes, root, pages, .. } = best.map_err(BoltError::Foreign)?;
+        let Meta { page_bytes, root, pages, .. } = best.map_err(|error| BoltError::Foreign(error.to_string()))?;
         let (found, expected) = (source.bytes(), pages.saturating_mul(page_bytes));
         if found < expected {
             return Err(BoltError::Truncated { found, expected });
@@ -160,7 +160,7 @@ impl<S: Source> Reader<S> {
         let mut cursor = self.walk(&Bucket { root: Root::At(self.root) });
         while let Some((page, element)) = cursor.element()? {
             if element.flags & IS_BUCKET == 0 {
-                return Err(damaged(page, "the root holds a key that is no bucket"));
+                return Err(damaged(page, "the root contains a key that is not a bucket"));
             }
             found.push((element.key, Bucket::parse(page, &element.value)?));
         }
@@ -229,20 +229,20 @@ impl<S: Source> Reader<S> {
             return Ok(page.clone());
         }
         if id < 2 || id >= self.pages {
-            return Err(damaged(id, format!("pages of trees are from 2 to {}", self.pages.saturating_sub(1))));
+            return Err(damaged(id, format!("the page ID is outside the range 2 to {}", self.pages.saturating_sub(1))));
         }
         let at = id * self.page_bytes;
         let header = self.source.read(at, PAGE_HEADER_BYTES)?;
         let overflow = u64::from(u32_at(&header, 12));
         let span = (overflow + 1) * self.page_bytes;
         if overflow >= self.pages - id {
-            return Err(damaged(id, format!("it claims to go on for {overflow} pages")));
+            return Err(damaged(id, format!("its {overflow} overflow pages extend past the last page")));
         }
         let len = usize::try_from(span).map_err(|_| damaged(id, "it is too long"))?;
         let listed = PAGE_HEADER_BYTES + usize::from(u16_at(&header, 10)) * ELEMENT_BYTES;
         let page = Page::parse(id, self.source.read(at, if span > LOADED_BYTES_MAX { listed } else { len })?, len)?;
         if u64_at(&header, 0) != id {
-            return Err(damaged(id, format!("it says it is page {}", u64_at(&header, 0))));
+            return Err(damaged(id, format!("its header has page ID {}", u64_at(&header, 0))));
         }
         if overflow == 0 {
             let mut cache = self.cache.borrow_mut();
@@ -255,26 +255,41 @@ impl<S: Source> Reader<S> {
     }
 }
 
+/// Why a page is not a valid meta page.
+#[derive(Debug, thiserror::Error)]
+enum MetaError {
+    #[error("the file has only {0} bytes")]
+    TooShort(u64),
+    #[error("the file has no meta page")]
+    Missing,
+    #[error("the format version is {0}, expected {expected}", expected = VERSION)]
+    Version(u32),
+    #[error("the checksum of the meta pages is wrong")]
+    Checksum,
+    #[error("invalid page size {0}")]
+    PageSize(u64),
+}
+
 /// The meta page at `offset`, or why it is none.
-fn meta<S: Source>(source: &S, offset: u64) -> Result<Result<Meta, String>, BoltError> {
+fn meta<S: Source>(source: &S, offset: u64) -> Result<Result<Meta, MetaError>, BoltError> {
     let len = PAGE_HEADER_BYTES + META_BYTES;
     if source.bytes() < offset + len as u64 {
-        return Ok(Err(format!("{} bytes are too short for one", source.bytes())));
+        return Ok(Err(MetaError::TooShort(source.bytes())));
     }
     let page = source.read(offset, len)?;
     let body = &page[PAGE_HEADER_BYTES..];
     if u16_at(&page, 8) & META == 0 || u32_at(body, 0) != MAGIC {
-        return Ok(Err("it has no meta page".to_owned()));
+        return Ok(Err(MetaError::Missing));
     }
     if u32_at(body, 4) != VERSION {
-        return Ok(Err(format!("its version is {}, not {VERSION}", u32_at(body, 4))));
+        return Ok(Err(MetaError::Version(u32_at(body, 4))));
     }
     if fnv1a(&body[..META_BYTES - 8]) != u64_at(body, META_BYTES - 8) {
-        return Ok(Err("the checksum of its meta pages is wrong".to_owned()));
+        return Ok(Err(MetaError::Checksum));
     }
     let page_bytes = u64::from(u32_at(body, 8));
     if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes) {
-        return Ok(Err(format!("pages of {page_bytes} bytes")));
+        return Ok(Err(MetaError::PageSize(page_bytes)));
     }
     Ok(Ok(Meta { page_bytes, root: u64_at(body, 16), pages: u64_at(body, 40), transaction: u64_at(body, 48) }))
 }
@@ -295,14 +310,14 @@ impl Bucket {
 impl Page {
     fn parse(id: u64, bytes: Bytes, span: usize) -> Result<Self, BoltError> {
         if bytes.len() < PAGE_HEADER_BYTES {
-            return Err(damaged(id, format!("{} bytes are no page", bytes.len())));
+            return Err(damaged(id, format!("{} bytes are too short for a page", bytes.len())));
         }
         let (kind, count) = (u16_at(&bytes, 8), usize::from(u16_at(&bytes, 10)));
         let is_leaf = match kind {
             LEAF => true,
             BRANCH if count > 0 => false,
-            BRANCH => return Err(damaged(id, "a branch to nowhere")),
-            other => return Err(damaged(id, format!("neither branch nor leaf but {other:#x}"))),
+            BRANCH => return Err(damaged(id, "a branch page has no children")),
+            other => return Err(damaged(id, format!("expected a branch or leaf page, found flags {other:#x}"))),
         };
         if bytes.len() < PAGE_HEADER_BYTES + count * ELEMENT_BYTES {
             return Err(damaged(id, format!("{count} elements in {} bytes", bytes.len())));
@@ -360,7 +375,7 @@ impl<S: Source> Cursor<'_, S> {
     pub fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, BoltError> {
         match self.element()? {
             Some((page, element)) if element.flags & IS_BUCKET != 0 => {
-                Err(damaged(page, "a bucket within a bucket, which etcd has not"))
+                Err(damaged(page, "found a nested bucket, which etcd does not use"))
             }
             found => Ok(found.map(|(_, element)| (element.key, element.value))),
         }
@@ -389,7 +404,7 @@ impl<S: Source> Cursor<'_, S> {
             let (key, value) = (self.reader.part(page, slot.key)?, self.reader.part(page, slot.value)?);
             let element = Element { flags: slot.flags, key, value };
             if self.last.as_ref().is_some_and(|last| *last >= element.key) {
-                return Err(damaged(id, "keys do not ascend"));
+                return Err(damaged(id, "the keys are not in ascending order"));
             }
             // A copy: the key must not keep its whole page.
             self.last = Some(Bytes::copy_from_slice(&element.key));

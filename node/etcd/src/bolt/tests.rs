@@ -209,20 +209,20 @@ fn errors_name_the_page() {
         change(&mut bytes);
         read(&bytes.into()).unwrap_err().to_string()
     };
-    assert_eq!(error(&|bytes| bytes[4 * 4096] = 9), "page 4 is damaged: it says it is page 9");
-    assert_eq!(error(&|bytes| bytes[4 * 4096 + 8] = 4), "page 4 is damaged: neither branch nor leaf but 0x4");
+    assert_eq!(error(&|bytes| bytes[4 * 4096] = 9), "page 4 is damaged: its header has page ID 9");
+    assert_eq!(error(&|bytes| bytes[4 * 4096 + 8] = 4), "page 4 is damaged: expected a branch or leaf page, found flags 0x4");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 12] = 200), "page 4 is damaged: it claims to go on for 200 pages");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 11] = 1), "page 4 is damaged: 324 elements in 4096 bytes");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 22] = 1), "page 4 is damaged: element 0 ends at byte 66684 of 4096");
-    assert!(error(&|bytes| bytes.truncate(3 * 4096)).starts_with("the file is cut off: 12288 of at least "));
-    assert_eq!(error(&|bytes| bytes.truncate(40)), "invalid database: 40 bytes are too short for one");
+    assert!(error(&|bytes| bytes.truncate(3 * 4096)).starts_with("the file is truncated: 12288 of at least "));
+    assert_eq!(error(&|bytes| bytes.truncate(40)), "invalid database: the file has only 40 bytes");
     // A branch that leads to one of its leaves twice.
     let branch = |bytes: &[u8]| (3..).find(|page| bytes[page * 4096 + 8] == 1).unwrap() * 4096;
     let twice = error(&|bytes| {
         let at = branch(bytes) + 16;
         bytes.copy_within(at + 8..at + 16, at + 24);
     });
-    assert_eq!(twice, "page 3 is damaged: keys do not ascend");
+    assert_eq!(twice, "page 3 is damaged: the keys are not in ascending order");
     // A branch that leads to itself.
     let cycle = error(&|bytes| {
         let at = branch(bytes);

@@ -42,8 +42,13 @@ impl From<Record> for Member {
     }
 }
 
-fn parse(json: &[u8]) -> Result<Record, String> {
-    serde_json::from_slice(json).map_err(|error| format!("a member's record: {error}"))
+/// A member record is not valid JSON, or has a field of the wrong type.
+#[derive(Debug, thiserror::Error)]
+#[error("malformed member record: {0}")]
+pub(super) struct MalformedMember(#[from] serde_json::Error);
+
+fn parse(json: &[u8]) -> Result<Record, MalformedMember> {
+    Ok(serde_json::from_slice(json)?)
 }
 
 /// A member's record.
@@ -51,16 +56,16 @@ fn parse(json: &[u8]) -> Result<Record, String> {
 /// # Errors
 /// It is malformed.
 pub fn parse_member(json: &[u8]) -> Result<Member, String> {
-    parse(json).map(Member::from)
+    parse(json).map(Member::from).map_err(|error| error.to_string())
 }
 
 /// The member that a change of the membership adds, and whether it only promotes a learner.
-pub(super) fn parse_change(json: &[u8]) -> Result<(Member, bool), String> {
+pub(super) fn parse_change(json: &[u8]) -> Result<(Member, bool), MalformedMember> {
     parse(json).map(|record| (record.is_promotion, record)).map(|(is_promotion, record)| (record.into(), is_promotion))
 }
 
 /// What member `id` publishes about itself.
-pub(super) fn parse_attributes(id: NodeId, json: &str) -> Result<Member, String> {
+pub(super) fn parse_attributes(id: NodeId, json: &str) -> Result<Member, MalformedMember> {
     parse(json.as_bytes()).map(|record| Member { id, ..record.into() })
 }
 
@@ -98,8 +103,8 @@ struct RaftConfiguration {
 }
 
 /// Returns the learners of the Raft configuration that etcd's database has.
-pub(crate) fn parse_learners(json: &[u8]) -> Result<BTreeSet<NodeId>, String> {
-    let configuration: RaftConfiguration = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+pub(crate) fn parse_learners(json: &[u8]) -> Result<BTreeSet<NodeId>, serde_json::Error> {
+    let configuration: RaftConfiguration = serde_json::from_slice(json)?;
     Ok(configuration.learners.into_iter().map(NodeId).collect())
 }
 
@@ -171,7 +176,7 @@ pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
     let Store { root } = serde_json::from_slice(&data).map_err(|error| wrong(error.to_string()))?;
     if let Some((name, _)) = root.child("1").and_then(|keys| keys.children().next()) {
         return Err(Unsupported(format!(
-            "etcd has keys of API version 2, such as {name:?}, which Quorate does not have: remove them first"
+            "etcd has keys of API version 2, such as {name:?}, which Quorate does not support: remove them first"
         )));
     }
     let Some(cluster) = root.child("0") else { return Ok(SnapshotContents::default()) };

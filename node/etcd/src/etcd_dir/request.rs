@@ -11,7 +11,8 @@ use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl};
 use quorate_member::wire::{Limits, request};
 use sha2::{Digest as _, Sha256};
 
-use super::members::{parse_attributes, parse_change, parse_member};
+use super::entry_error::{EntryError, RequestError};
+use super::members::{parse_attributes, parse_change};
 use super::rules::Release;
 use super::{RawEntry, Unsupported, txn};
 
@@ -178,30 +179,28 @@ const ADD_LEARNER: i32 = 3;
 /// # Errors
 /// It is about keys of API version 2, or no version up to 3.7 writes it.
 pub(super) fn command(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Command, Author), Unsupported> {
-    let unsupported = |reason: String| Unsupported(format!("entry {} of etcd's log: {reason}", entry.index));
+    convert(entry, release, hash).map_err(|error| error.at(entry.index))
+}
+
+fn convert(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Command, Author), EntryError> {
     if entry.data.len() > ENTRY_BYTES_MAX {
-        let bytes = entry.data.len();
-        return Err(unsupported(advise(format!("it has {bytes} bytes, and the limit is {ENTRY_BYTES_MAX}"))));
+        return Err(RequestError::TooLarge { bytes: entry.data.len(), limit: ENTRY_BYTES_MAX }.into());
     }
     match entry.kind {
         // The first entry of a leader.
         NORMAL if entry.data.is_empty() => Ok((nothing(), Author::Member)),
-        NORMAL => match parse(entry).map_err(unsupported)? {
-            Request::V2(request) => v2(&request).map(|command| (command, Author::Member)).map_err(unsupported),
+        NORMAL => match parse(entry)? {
+            Request::V2(request) => Ok((v2(&request)?, Author::Member)),
             Request::V3(_) => {
-                // All members make the same hash of it.
+                // The salt depends only on the entry's position, so all members compute the same password hash.
                 let digest = Sha256::digest([entry.term.to_be_bytes(), entry.index.to_be_bytes()].concat());
                 let salt = digest[..16].try_into().expect("a SHA-256 digest has 32 bytes");
-                let request = Replicated::decode(entry.data.clone()).map_err(advise);
-                let command = request.and_then(|request| v3(request, release, &|password| hash(password, salt)));
-                command.map_err(unsupported)
+                let request = Replicated::decode(entry.data.clone()).map_err(RequestError::from)?;
+                v3(request, release, &|password| hash(password, salt))
             }
         },
-        MEMBERSHIP => match ConfChange::decode(entry.data.clone()) {
-            Ok(change) => membership(&change).map(|command| (command, Author::Member)).map_err(unsupported),
-            Err(error) => Err(unsupported(error.to_string())),
-        },
-        other => Err(unsupported(format!("its type is {other}"))),
+        MEMBERSHIP => Ok((membership(&ConfChange::decode(entry.data.clone())?)?, Author::Member)),
+        other => Err(EntryError::UnknownType(other)),
     }
 }
 
@@ -243,7 +242,7 @@ enum Request {
 }
 
 /// Before it had API version 3, etcd replicated requests of version 2 without an envelope; 3.4 and 3.5 still do.
-fn parse(entry: &RawEntry) -> Result<Request, String> {
+fn parse(entry: &RawEntry) -> Result<Request, prost::DecodeError> {
     let bare = || V2Request::decode(entry.data.clone()).ok().filter(|request| !request.method.is_empty());
     match Outline::decode(entry.data.clone()) {
         // The method POST of a request without an envelope happens to be a valid message without known fields.
@@ -252,15 +251,8 @@ fn parse(entry: &RawEntry) -> Result<Request, String> {
         }
         Ok(Outline { v2: Some(request), .. }) => Ok(Request::V2(request)),
         Ok(request) => Ok(Request::V3(request)),
-        Err(error) => bare().map(Request::V2).ok_or_else(|| error.to_string()),
+        Err(error) => bare().map(Request::V2).ok_or(error),
     }
-}
-
-/// Adds the remedy to the reason why an entry cannot be replayed.
-pub(super) fn advise(reason: impl std::fmt::Display) -> String {
-    format!(
-        "{reason}; start etcd on it once more, put any key and stop it cleanly, so that its database contains the entry"
-    )
 }
 
 /// A command that changes nothing.
@@ -268,23 +260,20 @@ pub(super) fn nothing() -> Command {
     Command::LeaseCheckpoint(Vec::new())
 }
 
-fn v2(request: &V2Request) -> Result<Command, String> {
+fn v2(request: &V2Request) -> Result<Command, EntryError> {
     let V2Request { method, path, value } = request;
     if let Some(id) = path.strip_prefix("/0/members/").and_then(|rest| rest.strip_suffix("/attributes")) {
-        let id = u64::from_str_radix(id, 16).map_err(|_| format!("{path:?} names no member"))?;
+        let id = u64::from_str_radix(id, 16).map_err(|_| EntryError::MemberPath(path.clone()))?;
         return Ok(Command::Publish(parse_attributes(NodeId(id), value)?));
     }
     let is_read = matches!(&method[..], "GET" | "QGET" | "SYNC");
     if is_read || path == CLUSTER_VERSION {
         return Ok(nothing());
     }
-    Err(format!(
-        "{method} {path:?} of API version 2, whose keys Quorate does not have: remove them first, then restart etcd \
-         once with --snapshot-count=1 so that its log no longer needs this entry"
-    ))
+    Err(EntryError::V2Key { method: method.clone(), path: path.clone() })
 }
 
-fn membership(change: &ConfChange) -> Result<Command, String> {
+fn membership(change: &ConfChange) -> Result<Command, EntryError> {
     let id = NodeId(change.node);
     let strict = false; // That was checked before it was proposed.
     Ok(Command::Members(match change.kind {
@@ -298,12 +287,12 @@ fn membership(change: &ConfChange) -> Result<Command, String> {
             }
         }
         REMOVE_NODE => MemberChange::Remove { id, strict },
-        UPDATE_NODE => MemberChange::Update { id, peer_urls: parse_member(&change.context)?.peer_urls },
-        other => return Err(format!("a change of the membership of type {other}")),
+        UPDATE_NODE => MemberChange::Update { id, peer_urls: parse_change(&change.context)?.0.peer_urls },
+        other => return Err(EntryError::UnknownChange(other)),
     }))
 }
 
-fn v3(replicated: Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Result<(Command, Author), String> {
+fn v3(replicated: Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Result<(Command, Author), EntryError> {
     let author = match &replicated.header {
         Some(Header { user, auth_revision }) if !user.is_empty() => {
             Author::User { name: user.clone(), revision: AuthRevision(*auth_revision) }
@@ -312,11 +301,11 @@ fn v3(replicated: Replicated, release: Release, hash: &dyn Fn(&str) -> String) -
     };
     // These etcd checks again when it applies them, against the users and roles at that moment.
     let checked = if let Some(put) = replicated.put {
-        Command::Put(request::put(put, LIMITS).map_err(advise)?)
+        Command::Put(request::put(put, LIMITS).map_err(RequestError::from)?)
     } else if let Some(delete) = replicated.delete_range {
-        Command::DeleteRange(request::delete_range(delete, LIMITS).map_err(advise)?)
+        Command::DeleteRange(request::delete_range(delete, LIMITS).map_err(RequestError::from)?)
     } else if let Some(txn) = replicated.txn {
-        Command::Txn(txn::decode(txn).map_err(advise)?)
+        Command::Txn(txn::decode(txn)?)
     } else if let Some(revoke) = replicated.lease_revoke {
         Command::LeaseRevoke(LeaseId(revoke.id))
     } else if let Some(command) = users(&replicated, release, hash).or_else(|| roles(&replicated).map(Command::Auth)) {
@@ -381,7 +370,7 @@ fn roles(replicated: &Replicated) -> Option<AuthCommand> {
 }
 
 /// What members ask for, and what etcd checks only before it is proposed.
-fn unchecked(replicated: Replicated) -> Result<Command, String> {
+fn unchecked(replicated: Replicated) -> Result<Command, EntryError> {
     let no_effect = [
         &replicated.range,
         &replicated.authenticate,
@@ -410,7 +399,7 @@ fn unchecked(replicated: Replicated) -> Result<Command, String> {
     } else if has_no_effect {
         nothing()
     } else {
-        return Err("a request of a kind that this version does not know".to_owned());
+        return Err(EntryError::UnknownRequest);
     })
 }
 

@@ -126,13 +126,13 @@ fn a_damaged_length_with_records_behind_it_is_no_torn_tail() {
 fn missing_parts_of_a_log_are_named() {
     let whole = written();
     let text = refusal(&[(FIRST, &whole.bytes), ("0000000000000002-0000000000000009.wal", &whole.bytes)]);
-    assert!(text.ends_with("incomplete: the file before 0000000000000002-0000000000000009.wal is not there"), "{text}");
-    assert!(refusal(&[]).ends_with("it has no file that says whose it is"));
+    assert!(text.ends_with("incomplete: the file before 0000000000000002-0000000000000009.wal is missing"), "{text}");
+    assert!(refusal(&[]).ends_with("no file contains the member and cluster IDs"));
     let text = read(9, &[(FIRST, &whole.bytes)]).unwrap_err().to_string();
     assert!(text.ends_with("it ends at entry 4, and the database contains entries up to 9"), "{text}");
     let mut late = Writer::default();
     late.record(kind::CHECKSUM, &[]).record(kind::METADATA, METADATA).entry(&raw(2, 3, &[]));
-    assert!(refusal(&[(SECOND, &late.bytes)]).ends_with("entry 1 is not there"));
+    assert!(refusal(&[(SECOND, &late.bytes)]).ends_with("entry 1 is missing"));
     let mut gap = written();
     gap.entry(&raw(2, 6, &[]));
     assert!(refusal(&[(FIRST, &gap.bytes)]).ends_with("entry 6 follows entry 4"));
@@ -216,8 +216,8 @@ fn keys_of_version_2_are_refused_and_its_other_requests_understood() {
 fn what_no_version_writes_is_refused() {
     // Field 2000, and nothing else that this version knows.
     let text = command_of(&raw(1, 5, &[0x82, 0x7d, 0])).unwrap_err();
-    assert_eq!(text, "entry 5 of etcd's log: a request of a kind that this version does not know");
-    assert!(command_of(&RawEntry { kind: 2, ..raw(1, 5, &[]) }).unwrap_err().ends_with("its type is 2"));
+    assert_eq!(text, "entry 5 of etcd's log: this version of Quorate does not know the request type");
+    assert!(command_of(&RawEntry { kind: 2, ..raw(1, 5, &[]) }).unwrap_err().ends_with("unknown entry type 2"));
     let log = read(4, &[(FIRST, &written().bytes)]).unwrap();
     let newer = takeover(&database(4, "3.8.0"), log, SnapshotContents::default(), &|_, _| String::new()).unwrap_err();
     assert_eq!(newer.0, "the version of etcd's database is 3.8.0, and only 3.4 to 3.7 are taken over");

@@ -10,6 +10,7 @@ use quorate_core::error::Error;
 use quorate_core::request::{RangeRequest, RequestOp, TxnRequest};
 use quorate_member::wire::request;
 
+use super::entry_error::RequestError;
 use super::request::LIMITS;
 
 /// One level of a txn. (etcd: TxnRequest)
@@ -37,21 +38,20 @@ struct Op {
 }
 
 /// Decodes a txn of at most [`NESTING_MAX`] levels, which is as many as etcd's default `--max-txn-ops` allows.
-pub(super) fn decode(bytes: Bytes) -> Result<TxnRequest, String> {
+pub(super) fn decode(bytes: Bytes) -> Result<TxnRequest, RequestError> {
     level(bytes, 1)
 }
 
-fn level(bytes: Bytes, depth: u32) -> Result<TxnRequest, String> {
+fn level(bytes: Bytes, depth: u32) -> Result<TxnRequest, RequestError> {
     if depth > NESTING_MAX {
-        return Err(format!("a txn is nested more than {NESTING_MAX} levels deep"));
+        return Err(RequestError::TooDeep);
     }
-    let Level { compare, success, failure } = Level::decode(bytes).map_err(|error| error.to_string())?;
-    let compares = request::txn(pb::TxnRequest { compare, ..Default::default() }, LIMITS);
-    let mut txn = compares.map_err(|error| error.to_string())?;
+    let Level { compare, success, failure } = Level::decode(bytes)?;
+    let mut txn = request::txn(pb::TxnRequest { compare, ..Default::default() }, LIMITS)?;
     for (ops, decoded) in [(success, &mut txn.success), (failure, &mut txn.failure)] {
         for op in ops {
             if op.txn.is_empty() {
-                decoded.extend(leaf(op).map_err(|error| error.to_string())?);
+                decoded.extend(leaf(op)?);
             } else {
                 decoded.push(RequestOp::Txn(level(op.txn, depth + 1)?));
             }

@@ -136,6 +136,29 @@ pub enum LogError {
     Missing(String),
 }
 
+/// Why a record of the log is invalid.
+#[derive(Debug, thiserror::Error)]
+enum RecordError {
+    #[error("the file's initial checksum does not match the end of the previous file")]
+    BrokenChain,
+    #[error("the log does not begin with a checksum record")]
+    NoInitialChecksum,
+    #[error("its checksum is {found:08x} instead of {expected:08x}")]
+    Checksum { found: u32, expected: u32 },
+    #[error("the file belongs to another member than the previous files")]
+    OtherMember,
+    #[error("invalid snapshot index {0}")]
+    SnapshotIndex(u64),
+    #[error("invalid entry index {0}")]
+    EntryIndex(LogIndex),
+    #[error("entry {index} follows entry {last}")]
+    Gap { last: LogIndex, index: LogIndex },
+    #[error("a record of unknown type {0}")]
+    UnknownType(i64),
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+}
+
 /// Reads the files of a log in order.
 #[derive(Debug)]
 pub struct LogReader {
@@ -183,33 +206,33 @@ impl LogReader {
     /// # Errors
     /// It is damaged, or does not follow the one before.
     pub fn file(&mut self, name: &str, bytes: &Bytes, is_last: bool) -> Result<(), LogError> {
-        let sequence = sequence(name).ok_or_else(|| LogError::Missing(format!("{name} is no file of it")))?;
+        let sequence = sequence(name).ok_or_else(|| LogError::Missing(format!("{name} is not the name of a log file")))?;
         if let Some(before) = self.sequence.replace(sequence)
             && before.checked_add(1) != Some(sequence)
         {
-            return Err(LogError::Missing(format!("the file before {name} is not there")));
+            return Err(LogError::Missing(format!("the file before {name} is missing")));
         }
         let mut offset = 0;
         loop {
             match frame(bytes, offset) {
                 Frame::End => return Ok(()),
                 Frame::Record(record, end) => {
-                    if let Err(reason) = self.record(record) {
+                    if let Err(error) = self.record(record) {
                         if is_last && is_torn(bytes, offset + FRAME_BYTES, end) {
                             break;
                         }
-                        return Err(LogError::Damaged { file: name.to_owned(), offset, reason });
+                        return Err(LogError::Damaged { file: name.to_owned(), offset, reason: error.to_string() });
                     }
                     offset = end;
                 }
-                Frame::CutOff if is_last && !goes_on(bytes, offset) => break,
+                Frame::CutOff if is_last && !has_later_records(bytes, offset) => break,
                 Frame::Malformed(_, end) if is_last && is_torn(bytes, offset + FRAME_BYTES, end) => break,
                 Frame::CutOff => {
                     let reason = "a record that is longer than the file".to_owned();
                     return Err(LogError::Damaged { file: name.to_owned(), offset, reason });
                 }
-                Frame::Malformed(reason, _) => {
-                    return Err(LogError::Damaged { file: name.to_owned(), offset, reason });
+                Frame::Malformed(error, _) => {
+ return Err(LogError::Damaged { file: name.to_owned(), offset, reason: error.to_string() });
                 }
             }
         }
@@ -224,7 +247,7 @@ impl LogReader {
     pub fn finish(self) -> Result<WrittenLog, LogError> {
         let missing = |what: &str| LogError::Missing(what.to_owned());
         let Metadata { node, cluster } =
-            self.metadata.ok_or_else(|| missing("it has no file that says whose it is"))?;
+            self.metadata.ok_or_else(|| missing("no file contains the member and cluster IDs"))?;
         let commit = self.hard_state.commit;
         // A snapshot beyond the commit index was being received when etcd ended, and does not count yet. (etcd)
         let snapshot = self.snapshots.into_iter().filter(|(index, _)| *index <= commit).max().unwrap_or_default();
@@ -241,7 +264,7 @@ impl LogReader {
         for entry in self.entries.iter().filter(|entry| entry.index > base) {
             next += 1;
             if entry.index != next {
-                return Err(LogError::Missing(format!("entry {next} is not there")));
+                return Err(LogError::Missing(format!("entry {next} is missing")));
             }
         }
         Ok(WrittenLog {
@@ -256,55 +279,55 @@ impl LogReader {
         })
     }
 
-    fn record(&mut self, record: Record) -> Result<(), String> {
+    fn record(&mut self, record: Record) -> Result<(), RecordError> {
         if record.kind == kind::CHECKSUM {
             return match self.crc.replace(record.crc) {
-                Some(crc) if crc != record.crc => Err("it does not continue the file before".to_owned()),
+                Some(crc) if crc != record.crc => Err(RecordError::BrokenChain),
                 _ => Ok(()),
             };
         }
-        let crc = self.crc.ok_or("it does not begin with a checksum")?;
+        let crc = self.crc.ok_or(RecordError::NoInitialChecksum)?;
         let crc = update(crc, &record.data);
         if crc != record.crc {
-            return Err(format!("its checksum is {crc:08x} instead of {:08x}", record.crc));
+            return Err(RecordError::Checksum { found: crc, expected: record.crc });
         }
         self.crc = Some(crc);
         match record.kind {
             kind::METADATA => {
-                let metadata: Metadata = decode(record.data)?;
+                let metadata = Metadata::decode(record.data)?;
                 if self.metadata.replace(metadata).is_some_and(|before| before != metadata) {
-                    return Err("it belongs to another member than the files before".to_owned());
+                    return Err(RecordError::OtherMember);
                 }
             }
-            kind::ENTRY => self.entry(decode(record.data)?)?,
+            kind::ENTRY => self.entry(RawEntry::decode(record.data)?)?,
             kind::STATE => {
-                let RawHardState { term, vote, commit } = decode(record.data)?;
+                let RawHardState { term, vote, commit } = RawHardState::decode(record.data)?;
                 let vote = (vote != 0).then_some(NodeId(vote));
                 self.hard_state = HardState { term: Term(term), vote, commit: LogIndex(commit) };
             }
             kind::SNAPSHOT => {
-                let SnapshotMark { index, term } = decode(record.data)?;
+                let SnapshotMark { index, term } = SnapshotMark::decode(record.data)?;
                 if index == u64::MAX {
-                    return Err(format!("a snapshot up to entry {index}"));
+                    return Err(RecordError::SnapshotIndex(index));
                 }
                 self.snapshots.push((LogIndex(index), Term(term)));
                 self.last = self.last.max(Some(LogIndex(index)));
             }
-            other => return Err(format!("a record of unknown type {other}")),
+            other => return Err(RecordError::UnknownType(other)),
         }
         Ok(())
     }
 
     /// Entries from its index on, if any, are void.
-    fn entry(&mut self, mut entry: RawEntry) -> Result<(), String> {
+    fn entry(&mut self, mut entry: RawEntry) -> Result<(), RecordError> {
         let index = LogIndex(entry.index);
         if index == LogIndex(0) || index == LogIndex(u64::MAX) {
-            return Err(format!("an entry {index}"));
+            return Err(RecordError::EntryIndex(index));
         }
         if let Some(last) = self.last.replace(index)
             && index > last.next()
         {
-            return Err(format!("entry {index} follows entry {last}"));
+            return Err(RecordError::Gap { last, index });
         }
         while self.entries.pop_if(|last| last.index >= entry.index).is_some() {}
         if index == self.applied {
@@ -327,7 +350,7 @@ enum Frame {
     /// A record that reaches past the end of the file.
     CutOff,
     /// No record, up to this offset.
-    Malformed(String, usize),
+    Malformed(prost::DecodeError, usize),
 }
 
 fn frame(bytes: &Bytes, offset: usize) -> Frame {
@@ -350,7 +373,7 @@ fn frame(bytes: &Bytes, offset: usize) -> Frame {
     let end = first + record + padding;
     match Record::decode(bytes.slice(first..first + record)) {
         Ok(record) => Frame::Record(record, end),
-        Err(error) => Frame::Malformed(error.to_string(), end),
+        Err(error) => Frame::Malformed(error, end),
     }
 }
 
@@ -365,7 +388,7 @@ fn is_torn(bytes: &[u8], first: usize, end: usize) -> bool {
 /// but damaged.
 ///
 /// Differs from etcd, which cuts its log at a length that is damaged, and forgets what follows.
-fn goes_on(bytes: &Bytes, offset: usize) -> bool {
+fn has_later_records(bytes: &Bytes, offset: usize) -> bool {
     let begins = |at: &usize| matches!(bytes[*at..], [_, _, _, _, _, _, _, _, 8, 1..=5, 16, ..]);
     (offset.next_multiple_of(FRAME_BYTES) + FRAME_BYTES..bytes.len()).step_by(FRAME_BYTES).filter(begins).any(|at| {
         let Frame::Record(first, next) = frame(bytes, at) else { return false };
@@ -379,10 +402,6 @@ fn update(crc: u32, data: &[u8]) -> u32 {
     let mut digest = CRC.digest_with_initial((!crc).reverse_bits());
     digest.update(data);
     digest.finalize()
-}
-
-fn decode<T: prost::Message + Default>(data: Bytes) -> Result<T, String> {
-    T::decode(data).map_err(|error| error.to_string())
 }
 
 /// Writes a log as etcd does.

@@ -21,7 +21,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Bolt(#[from] BoltError),
     /// It is a bbolt file, but not of etcd.
-    #[error("not a snapshot of etcd: it has no bucket {0:?}")]
+    #[error("not an etcd snapshot: it has no bucket {0:?}")]
     Foreign(String),
     /// An entry of it is not what it should be.
     #[error("bucket {bucket:?}, key {key}: {reason}")]
@@ -97,7 +97,7 @@ impl<S: Source> EtcdFile<S> {
         let mut learners = BTreeSet::new();
         self.each(names::META, |key, value| {
             if *key == *names::CONF_STATE {
-                learners = parse_learners(value).map_err(|reason| malformed(names::META, key, reason))?;
+                learners = parse_learners(value).map_err(|error| malformed(names::META, key, error.to_string()))?;
             }
             Ok(())
         })?;
@@ -270,7 +270,7 @@ impl<S: Source> History for EtcdFile<S> {
     fn value(&self, revision: Revision, sub: u32) -> Result<Blob, SnapshotError> {
         let key = revision_key(revision, sub, false);
         let value = self.reader.get(&self.keys, &key)?;
-        let value = value.ok_or_else(|| malformed(names::KEY, &key, "found in passing, but not by its name"))?;
+        let value = value.ok_or_else(|| malformed(names::KEY, &key, "a scan finds the key, but a lookup does not"))?;
         Ok(change(&key, value)?.kv.value)
     }
 }

@@ -284,5 +284,5 @@ fn the_error_names_what_is_wrong_with_a_file() {
     let mut empty = Writer::new(plan);
     empty.finish();
     let error = restored(&empty.take().into()).map(|_| ()).unwrap_err().to_string();
-    assert_eq!(error, "not a snapshot of etcd: it has no bucket \"key\"");
+    assert_eq!(error, "not an etcd snapshot: it has no bucket \"key\"");
 }

@@ -138,7 +138,7 @@ fn members_after(answer: Option<Response>) -> Vec<pb::Member> {
 
 /// Peer URLs as etcd keeps them: sorted, and each one a URL.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Status> {
-    let urls: Result<Vec<Url>, String> = texts.iter().map(|text| text.trim().parse()).collect();
+    let urls: Result<Vec<Url>, _> = texts.iter().map(|text| text.trim().parse()).collect();
     let mut urls = urls.ok().filter(|urls| !urls.is_empty()).ok_or(Error::BadMemberUrls)?;
     urls.sort();
     Ok(urls.iter().map(Url::to_string).collect())

@@ -72,7 +72,7 @@ pub(super) fn check_manifests(path: &Path) -> Result<(), BackendError> {
             if latest == current {
                 manifest?;
                 let name = keyspace.join(if noted.is_some() { &name } else { "current" });
-                return Err(BackendError::Damaged(format!("backend: {} is not what was written", name.display())));
+                return Err(BackendError::Damaged(format!("backend: {} does not match its checksum", name.display())));
             }
             current = latest;
         }
@@ -101,7 +101,7 @@ pub(super) fn check_table(table: &Table, pause: Duration) -> Result<(), BackendE
         std::thread::sleep(pause);
     }
     if digest.digest128() != table.checksum().into_u128() {
-        return Err(BackendError::Damaged(format!("backend: {} is not what was written", table.path.display())));
+        return Err(BackendError::Damaged(format!("backend: {} does not match its checksum", table.path.display())));
     }
     Ok(())
 }

@@ -156,7 +156,7 @@ fn a_damaged_manifest_is_noticed_before_anything_is_deleted() {
     backend.verify()().expect("the last byte says nothing new");
     fs::write(&current, "rot").unwrap();
     let damage = backend.verify()().unwrap_err().to_string();
-    assert!(damage.contains("current is not what was written"), "{damage}");
+    assert!(damage.contains("current does not match its checksum"), "{damage}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_damaged_table_that_fails_a_compaction_is_not_used_again() {
 
     let damage = (2..1000).find_map(|applied| write_out(&mut backend, applied, &mut state).err());
     let damage = damage.expect("tables are merged now and then").to_string();
-    assert!(damage.contains(&format!("{} is not what was written", table.display())), "{damage}");
+    assert!(damage.contains(&format!("{} does not match its checksum", table.display())), "{damage}");
     drop(backend);
     let refusal = backends.open(number, &|_| LogIndex(0)).unwrap_err().to_string();
     assert_eq!(refusal, damage);

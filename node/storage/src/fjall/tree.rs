@@ -438,7 +438,7 @@ impl Tree {
         let Some(why) = damage::noted(&self.folder.path, damage::SUSPECT) else { return Ok(()) };
         self.verify(Duration::ZERO)?;
         damage::clear(&self.folder.path).map_err(failed)?;
-        tracing::warn!(reason = why, "the applied state on disk had been found damaged, and is not");
+        tracing::warn!(reason = why, "the applied state was suspected to be damaged, but passed verification");
         Ok(())
     }
 

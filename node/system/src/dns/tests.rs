@@ -100,7 +100,7 @@ async fn the_next_server_is_queried_unless_the_answer_is_definite() {
     let denying = name_server(|it| vec![empty(it, RCODE::NameError)]).await;
     assert_eq!(hosts(&[failing, lame, good], "", KNOWN).await, FOUND);
     assert!(hosts(&[denying, good], "", KNOWN).await.ends_with("no such host"));
-    assert!(hosts(&[failing], "", KNOWN).await.ends_with("the name server says ServerFailure"));
+    assert!(hosts(&[failing], "", KNOWN).await.ends_with("the name server returned ServerFailure"));
     let silent = name_server(|_| vec![]).await;
     assert!(hosts(&[silent], "options timeout:1 attempts:1", KNOWN).await.ends_with("timed out"));
     assert_eq!(hosts(&[silent], "options use-vc", KNOWN).await, FOUND);
