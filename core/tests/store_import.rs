@@ -228,9 +228,15 @@ fn an_inconsistent_history_is_refused() {
     let (first, second) = (put("a", 2, 2, 1, None), put("a", 3, 2, 2, None));
     assert_eq!(refused(&[second.clone(), first.clone()], -1), "revision 3.0 follows 1.4294967295");
     assert_eq!(refused(&[first.clone(), first.clone()], 9), "revision 2.0 comes late");
-    assert!(refused(&[first.clone(), put("a", 3, 2, 7, None)], -1).contains("is inconsistent with the key's previous state"));
+    assert!(
+        refused(&[first.clone(), put("a", 3, 2, 7, None)], -1)
+            .contains("is inconsistent with the key's previous state")
+    );
     let endless = put("a", 3, 2, i64::MAX, None);
-    assert!(refused(&[endless.clone(), put("a", 10, 2, 1, None)], 9).contains("is inconsistent with the key's previous state"));
+    assert!(
+        refused(&[endless.clone(), put("a", 10, 2, 1, None)], 9)
+            .contains("is inconsistent with the key's previous state")
+    );
     assert!(refused(&[first.clone(), endless], 9).contains("is inconsistent with the key's previous state"));
     assert_eq!(refused(&[first.clone(), put("", 3, 3, 1, None)], -1), "an empty key at revision 3.0");
     let lied = Change { value_bytes: 5, ..first.clone() };

@@ -338,7 +338,10 @@ async fn a_cluster_moves_from_etcd_and_back() {
     run(&format!("snapshot save {}", from.display()));
     let running =
         restore(&plan(&cluster(folder.path(), 1)[0], &folder.path().join("theirs.etcd")), &mut go_on).unwrap_err();
-    assert!(running.to_string().ends_with("is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`"), "{running}");
+    assert!(
+        running.to_string().ends_with("is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`"),
+        "{running}"
+    );
     etcd.stop();
 
     // From a snapshot, and from the data directory of the stopped etcd.

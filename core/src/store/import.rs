@@ -12,11 +12,11 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
 use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX, merged};
+use super::damage::Damage;
 use super::export::Change;
 use super::hash::{Effect, StateHasher, digest};
 use super::index::Meta;
 use super::quota::LogicalSize;
-use super::damage::Damage;
 use super::records::RecordLoader;
 use super::rows::{self, CompactionCursor, LeaseRow, Put, Record, Totals};
 use super::{LeaseRecord, Members, Store};
@@ -262,7 +262,8 @@ impl IndexedHistory {
             }
             last = Some((main, sub));
             revision = revision.max(main);
-            index_change(&mut store, &mut records, floor, &change).map_err(|damage| ImportError(damage.to_string()).into())
+            index_change(&mut store, &mut records, floor, &change)
+                .map_err(|damage| ImportError(damage.to_string()).into())
         })?;
         let leases = &store.view.leases;
         let orphans = leases.attachments().filter(|(lease, _)| !leases.contains(*lease));

@@ -45,8 +45,7 @@ fn load_rows(
 ) -> Result<Store, Damage> {
     let mut store = Store::empty(member, supported);
     let Some(totals) = rows.get(&rows::totals()) else {
-        return each(rows, Kind::Any, |key, _| Err(Damage::MissingTotals(key.to_vec())))
-        .map(|()| store);
+        return each(rows, Kind::Any, |key, _| Err(Damage::MissingTotals(key.to_vec()))).map(|()| store);
     };
     let totals: Totals = decode("the totals", &totals)?;
     let ordered = totals.revision.0 >= 1 && totals.floor <= totals.revision && totals.index.0 > 0;

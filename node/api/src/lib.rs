@@ -1,16 +1,18 @@
 //! The etcd v3 client API as protobuf types, and the envelope of Quorate's peer protocol.
 //!
-//! Modules are named as the protobuf packages. Without feature `grpc` there are only messages: what the simulator and
-//! the checker need. `bytes` fields are [`bytes::Bytes`]: decoding from a `Bytes` shares its memory.
+//! Modules are named after the protobuf packages. Without the `grpc` feature, the package contains only the messages,
+//! which is all that the simulator and the checker need. `bytes` fields are [`bytes::Bytes`], so decoding from a
+//! `Bytes` does not copy them.
 //!
-//! The code in `generated/` is made from `../proto` by a test, `tests/generated.rs`: a build needs no compiler of .proto files.
+//! The test `tests/generated.rs` generates the code in `generated/` from `../proto`, so a build does not need a
+//! protobuf compiler.
 #![allow(missing_docs, reason = "generated from .proto files; the comments there are the documentation")]
 #![allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated")]
 
 /// The descriptors of every package that clients see, as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// Keys with their values and counters, and events.
+/// Key-value pairs and watch events.
 pub mod mvccpb {
     include!("generated/mvccpb.rs");
 }
@@ -25,12 +27,12 @@ pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
 }
 
-/// Locks as a service.
+/// The lock service.
 pub mod v3lockpb {
     include!("generated/v3lockpb.rs");
 }
 
-/// Elections as a service.
+/// The election service.
 pub mod v3electionpb {
     include!("generated/v3electionpb.rs");
 }

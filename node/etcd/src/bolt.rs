@@ -1,6 +1,8 @@
-//! bbolt files: the format of etcd's backend and of its snapshots. Written in bulk, read with suspicion.
+//! Reads and writes bbolt files, the format of etcd's backend and snapshots. The writer works in bulk, and the reader
+//! treats its input as untrusted.
 //!
-//! A file is pages of one size, mostly 4096 bytes; all numbers are little endian. (bbolt, version 2 of the format)
+//! A file consists of pages of equal size, usually 4096 bytes. All numbers are little endian. This is version 2 of the
+//! format.
 //!
 //! | what | bytes |
 //! |---|---|
@@ -10,8 +12,9 @@
 //! | branch | `count` times: position 4, key bytes 4, child page 8; then the keys |
 //! | leaf | `count` times: flags 4 (1: a bucket), position 4, key bytes 4, value bytes 4; then keys and values |
 //!
-//! A position counts from its own element. The valid meta page of the highest transaction counts. The root's leaves name
-//! the buckets; a bucket's value is its root page and a sequence, or root 0 and behind the sequence a leaf page itself.
+//! A position is relative to its own element. The valid meta page with the highest transaction number is current. The
+//! leaves of the root list the buckets. A bucket's value is its root page and a sequence number. If the root page is 0,
+//! an inline leaf page follows the sequence number.
 
 mod copy;
 mod reader;
@@ -24,17 +27,17 @@ pub use writer::{Plan, Writer};
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 const PAGE_HEADER_BYTES: usize = 16;
-/// Of branch pages and of leaf pages alike.
+/// The size of an element in a branch or leaf page.
 const ELEMENT_BYTES: usize = 16;
-/// Of a meta page behind the page's header, its checksum included.
+/// The size of a meta page after the page header, including its checksum.
 const META_BYTES: usize = 64;
-/// Of a bucket's value, unless a page follows in it.
+/// The size of a bucket's value, without an inline page.
 const BUCKET_BYTES: usize = 16;
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREELIST: u16 = 0x10;
-/// Of a leaf's element: its value is a bucket.
+/// The flag of a leaf element whose value is a bucket.
 const IS_BUCKET: u32 = 0x01;
 
 /// Why a file cannot be read.
@@ -43,21 +46,21 @@ pub enum BoltError {
     /// The file system failed.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// It does not begin as such a file does.
+    /// The file has no valid meta page.
     #[error("invalid database: {0}")]
     Foreign(String),
-    /// It is shorter than it says.
+    /// The file is shorter than its meta page states.
     #[error("the file is truncated: {found} of at least {expected} bytes")]
     Truncated {
         /// Its length in bytes.
         found: u64,
-        /// What its pages take.
+        /// The total size of its pages in bytes.
         expected: u64,
     },
     /// A page contradicts itself or another.
     #[error("page {page} is damaged: {reason}")]
     Damaged {
-        /// Its id.
+        /// The page ID.
         page: u64,
         /// What is wrong.
         reason: String,

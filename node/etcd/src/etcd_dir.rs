@@ -1,15 +1,15 @@
-//! etcd's data directory: what its write-ahead log and its membership say, as Quorate's log and records.
+//! Converts the write-ahead log and the membership in etcd's data directory to Quorate's log and member records.
 //!
-//! etcd keeps its state in a bbolt database ([`crate::snapshot`] reads it), which lags behind its log by what it has not
-//! committed to disk. So the state is taken from the database, and the entries behind it become entries of Quorate's log
-//! with the same indexes and terms. They are still one log in the sense of Raft: the members elect whoever has most of
-//! it, commit what a majority has, and catch each other up, as etcd's members would have done. Nothing has to be agreed
-//! on before they start.
+//! etcd keeps its state in a bbolt database, which [`crate::snapshot`] reads. The database lags behind the log by the
+//! changes that etcd has not yet committed to disk. The state is therefore taken from the database, and the later
+//! entries become entries of Quorate's log with the same indexes and terms. For Raft it is still the same log. The
+//! members elect the one with the most complete log, commit the entries that a majority has, and catch each other up,
+//! as etcd's members would have done. They need not agree on anything before they start.
 //!
 //! Each entry is decided by the rules of the etcd version that wrote it, and becomes a command with the same effect.
 //! The decision depends only on the state at that entry, so all members translate it alike.
 //!
-//! Everything here turns bytes into values. `quorate_storage::takeover` reads the files.
+//! This module only decodes bytes. `quorate_storage::takeover` reads the files.
 
 mod access;
 mod entry_error;
@@ -46,12 +46,12 @@ use self::rules::Release;
 #[error("{0}")]
 pub struct Unsupported(pub String);
 
-/// What etcd's database says, beside the state itself.
+/// The metadata in etcd's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseInfo {
     /// The last entry that the state contains. (etcd: consistent index)
     pub applied: LogIndex,
-    /// Its term, if the database says so: since 3.5.
+    /// The term of that entry. etcd stores it since 3.5.
     pub term: Option<Term>,
     /// The version that wrote it; empty before 3.6.
     pub storage_version: String,
@@ -59,12 +59,12 @@ pub struct DatabaseInfo {
     pub members: Members,
 }
 
-/// With what a member of Quorate starts, beside the state.
+/// The members and the log with which a Quorate member starts after a takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
-    /// The members as of the state.
+    /// The members at the database's applied index.
     pub members: Members,
-    /// The log behind the state.
+    /// The log that continues the state.
     pub log: Recovered,
 }
 
@@ -112,10 +112,10 @@ pub fn takeover(
     takeover_with(database, log, snapshot, Replay::default(), hash)
 }
 
-/// Puts together what etcd's files say. `snapshot` is the snapshot file that the log names, if it names one.
+/// Combines the contents of etcd's files. `snapshot` is the snapshot file that the log refers to, if any.
 ///
 /// # Errors
-/// There is something that Quorate does not have, or the files contradict each other.
+/// The data uses a feature that Quorate does not support, or the files contradict each other.
 pub fn takeover_with(
     database: &DatabaseInfo,
     log: WrittenLog,
@@ -126,7 +126,8 @@ pub fn takeover_with(
     // etcd up to 3.4 notes the consistent index only when keys are written.
     let (start_index, start_term) = if database.applied >= log.snapshot.0 {
         let term = log.applied_term.or(database.term);
-        let missing = || Unsupported(format!("neither the log nor the database has the term of entry {}", database.applied));
+        let missing =
+            || Unsupported(format!("neither the log nor the database has the term of entry {}", database.applied));
         (database.applied, term.ok_or_else(missing)?)
     } else {
         log.snapshot

@@ -1,7 +1,7 @@
-//! Snapshot files: the state as etcd's own tools read it, from our rows to such a file and back.
+//! Converts between Quorate's rows and snapshot files in the format that etcd's tools read.
 //!
-//! A snapshot is the bbolt file of etcd's backend, as version 3.5 lays it out and later ones still read, and behind it
-//! the SHA-256 of it. Its buckets (etcd: server/storage/schema):
+//! A snapshot is the bbolt file of etcd's backend, followed by its SHA-256 checksum. It uses the layout of version 3.5,
+//! which later versions also read. It has these buckets (etcd: server/storage/schema):
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -16,8 +16,9 @@
 //! | | `confState` | the voters, in JSON |
 //! | | `storageVersion` | text, since 3.6 |
 //!
-//! `cluster`, `members` and `members_removed` exist, but are empty: a restored cluster gets new members, with etcd's
-//! tools as well. In etcd's own data directory the latter two list the members, by their IDs in hexadecimal.
+//! The buckets `cluster`, `members` and `members_removed` exist but are empty, because a restored cluster gets new
+//! members, as it does with etcd's tools. In etcd's own data directory, the last two list the members by hexadecimal
+//! ID.
 
 mod export;
 mod hash;
@@ -55,10 +56,10 @@ mod names {
     pub(super) const TERM: &[u8] = b"term";
 }
 
-/// How long the SHA-256 behind a snapshot is.
+/// The size of the SHA-256 checksum at the end of a snapshot.
 pub const CHECKSUM_BYTES: usize = 32;
 
-/// Whether a snapshot file of this length ends in its checksum: what comes before is whole pages. (etcd)
+/// Whether a snapshot file of this length ends in a checksum. As in etcd, it does if the rest consists of whole pages.
 #[must_use]
 pub fn has_checksum(bytes: u64) -> bool {
     bytes % 512 == CHECKSUM_BYTES as u64

@@ -1,8 +1,8 @@
 //! The applier: applies committed entries, commits their rows to the backend, publishes the new state, and feeds the
 //! watchers.
 //!
-//! Synchronous, like the driver. The server's `runtime` runs it on a thread of its own, because a backend stalls its
-//! writer now and then, and consensus must not wait for that. The simulator calls the same [`Applier::turn`].
+//! The applier is synchronous. The server's `runtime` runs it on a dedicated thread, because a backend occasionally
+//! stalls writes and consensus must not wait for that. The simulator calls the same [`Applier::turn`].
 
 mod output;
 mod read;
@@ -27,38 +27,39 @@ use self::read::Read;
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends, Defragmentation, Verification};
 
-/// What does not change while an applier runs.
+/// The settings of an [`Applier`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The member whose results are kept.
+    /// This member's ID. Only the results of its own proposals are kept.
     pub member: NodeId,
-    /// For the watch hub.
+    /// The settings of the watch hub.
     pub watch: watch::Config,
-    /// Entries applied since the last durable point before the backend is told to flush. (etcd: --snapshot-count)
+    /// The backend is flushed after this many entries have been applied since the last durable index. (etcd:
+    /// --snapshot-count)
     pub flush_entries: u64,
-    /// A session expires if it is not used for so long. (etcd: --auth-token-ttl)
+    /// A session expires if it is unused for this long. (etcd: --auth-token-ttl)
     pub session_ttl: Duration,
-    /// The last entry in the log when the member started: it does not know the sessions opened until then.
+    /// The last entry in the log when the member started. Sessions opened up to that entry are unknown to this process.
     pub sessions_since: LogIndex,
-    /// How much is done at once.
+    /// Limits on the work done in one step.
     pub slices: Slices,
     /// The highest feature level that this member understands.
     pub feature_level_max: FeatureLevel,
 }
 
-/// A flush is also due once the commands applied since the last durable point have so many bytes, since until then they
-/// stay in the log and in memory. The size of the backend's memtable does not show that: some commands write no rows,
-/// such as a put on a lease that is gone.
+/// A flush is also due once the commands applied since the last durable index total this many bytes, because they stay
+/// in the log and in memory until the flush. The memtable's size does not reflect this, because some commands write no
+/// rows, such as a put on an expired lease.
 pub const FLUSH_BYTES: u64 = 64 << 20;
 
-/// How much an applier does in one step.
+/// Limits on the work that an applier does in one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slices {
-    /// Bytes of rows in one snapshot chunk, about; one row always fits.
+    /// The approximate size of a snapshot chunk in bytes. A chunk can always hold one row.
     pub chunk_bytes: usize,
-    /// Entries applied in one batch at most.
+    /// The maximum number of entries applied in one batch.
     pub batch_entries: usize,
-    /// Records visited by one slice of physical compaction. Whatever arrives meanwhile waits for it.
+    /// The number of records that one slice of physical compaction visits. Other inputs wait until the slice is done.
     pub compaction_keys: usize,
 }
 
@@ -68,16 +69,16 @@ impl Default for Slices {
     }
 }
 
-/// Something for the applier to do.
+/// An input to the applier.
 #[derive(Debug)]
 pub enum Input {
-    /// Committed entries, durable in this member's log, contiguous.
+    /// Contiguous committed entries that are durable in this member's log.
     Apply(Vec<Entry>),
     /// See [`replica::Output::Restore`].
     Restore {
         /// The snapshot's last index.
         index: LogIndex,
-        /// Where its rows are.
+        /// The generation that holds the snapshot's rows.
         generation: Generation,
     },
     /// See [`replica::Output::ReadSnapshot`].
@@ -93,7 +94,7 @@ pub enum Input {
         snapshot: SnapshotId,
         /// Rows in key order.
         rows: Vec<(Blob, Blob)>,
-        /// The key of the row after them, if there is one.
+        /// The first key of the next chunk, if there is one.
         next: Option<Vec<u8>>,
     },
     /// See [`replica::Output::DropSnapshot`].
@@ -102,44 +103,44 @@ pub enum Input {
     WriteSnapshot {
         /// The snapshot.
         snapshot: SnapshotId,
-        /// The chunk.
+        /// The chunk's sequence number.
         sequence: u64,
         /// Rows in key order.
         rows: Vec<(Blob, Blob)>,
-        /// All rows are there.
+        /// Whether this is the last chunk.
         last: bool,
     },
     /// See [`replica::Output::AbandonSnapshot`].
     AbandonSnapshot(SnapshotId),
-    /// For the watchers.
+    /// An input to the watch hub.
     Watch(watch::Input),
-    /// Give space on disk back. (etcd: Defragment)
+    /// Reclaim unused disk space. (etcd: Defragment)
     Defragment,
-    /// Compare what is on disk with what was written.
+    /// Check the stored data for corruption.
     Verify,
 }
 
 /// The state that readers see: a view and the rows it was published with.
 #[derive(Debug)]
 pub struct Published<S> {
-    /// The index and its revisions.
+    /// The key index and its revisions.
     pub view: View,
-    /// The backend's rows at that moment.
+    /// A snapshot of the backend's rows that matches `view`.
     pub rows: S,
     /// The last applied index.
     pub applied: LogIndex,
-    /// The running state hash there.
+    /// The running state hash at `applied`.
     pub hash: u64,
-    /// Users' sessions; they go on changing.
+    /// The users' sessions. Unlike the other fields, they keep changing after publication.
     pub sessions: Arc<Mutex<Sessions>>,
 }
 
-/// What the applier has done, in numbers.
+/// Counters of the applier's work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     /// Keys written.
     pub puts: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the written keys and values in bytes.
     pub put_bytes: u64,
     /// Keys removed.
     pub deletes: u64,
@@ -151,23 +152,23 @@ pub struct Figures {
 
 /// The results of one turn. [`Effects::outputs`] orders those that clients can observe.
 pub struct Effects<S> {
-    /// The newest state: readers must see it before `driver` is delivered.
+    /// The newest state. It must be visible to readers before `driver` is delivered.
     pub published: Option<Arc<Published<S>>>,
-    /// For the driver.
+    /// Inputs for the driver.
     pub driver: Vec<replica::Input>,
-    /// For clients' watch streams, in order per stream.
+    /// Responses for watch streams, in order within each stream.
     pub watch: Vec<(StreamId, watch::Response)>,
-    /// To be run; the result goes back as an [`Input`].
+    /// Reads for the caller to run. Each result is passed back as an [`Input`].
     pub history: Vec<HistoryRead<S>>,
-    /// Every row below this floor is physically gone.
+    /// Every row below this revision has been physically deleted.
     pub compacted: Option<Revision>,
-    /// To be run, on a thread of its own.
+    /// A defragmentation job for the caller to run on a separate thread.
     pub defragment: Option<Defragmentation>,
-    /// Likewise.
+    /// A verification job for the caller to run on a separate thread.
     pub verify: Option<Verification>,
-    /// What was done, in numbers.
+    /// Counters of the work done.
     pub figures: Figures,
-    /// What each new revision changed, if somebody wants to know: the simulator's oracles do.
+    /// The changes of each new revision, if the caller collects them. The simulator's oracles do.
     pub changes: Option<Vec<RevisionEvents>>,
 }
 
@@ -216,9 +217,9 @@ pub struct Applier<B: Backends> {
     log_tail: BTreeMap<LogIndex, Term>,
     published: Arc<Published<Snap<B>>>,
     hub_outputs: Vec<watch::Output>,
-    /// The flush under way, if any, makes everything up to here durable.
+    /// The index that the running flush, if any, makes durable.
     flushing: LogIndex,
-    /// Bytes of commands that are applied, and perhaps not durably yet, by the last entry of each batch.
+    /// The size of the commands in each applied batch that may not be durable yet, with the batch's last index.
     unflushed: VecDeque<(LogIndex, u64)>,
     unflushed_bytes: u64,
     compacting: bool,
@@ -232,7 +233,7 @@ pub struct Applier<B: Backends> {
     boot_id: Option<BootId>,
 }
 
-/// What readers of `B` read.
+/// The snapshot type of the backends `B`.
 pub type Snap<B> = <<B as Backends>::Backend as Backend>::Snapshot;
 
 struct PreviousIn<'a, S>(&'a Published<S>);
@@ -246,13 +247,13 @@ impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
 /// Why the applied state cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The backend refuses.
+    /// The backend returned an error.
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// Its rows are not those of a store.
+    /// The rows are not a valid store.
     #[error(transparent)]
     Load(store::LoadError),
-    /// It is sound, or was until now, and the cluster is too new for this build: to be left as it is.
+    /// The cluster is too new for this build. The state is not damaged and must be left unchanged.
     #[error(transparent)]
     TooNew(#[from] TooNew),
 }
@@ -267,10 +268,10 @@ impl From<store::LoadError> for OpenError {
 }
 
 impl<B: Backends> Applier<B> {
-    /// Opens the applied state in `generation`; an empty one if there is none yet.
+    /// Opens the applied state in `generation`, or an empty state if the generation does not exist.
     ///
     /// # Errors
-    /// It is damaged: the caller may rebuild it from the log or from another member.
+    /// See [`OpenError`]. If the state is damaged, the caller may rebuild it from the log or from another member.
     pub fn open(config: Config, mut backends: B, generation: Generation) -> Result<Self, OpenError> {
         let backend = backends.open(generation, &store::applied_index)?;
         backends.retain(generation)?;
@@ -302,8 +303,8 @@ impl<B: Backends> Applier<B> {
         })
     }
 
-    /// The state ends before the log begins: nothing is applied to it, and no snapshot is read from it, until a
-    /// snapshot replaces it. See [`replica::Replica::without_state`].
+    /// Marks the state as lost, because it ends before the log begins. No entry is applied to it and no snapshot is
+    /// read from it until a snapshot replaces it. See [`replica::Replica::without_state`].
     #[must_use]
     pub fn without_state(mut self) -> Self {
         self.is_state_lost = true;
@@ -356,19 +357,19 @@ impl<B: Backends> Applier<B> {
         self.store.members()
     }
 
-    /// The backend, for its figures.
+    /// Returns the backend, for its statistics.
     #[must_use]
     pub fn backend(&self) -> &B::Backend {
         &self.backend
     }
 
-    /// The watchers themselves, for checkers.
+    /// Returns the watch hub, for invariant checks.
     #[must_use]
     pub fn hub(&self) -> &WatchHub {
         &self.hub
     }
 
-    /// The state itself, for checkers.
+    /// Returns the store, for invariant checks.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
@@ -380,22 +381,23 @@ impl<B: Backends> Applier<B> {
         self.hub.counts()
     }
 
-    /// Whether a turn has something to do although nothing arrived.
+    /// Whether a turn has work to do even without new inputs.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.compacting
     }
 
-    /// When the next turn is due at the latest, whatever arrives.
+    /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.hub.deadline()
     }
 
-    /// Takes everything in `inputs` at time `now` and adds what must be done about it to `effects`.
+    /// Processes all `inputs` at time `now` and appends the results to `effects`.
     ///
     /// # Errors
-    /// The backend failed, a snapshot was no state, or the cluster is too new for this build: the member must stop.
+    /// The backend failed, a snapshot was not a valid state, or the cluster is too new for this build. The member must
+    /// stop.
     pub fn turn(
         &mut self,
         now: Instant,
@@ -406,10 +408,10 @@ impl<B: Backends> Applier<B> {
         self.compact(effects)
     }
 
-    /// A [turn](Applier::turn) without its slice of compaction, for a caller that paces those itself.
+    /// Runs a [turn](Applier::turn) without its slice of compaction, for a caller that schedules compaction itself.
     ///
     /// # Errors
-    /// As a turn.
+    /// See [`Applier::turn`].
     pub fn take(
         &mut self,
         now: Instant,
@@ -493,7 +495,7 @@ impl<B: Backends> Applier<B> {
         effects.published = Some(Arc::clone(&self.published));
     }
 
-    /// Asks for a flush once enough was applied since the last durable point, one at a time.
+    /// Starts a flush if enough has been applied since the last durable index and no flush is running.
     fn flush(&mut self) -> Result<(), BackendError> {
         let (applied, durable) = (self.applied(), self.backend.durable());
         while let Some((_, bytes)) = self.unflushed.front().filter(|(index, _)| *index <= durable) {
@@ -562,7 +564,7 @@ impl<B: Backends> Applier<B> {
         }
     }
 
-    /// One slice of physical compaction, if any is due.
+    /// Runs one slice of physical compaction, if any is due.
     ///
     /// # Errors
     /// The backend failed.

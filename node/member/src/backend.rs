@@ -1,4 +1,4 @@
-//! Where a member keeps its applied rows: an ordered store behind a trait that defines what a crash may leave of it.
+//! The storage interface for a member's applied state: an ordered key-value store with defined behavior after a crash.
 
 use quorate_core::parallel::{Parallel, Sequential};
 use quorate_core::rows::{RowWrite, Rows};
@@ -6,70 +6,70 @@ use quorate_core::{Generation, LogIndex};
 
 /// One generation of applied state, open for reading and writing.
 ///
-/// **Crash contract.** Whatever happens to the process or the power, opening the same generation again either gives
-/// exactly the rows of the first n batches committed to it, for some n that includes every batch up to the last
-/// [`Backend::durable`] ever returned; or it fails. It never gives part of a batch, a batch without its predecessors,
-/// or a row that a later batch of the prefix had replaced or removed. Batches after n are committed again by the
-/// caller, from its log.
+/// **Crash contract.** After any crash or power loss, reopening the generation either fails or yields exactly the rows
+/// of the first n committed batches. That prefix includes every batch up to the last index that [`Backend::durable`]
+/// has returned. Reopening never yields part of a batch, a batch without its predecessors, or a row that a later batch
+/// of the prefix replaced or removed. The caller commits the batches after n again from its log.
 pub trait Backend {
     /// See [`Backend::snapshot`].
     type Snapshot: Rows + Clone + Send + Sync + 'static;
 
-    /// A consistent snapshot of everything committed so far; later commits do not change it. Cheap.
+    /// Returns a consistent snapshot of everything committed so far. It is cheap, and later commits do not change it.
     ///
-    /// A snapshot keeps the versions it sees from being cleaned up, so it should not be held for minutes.
+    /// Do not hold a snapshot for minutes, because it prevents the cleanup of the versions that it can see.
     fn snapshot(&self) -> Self::Snapshot;
 
-    /// Commits one atomic batch that takes the state to log index `applied`. Not durable on return. Of several writes
-    /// of one key the last counts; `writes` may be empty.
+    /// Atomically commits a batch that advances the state to log index `applied`. The batch is not durable on return.
+    /// If a key is written several times, the last write wins. `writes` may be empty.
     ///
     /// # Errors
-    /// After any error the backend is unusable: the caller ends the process.
+    /// After any error the backend is unusable, and the caller must exit the process.
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError>;
 
-    /// The highest `applied` that survives a power cut from here on: the log is needed only after it. Cheap; never
-    /// goes back.
+    /// Returns the highest `applied` index that survives a power loss. Only later log entries are still needed. The
+    /// call is cheap, and the result never decreases.
     fn durable(&self) -> LogIndex;
 
-    /// Starts making everything committed so far durable, in the background; [`Backend::durable`] tells when it is.
+    /// Starts a background flush of everything committed so far. [`Backend::durable`] advances when it completes.
     ///
     /// # Errors
-    /// Like [`Backend::commit`].
+    /// See [`Backend::commit`].
     fn flush(&mut self) -> Result<(), BackendError>;
 
     /// Approximate bytes used on disk.
     fn disk_bytes(&self) -> u64;
 
-    /// Starts to give back the space of rows that are not visible any more. The rest of the work may take long: the job
-    /// that is returned does it, on any thread, while the backend is in use.
+    /// Starts reclaiming the space of rows that are no longer visible. The returned job does the slow part of the work.
+    /// It may run on any thread while the backend is in use.
     ///
     /// # Errors
-    /// Like [`Backend::commit`].
+    /// See [`Backend::commit`].
     fn defragment(&mut self) -> Result<Defragmentation, BackendError>;
 
-    /// A job that reads everything on disk, at a bounded rate, and compares it with what was written. It may run on any
-    /// thread, while the backend is in use.
+    /// Returns a job that reads all stored data at a limited rate and checks it for corruption. It may run on any
+    /// thread while the backend is in use.
     fn verify(&self) -> Verification;
 }
 
-/// Gives space back, and returns how many bytes are used on disk afterwards.
+/// A job that reclaims disk space and returns the number of bytes used afterwards.
 pub type Defragmentation = Box<dyn FnOnce() -> Result<u64, BackendError> + Send>;
 
-/// Looks for bit rot; fails with what it has found.
+/// A job that checks stored data and fails if it finds corruption.
 pub type Verification = Box<dyn FnOnce() -> Result<(), BackendError> + Send>;
 
-/// All generations of one member's applied state: one is in use; a snapshot fills the next one, which then replaces it.
+/// All generations of one member's applied state. One generation is in use. A received snapshot fills the next
+/// generation, which then replaces it.
 pub trait Backends {
     /// An open generation.
     type Backend: Backend;
     /// A generation that is being filled.
     type Filling: Filling;
 
-    /// Opens `generation`, empty if it does not exist yet. `applied` reads from the rows how far they have got (the
-    /// store writes it into every batch); that index is the first [`Backend::durable`].
+    /// Opens `generation`, which is empty if it does not exist yet. `applied` reads the applied index from the rows,
+    /// where the store writes it with every batch. That index is the initial value of [`Backend::durable`].
     ///
     /// # Errors
-    /// It cannot be read. The caller decides whether it is rebuilt.
+    /// The generation cannot be read. The caller decides whether to rebuild it.
     fn open(
         &mut self,
         generation: Generation,
@@ -88,35 +88,35 @@ pub trait Backends {
     /// The disk failed.
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError>;
 
-    /// Who reads the rows of a generation when it is loaded.
+    /// Returns the executor that reads a generation's rows when it is loaded.
     fn readers(&self) -> impl Parallel {
         Sequential
     }
 }
 
-/// Takes the rows of a snapshot in bulk.
+/// A bulk loader for the rows of a snapshot.
 pub trait Filling: Send {
-    /// Adds a row. Keys come in strictly ascending order.
+    /// Adds a row. Keys must be in strictly ascending order.
     ///
     /// # Errors
     /// The disk failed.
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError>;
 
-    /// Returns once the generation, with all rows, survives a power cut. Without this call it cannot be opened.
+    /// Makes the generation and all its rows durable. The generation cannot be opened without this call.
     ///
     /// # Errors
     /// The disk failed.
     fn finish(self) -> Result<(), BackendError>;
 }
 
-/// The backend cannot go on.
+/// A fatal error of the backend.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
-    /// What is on disk is not what was written. It has to be restored from somewhere else.
+    /// The stored data is corrupt and must be restored from another source.
     #[error("{0}")]
     Damaged(String),
-    /// The system failed: no file could be opened, or no memory or space was left. What is on disk may be intact, and
-    /// must not be discarded.
+    /// The operating system failed, for example because it ran out of file descriptors, memory or disk space. The
+    /// stored data may be intact and must not be discarded.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,17 +1,19 @@
-//! How a member starts: from what its disk holds to a log, an applied state and a replica that are ready to run. Server
-//! and simulator both call [`start`].
+//! Starts a member: turns the contents of its disk into a log, an applied state and a replica that are ready to run.
+//! The server and the simulator both call [`start`].
 //!
 //! # A member with an empty disk
 //!
-//! It is new, or its disk was lost: the disk does not tell which. It creates a log with a new incarnation.
+//! The member is either new or has lost its disk, and the disk does not show which. It creates a log with a new
+//! incarnation, which is a random number that identifies the log.
 //!
-//! - If it is to join a running cluster (etcd: `--initial-cluster-state existing`), it is *recovering*. It receives log
-//!   and state from the leader, but its votes and acknowledgements do not count until the others readmit it.
-//! - Otherwise it is *bootstrapping*. It asks the others whether the cluster is new as well. If the cluster is not, the
-//!   disk was lost, and the member is recovering.
+//! - If it is configured to join a running cluster (etcd: `--initial-cluster-state existing`), it is *recovering*. It
+//!   receives the log and the state from the leader, but its votes and acknowledgements do not count until the other
+//!   members readmit it.
+//! - Otherwise it is *bootstrapping*. It asks the other members whether the cluster is also new. If it is not, the disk
+//!   was lost, and the member is recovering.
 //!
-//! Both are states of consensus ([`quorate_core::entry::RecoveryState`]; recovery.rs in `quorate_core::raft` says how
-//! they end).
+//! Both are consensus states ([`quorate_core::entry::RecoveryState`]). `recovery.rs` in `quorate_core::raft` describes
+//! how they end.
 //!
 //! # A member that has lost its log and kept other data
 //!
@@ -22,18 +24,22 @@
 //!
 //! | log | applied state | what the member does |
 //! |---|---|---|
-//! | sound | sound | continues where it stopped |
-//! | sound, never compacted | damaged | puts the state aside and applies the log again |
-//! | sound, compacted | lost or damaged | keeps the log, since others may rely on its acknowledgements, and votes and stores without a state until the cluster has excluded this incarnation; if its log does not count yet, starts over |
-//! | damaged, outdated, or without entries that were applied | any | starts over |
-//! | sound | of another incarnation | does not start (conflict.rs) |
-//! | sound, but the cluster has excluded this incarnation | any | starts over |
+//! | intact | intact | continues where it stopped |
+//! | intact, never compacted | damaged | moves the state aside and applies the log again |
+//! | intact, compacted | lost or damaged | keeps the log (see below) |
+//! | damaged, outdated, or missing entries that were applied | any | starts over |
+//! | intact | from another incarnation | does not start (`conflict.rs`) |
+//! | intact, but the cluster has excluded this incarnation | any | starts over |
 //!
-//! To start over means: the log is put aside, and the member is recovering with a new incarnation, as if its disk had
-//! been lost.
+//! A member that has lost only its state keeps its log, because other members may rely on its acknowledgements. It
+//! votes and stores entries without a state until the cluster has excluded this incarnation. If its log does not count
+//! yet, it starts over instead.
 //!
-//! A member gives up only what the others can restore (restorable.rs). If they cannot, or if nobody was asked and the
-//! log does not say, it does not start, and its data stays as it is. Logs and states are put aside, never deleted.
+//! A member *starts over* by moving its log aside and recovering with a new incarnation, as if it had lost its disk.
+//!
+//! A member gives up only data that the other members can restore (`restorable.rs`). If they cannot, or if no member
+//! was asked and the log is inconclusive, the member does not start and its data stays unchanged. Logs and states are
+//! moved aside, never deleted.
 
 use std::io;
 
@@ -64,19 +70,19 @@ use restorable::{RecoveryPlan, can_lose_state, is_removed, plan};
 
 /// Where a member keeps its log and its applied state.
 pub trait Storage {
-    /// The folder of the log.
+    /// The directory of the log.
     type Disk: Disk;
     /// The generations of applied state.
     type Backends: Backends;
 
-    /// Opens the folder of the log, which is created if it does not exist.
+    /// Opens the directory of the log, which is created if it does not exist.
     ///
     /// # Errors
     /// The file system failed.
     fn log(&mut self) -> io::Result<Self::Disk>;
 
-    /// Opens the folder of the applied state of `member`, whose log continues `generation`. What an earlier incarnation
-    /// has left there is put aside.
+    /// Opens the directory of the applied state of `member`, whose log continues `generation`. Any state from an
+    /// earlier incarnation is moved aside.
     ///
     /// # Errors
     /// The file system failed.
@@ -100,22 +106,22 @@ pub trait Storage {
     fn stamp(&mut self, _stamp: Stamp) {}
 }
 
-/// What a member is started with.
+/// The options of [`start`].
 #[derive(Clone, Debug)]
 pub struct StartOptions {
-    /// Who the member is to be, unless its log names another one.
+    /// The member's configured identity. An existing log overrides it.
     pub boot: BootOptions,
     /// The cluster has excluded the incarnation that the disk holds.
     pub is_excluded: bool,
     /// A majority of the initial members is enough to begin a new cluster.
     pub begins_with_majority: bool,
-    /// The member goes on alone with what its disk holds. (etcd: --force-new-cluster)
+    /// Whether the member forms a single-member cluster from the data on its disk. (etcd: --force-new-cluster)
     pub forces_new_cluster: bool,
-    /// How the log is cut into files.
+    /// The settings of the log's segment files.
     pub wal: wal::Options,
-    /// For the applier. Its `member` and `sessions_since` are taken from the log.
+    /// The applier's settings. `member` and `sessions_since` are taken from the log.
     pub applier: applier::Config,
-    /// For consensus. The ID that it publishes is taken from the log.
+    /// The consensus settings. The published member ID is taken from the log.
     pub replica: replica::Config,
     /// The member's clock.
     pub now: Instant,
@@ -127,13 +133,13 @@ pub struct Started<D, B: Backends> {
     pub wal: Wal<D>,
     /// Its applied state.
     pub applier: Applier<B>,
-    /// Consensus, which knows who the member is.
+    /// The consensus state machine, which also holds the member's identity.
     pub replica: Replica,
-    /// What became of the log on its disk.
+    /// What happened to the log on the disk.
     pub result: BootResult,
 }
 
-/// What [`start`] found or did on the way, for logs.
+/// A step that [`start`] reports for logging.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartEvent {
     /// The log is open.
@@ -149,18 +155,18 @@ pub enum StartEvent {
     },
     /// The log is kept, although the applied state that it continues is lost.
     StateLost(Damage),
-    /// The member goes on alone: these were members, too.
+    /// The member now forms a cluster by itself. These other members were removed.
     Forced(Vec<NodeId>),
 }
 
-/// Why a member does not start. Its log and its applied state stay as they are; after [`BootError::Io`] and
-/// [`BootError::Backend`] the next start may have to finish what this one had begun.
+/// Why a member does not start. Its log and its applied state are unchanged. After [`BootError::Io`] or
+/// [`BootError::Backend`], the next start may have to finish work that this start began.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// The log cannot be used, and the others cannot restore it, or it was written by a newer version.
     #[error("the write-ahead log cannot be used: {0}")]
     Damage(Damage),
-    /// The file system failed at the log, or it holds parts that do not fit together: see [`BootError::conflict`].
+    /// The file system failed while accessing the log, or the member's files conflict. See [`BootError::conflict`].
     #[error("the write-ahead log: {0}")]
     Io(#[from] io::Error),
     /// The applied state cannot be used, and the others cannot restore it.
@@ -172,11 +178,11 @@ pub enum BootError {
     /// The cluster was upgraded beyond this build.
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// The log says that this member was removed from its cluster.
+    /// The log shows that this member was removed from its cluster.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    /// The log alone does not say that the others can restore the member. Ask them for their active configurations, and
-    /// start it again with those.
+    /// The log alone does not show that the other members can restore this member. Ask them for their active
+    /// configurations, and call [`start`] again with the result.
     #[error("{0}")]
     AskOthers(Box<BootError>),
 }
@@ -229,10 +235,11 @@ impl From<OpenError> for BootError {
     }
 }
 
-/// Starts a member on what `storage` holds: see the table above. `report` is told of each step at once.
+/// Starts a member from the contents of `storage`, as the [module documentation](self) describes. `report` is called as
+/// each step happens.
 ///
 /// # Errors
-/// See [`BootError`]. After [`BootError::AskOthers`] a second attempt follows.
+/// See [`BootError`]. After [`BootError::AskOthers`], the caller makes a second attempt.
 pub fn start<S: Storage>(
     storage: &mut S,
     options: StartOptions,
@@ -252,13 +259,13 @@ fn recover<S: Storage>(
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let mut options = options;
     if options.forces_new_cluster {
-        // Nobody is there to restore this member: what it cannot use stays where it is.
+        // No other member can restore this member, so unusable data must stay in place.
         options.boot.active_configs = Some(vec![vec![options.boot.member]]);
     }
     let inventory = storage.inventory()?;
     let mut opened =
         open_checked_log(|| storage.log(), options.wal, &options.boot, &inventory.clone().unwrap_or_default())?;
-    // Who the member is, its log says, whatever it is told otherwise.
+    // The identity in the log overrides the configured identity.
     let boot = options.boot.with_identity(&opened.recovered.identity);
     if options.is_excluded {
         drop(opened);

@@ -1,15 +1,17 @@
-//! What the write-ahead log asks of a file system: one flat folder of files, all calls synchronous.
+//! The file system interface of the write-ahead log: one flat directory with synchronous calls.
 
 use std::io;
 
-/// A folder of files. The real one is `quorate_storage::file_disk::FileDisk`; the simulator has one that loses, tears and
-/// damages.
+/// A directory of files. `quorate_storage::file_disk::FileDisk` is the real implementation. The simulator's
+/// implementation loses, tears and corrupts writes.
 ///
-/// What callers may assume, and no more:
-/// - Written bytes survive a power cut once [`Disk::sync`] of their file has returned `Ok`. Of bytes written since,
-///   any subset of 4 KiB pages may survive. A page is never half old and half new below 512 bytes.
-/// - A created, renamed or removed name survives once [`Disk::sync_dir`] has returned `Ok`; of changes since, any may.
-/// - After an error from `write_at` or `sync` nothing is known of the file: the caller gives up, it never retries.
+/// Callers may rely only on these guarantees:
+/// - Written bytes survive a power loss once [`Disk::sync`] of their file has returned `Ok`. Of the bytes written since
+///   then, any subset of 4 KiB pages may survive. A write is never torn within a 512-byte sector.
+/// - A creation, rename or removal survives once [`Disk::sync_dir`] has returned `Ok`. Any subset of later changes may
+///   survive.
+/// - After an error from `write_at` or `sync`, the file's contents are unknown. The caller must give up and never
+///   retry.
 pub trait Disk {
     /// The names of all files, in any order.
     fn list(&mut self) -> io::Result<Vec<String>>;
@@ -17,23 +19,23 @@ pub trait Disk {
     /// All bytes of file `name`.
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>>;
 
-    /// Creates file `name` with `bytes` zeros, whose space is reserved as far as the file system can. If it exists,
-    /// it is emptied first. If there is no room for it ([`io::ErrorKind::StorageFull`]), none is taken.
+    /// Creates file `name` with `bytes` zeros and reserves its space if the file system supports that. An existing file
+    /// is emptied first. If the disk is too full ([`io::ErrorKind::StorageFull`]), no space is consumed.
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()>;
 
     /// Writes `bytes` at `offset`; the file grows if they reach past its end.
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts the file to its first `bytes` bytes.
+    /// Truncates the file to `bytes` bytes.
     fn truncate(&mut self, name: &str, bytes: u64) -> io::Result<()>;
 
-    /// Makes the file's bytes and length survive a power cut.
+    /// Makes the file's bytes and length survive a power loss.
     fn sync(&mut self, name: &str) -> io::Result<()>;
 
-    /// Makes all names created, renamed and removed so far survive a power cut.
+    /// Makes all names created, renamed and removed so far survive a power loss.
     fn sync_dir(&mut self) -> io::Result<()>;
 
-    /// Gives file `from` the name `to`, atomically replacing a file of that name.
+    /// Renames file `from` to `to`, atomically replacing any file of that name.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes file `name`.

@@ -1,6 +1,6 @@
-//! The driver: steps consensus through everything that has arrived, and returns as values what must be done about it.
+//! The driver: feeds all pending events to consensus and returns the resulting effects as values.
 //!
-//! Synchronous and without I/O: the server's `member` carries the effects out with threads, files and sockets; the
+//! The driver is synchronous and does no I/O. The server carries out the effects with threads, files and sockets. The
 //! simulator calls the same [`Driver::turn`] and carries them out on its models.
 
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::lifecycle::{Gate, Lifecycle, START_READ};
 /// Something that happened to this member.
 #[derive(Debug)]
 pub enum Event {
-    /// A peer's frame arrived, late, twice or out of order.
+    /// A frame from a peer. It may be late, duplicated or out of order.
     Frame(NodeId, Bytes),
     /// A client's request. Its answer comes in [`Effects::responses`]. IDs from 2^63 on are reserved for the driver.
     Request(RequestId, Request),
-    /// Anything else, such as what the log writer and the applier report.
+    /// Any other input, such as a report from the log writer or the applier.
     Input(replica::Input),
 }
 
@@ -35,42 +35,43 @@ pub struct Frame {
     pub to: NodeId,
     /// An encoded [`PeerMessage`].
     pub bytes: Bytes,
-    /// It is large and may wait: it travels on the snapshot lane.
+    /// Whether the frame is large and not urgent, so that it uses the snapshot lane.
     pub bulk: bool,
 }
 
-/// What one turn asks of the world. All of it may be carried out at once and in any order, except where a field says
-/// so.
+/// The results of one turn. The caller may carry them out concurrently and in any order, unless a field says otherwise.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// To send.
+    /// Frames to send.
     pub frames: Vec<Frame>,
-    /// To append to the log and sync, in order; then [`replica::Input::Persisted`] with `persist_through`.
+    /// Records to append to the log in order and sync. Afterwards, report [`replica::Input::Persisted`] with
+    /// `persist_through`.
     pub records: Vec<Record>,
     /// The last write in `records`.
     pub persist_through: Option<WriteId>,
-    /// For the applier, in order.
+    /// Inputs for the applier, in order.
     pub applier: Vec<applier::Input>,
-    /// For clients.
+    /// Responses for clients.
     pub responses: Vec<(RequestId, Result<Response, Error>)>,
-    /// What consensus says of itself, newest last.
+    /// Changes of the consensus status, newest last.
     pub status_changes: Vec<raft::Status>,
-    /// This member's state differs from the majority's: the index, its own hash and the majority's. Nothing is to be
-    /// read from it.
+    /// Set if this member's state differs from the majority's: the index, this member's hash and the majority's hash.
+    /// The state must not be read.
     pub diverged: Option<(quorate_core::LogIndex, u64, u64)>,
-    /// The state that had diverged was replaced. This happened before `diverged`.
+    /// The diverged state was replaced. If `diverged` is also set, the repair happened first.
     pub is_repaired: bool,
-    /// The cluster has excluded this incarnation: the member has to start over with a new one.
+    /// The cluster has excluded this incarnation. The member must start over with a new one.
     pub is_excluded: bool,
-    /// The others belong to another cluster than this member's data: the member has to stop. Who leads them.
+    /// Set if the peers belong to a different cluster than this member's data, with the ID of their leader. The member
+    /// must stop.
     pub other_cluster: Option<NodeId>,
-    /// The members, if they changed: frames go to these from now on.
+    /// The new member list, if it changed. Frames go to these members from now on.
     pub members: Option<Arc<Members>>,
-    /// Other members that were removed from the cluster: soon, no frames go there.
+    /// Other members that were removed from the cluster. Frames to them will soon stop.
     pub removed_peers: Vec<NodeId>,
-    /// This member was removed from the cluster: it has to stop.
+    /// This member was removed from the cluster and must stop.
     pub is_removed: bool,
-    /// Frames that were no messages, and from whom.
+    /// The sender and the error of each frame that could not be decoded.
     pub malformed: Vec<(NodeId, CodecError)>,
 }
 
@@ -86,7 +87,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Drives `replica`.
+    /// Creates a driver for `replica`.
     #[must_use]
     pub fn new(replica: Replica) -> Self {
         Self { lifecycle: Lifecycle::new(&replica), replica, outputs: Vec::new(), requests: Vec::new(), start_reads: 0 }
@@ -97,19 +98,19 @@ impl Driver {
         self.replica.reseed(number);
     }
 
-    /// The member driven.
+    /// Returns the replica.
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// When the next turn is due at the latest, whatever arrives.
+    /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.replica.deadline().min(self.lifecycle.deadline())
     }
 
-    /// What the member does with clients, as of the last turn.
+    /// Returns the rules for admitting clients, as of the last turn.
     #[must_use]
     pub fn gate(&self) -> Gate {
         self.lifecycle.gate()
@@ -131,9 +132,9 @@ impl Driver {
         self.lifecycle.clients_gone();
     }
 
-    /// Takes everything in `events` at time `now` and adds what must be done about it to `effects`.
+    /// Processes all `events` at time `now` and appends the results to `effects`.
     ///
-    /// All records of a turn are one write and one sync; all requests of a turn are one proposal and one read round.
+    /// All records of a turn need one write and one sync. All requests of a turn form one proposal and one read round.
     pub fn turn(&mut self, now: Instant, events: &mut Vec<Event>, effects: &mut Effects) {
         for event in events.drain(..) {
             match event {

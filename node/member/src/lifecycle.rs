@@ -1,4 +1,4 @@
-//! When a member begins to serve clients, and in which order it stops.
+//! Decides when a member starts serving clients, and orders the steps of its shutdown.
 //!
 //! The [driver](crate::driver::Driver) runs this state machine, so the server and the simulator make the same decisions.
 //! Both read them from the member's [`Gate`].
@@ -10,10 +10,10 @@
 //!
 //! # Start
 //!
-//! A member starts with the state of its last flush, or with none. That state may lack keys that the member has served
-//! before, and authentication may be off in it. The member's own disk cannot tell how far it had come: the commit index
-//! is written lazily, and the disk may be new or an old copy. So the member serves nothing until a quorum has confirmed
-//! a read index, and it has applied the log up to there.
+//! A member starts with the state of its last flush, or with no state. That state may lack keys that the member has
+//! served before, and authentication may be disabled in it. The disk does not show how far the member had got, because
+//! the commit index is written lazily and the disk may be new or an old copy. The member therefore serves nothing until
+//! a quorum has confirmed a read index and the member has applied the log up to that index.
 //!
 //! A new member, or a member with a new disk, also waits until its vote counts. Operators stop the next member as soon as
 //! this one reports ready, and the cluster would otherwise lose its quorum.
@@ -55,7 +55,7 @@ pub fn handover_timeout(election_timeout: Duration) -> Duration {
     election_timeout.min(Duration::from_millis(900))
 }
 
-/// The steps of a member's life, each with what it waits for.
+/// The steps of startup and shutdown, each with the condition that it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// Waits for a read index. `ask_at` is the time of the next request, or `None` while one is outstanding.

@@ -1,14 +1,14 @@
-//! The log writer: stores what consensus asks to be made durable, and says when it is.
+//! The log writer: stores the records that consensus needs to be durable, and reports when they are.
 //!
-//! Synchronous, like the driver and the applier: a thread of the server runs it, and the simulator calls the same
-//! steps. They come in this order, whether time passes in between or not:
+//! The log writer is synchronous. The server runs it on a thread, and the simulator calls the same methods. The steps
+//! always run in this order, although time may pass between them:
 //!
-//! 1. [`LogWriter::append`] writes everything that waits in one piece.
-//! 2. [`LogWriter::sync`] makes that durable, and gives the write to report to the driver as
-//!    [`quorate_core::replica::Input::Persisted`]: only then votes are sent and entries acknowledged.
-//! 3. [`LogWriter::release`], once the driver was told, removes the segments that the records have made unneeded.
+//! 1. [`LogWriter::append`] writes all pending records at once.
+//! 2. [`LogWriter::sync`] makes them durable and returns the write ID to report to the driver as
+//!    [`quorate_core::replica::Input::Persisted`]. Only then are votes sent and entries acknowledged.
+//! 3. After that report, [`LogWriter::release`] removes the segments that the records have made obsolete.
 //!
-//! [`LogWriter::mark`] follows when nothing has arrived for a while.
+//! The caller runs [`LogWriter::mark`] when the log has been idle for a while.
 
 use std::io;
 
@@ -18,9 +18,9 @@ use quorate_core::entry::Record;
 use crate::disk::Disk;
 use crate::wal::Wal;
 
-/// A member's log, and the records that wait to be written to it.
+/// A member's log and the records that are waiting to be written to it.
 ///
-/// After an error the process must end: nothing is known of the log's file then.
+/// After an error the process must exit, because the contents of the log file are unknown.
 #[derive(Debug)]
 pub struct LogWriter<D> {
     wal: Wal<D>,
@@ -34,31 +34,31 @@ pub struct LogWriter<D> {
 }
 
 impl<D: Disk> LogWriter<D> {
-    /// Writes to `wal`.
+    /// Creates a writer for `wal`.
     #[must_use]
     pub fn new(wal: Wal<D>) -> Self {
         Self { wal, waiting: Vec::new(), waiting_through: None, syncing: None, has_unneeded: false }
     }
 
-    /// Takes records that are to be written, in order; `through` is the last write among them.
+    /// Queues records in order. `through` is the ID of the last write among them.
     pub fn add(&mut self, records: impl IntoIterator<Item = Record>, through: WriteId) {
         self.waiting.extend(records);
         self.waiting_through = Some(through);
     }
 
-    /// Whether there is something to write, and no sync under way.
+    /// Whether records are pending and no sync is in progress.
     #[must_use]
     pub fn can_append(&self) -> bool {
         self.syncing.is_none() && self.waiting_through.is_some()
     }
 
-    /// Writes all that waits, and gives the number of records.
+    /// Writes all pending records and returns their number.
     ///
     /// # Errors
     /// The disk failed.
     ///
     /// # Panics
-    /// If a sync is under way.
+    /// If a sync is in progress.
     pub fn append(&mut self) -> io::Result<usize> {
         assert!(self.syncing.is_none(), "one write is synced at a time");
         self.syncing = self.waiting_through.take();
@@ -76,7 +76,7 @@ impl<D: Disk> LogWriter<D> {
         self.wal.written_bytes()
     }
 
-    /// Makes everything appended durable, and gives the last write that now is.
+    /// Makes all appended records durable and returns the ID of the last durable write.
     ///
     /// # Errors
     /// The disk failed.
@@ -88,7 +88,7 @@ impl<D: Disk> LogWriter<D> {
         Ok(self.syncing.take().expect("a sync follows an append"))
     }
 
-    /// Removes segments if the records written have made some unneeded, and gives whether they have.
+    /// Removes obsolete segments. Returns whether the written records have made any segments obsolete.
     ///
     /// # Errors
     /// The disk failed.
@@ -100,8 +100,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(is_due)
     }
 
-    /// Notes in the log that its last records are durable ([`Wal::mark`]), unless more are waiting. No sync follows:
-    /// the system writes the mark back in time.
+    /// Records in the log that its last records are durable ([`Wal::mark`]), unless more records are pending. The mark
+    /// is not synced, because the operating system eventually writes it back.
     ///
     /// # Errors
     /// The disk failed.

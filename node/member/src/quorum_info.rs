@@ -1,4 +1,4 @@
-//! What a member says to others that have lost their log or their applied state: which configurations are active, and
+//! Answers the questions of a member that has lost its log or its applied state: which configurations are active, and
 //! whether the cluster has excluded an incarnation.
 
 use quorate_core::entry::{Configuration, RecoveryState};
@@ -6,17 +6,17 @@ use quorate_core::raft::Raft;
 use quorate_core::store::View;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
-/// The active configurations, as one member's log has them.
+/// The active configurations according to one member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumInfo {
     recovery_state: RecoveryState,
     commit: LogIndex,
-    /// The last committed one, and a later one if there is any.
+    /// The last committed configuration, followed by a later one if there is any.
     configs: Vec<Configuration>,
 }
 
 impl QuorumInfo {
-    /// As the log of `raft` has them.
+    /// Reads the active configurations from the log of `raft`.
     #[must_use]
     pub fn of(raft: &Raft) -> Self {
         let commit = raft.status().commit;
@@ -28,8 +28,8 @@ impl QuorumInfo {
         }
     }
 
-    /// The voters of each active configuration; a joint one counts as two. Empty if this member is not in
-    /// [`RecoveryState::Normal`]: what it knows may be outdated.
+    /// Returns the voters of each active configuration. A joint configuration counts as two. The result is empty if
+    /// this member is not in [`RecoveryState::Normal`], because its knowledge may be outdated.
     #[must_use]
     pub fn active_configs(&self) -> Vec<Vec<NodeId>> {
         if self.recovery_state != RecoveryState::Normal {
@@ -39,11 +39,14 @@ impl QuorumInfo {
         sets.filter(|set| !set.is_empty()).map(|set| set.keys().copied().collect()).collect()
     }
 
-    /// Whether the cluster has excluded `incarnation` (a member and its incarnation) for good. `config_index` is that
-    /// of the last configuration in its log. Either an alarm in `view` says so, or another incarnation has taken its
-    /// place: no active configuration names it, and this member has committed everything up to `config_index`, so its
-    /// configurations are not older. Otherwise a leader may still need it. Only to be asked of a member whose own state
-    /// is sound.
+    /// Whether the cluster has permanently excluded `incarnation`, a member ID with its incarnation. `config_index` is
+    /// the index of the last configuration in that incarnation's log.
+    ///
+    /// The incarnation is excluded if an alarm in `view` says so, or if another incarnation has replaced it. It counts
+    /// as replaced if no active configuration names it and this member has committed everything up to `config_index`,
+    /// so that this member's configurations are not older. Otherwise a leader may still need it.
+    ///
+    /// Call this only on a member whose own state is intact.
     #[must_use]
     pub fn is_excluded(&self, view: &View, incarnation: (NodeId, Incarnation), config_index: LogIndex) -> bool {
         let is_replaced = || {

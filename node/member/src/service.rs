@@ -1,8 +1,9 @@
-//! What every call does, over protobuf messages and without I/O: the server and the simulator run the same code.
+//! The API's request handlers. They work on protobuf messages and do no I/O, so the server and the simulator run the
+//! same code.
 //!
-//! Each unary call is a [`Method`]: [`Method::prepare`] checks the request and says what to send to consensus, and
-//! [`Method::reply`] makes the reply. [`call`] takes any of them from the request to the reply, [`authenticate`] does
-//! so for `Authenticate`. Streams are in [`watch`], [`kv`] and [`snapshot`].
+//! Each unary call is a [`Method`]. [`Method::prepare`] checks the request and returns the request for consensus, and
+//! [`Method::reply`] builds the reply. [`call`] drives a method from request to reply, and [`authenticate`] drives
+//! `Authenticate`. Streams are in [`watch`] and [`kv`].
 
 pub mod auth;
 pub mod authenticate;
@@ -36,50 +37,50 @@ use crate::wire::{Limits, Responder};
 pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster version that all members agree on.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-/// The cluster version before it.
+/// The previous cluster version, which is the target of a downgrade.
 pub const DOWNGRADE_VERSION: &str = "3.6.0";
 
-/// What a member knows of itself, beside its replicated state.
+/// A member's local status, which is not part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Consensus; its indexes are as of the last change of role, term or leader.
+    /// The consensus status. Its indexes date from the last change of role, term or leader.
     pub raft: raft::Status,
-    /// Everything up to here is applied and published.
+    /// The last index that is applied and published.
     pub applied: LogIndex,
     /// Bytes the applied state takes on disk.
     pub disk_bytes: u64,
-    /// Its state is not the majority's: nothing is read from it.
+    /// Whether the member's state differs from the majority's. If so, it serves no reads.
     pub is_diverged: bool,
 }
 
-/// What does not change while a member serves.
+/// The settings that are fixed while a member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The constant part of response headers.
     pub responder: Responder,
-    /// How large requests may be.
+    /// The limits on request size.
     pub limits: Limits,
-    /// The quota of history; `None` is no limit.
+    /// The quota for the history in bytes, or `None` for no limit.
     pub quota_bytes: Option<u64>,
-    /// Silence after which a follower campaigns.
+    /// How long a follower waits for its leader before it campaigns.
     pub election_timeout: Duration,
-    /// The initial members as the command line names them, for as long as they are not recorded.
+    /// The initial members from the command line. They are used until the members are recorded in the state.
     pub initial_cluster: Vec<Member>,
     /// Whether changes of the membership that risk the quorum are refused. (etcd: --strict-reconfig-check)
     pub strict_reconfig_check: bool,
-    /// Learners there may be. (etcd: --max-learners)
+    /// The maximum number of learners. (etcd: --max-learners)
     pub learners_max: u32,
-    /// The time of day: members that are added at different times get different IDs.
+    /// The wall clock. It gives different IDs to members that are added at different times.
     pub wall_clock: WallClock,
 }
 
-/// Where the time of day comes from. It may be wrong and jump either way: no promise depends on it.
+/// The source of wall-clock time. No guarantee depends on it, so it may be wrong or jump in either direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WallClock {
     /// The system's clock.
     #[default]
     System,
-    /// A simulated clock that shows this, in Unix seconds.
+    /// A simulated clock with this value in Unix seconds.
     Simulated(u64),
 }
 
@@ -94,12 +95,12 @@ impl WallClock {
     }
 }
 
-/// The member's state of one moment, to check a request by and to make its reply from.
+/// A member's state at one moment, used to check a request and build its reply.
 #[derive(Clone, Copy)]
 pub struct ServerState<'a> {
-    /// What does not change.
+    /// The member's settings.
     pub settings: &'a Settings,
-    /// Consensus and sizes.
+    /// The member's consensus status and sizes.
     pub status: &'a MemberStatus,
     /// The published state.
     pub view: &'a View,
@@ -128,23 +129,23 @@ impl ServerState<'_> {
         self.header(self.view.revision())
     }
 
-    /// Bytes of the whole state: on disk, or more if part of it is still in memory only. Never 0, and never less than
-    /// [`ServerState::db_bytes_in_use`].
+    /// The size of the state in bytes: its size on disk, or more if part of it is still only in memory. It is never 0
+    /// and never less than [`ServerState::db_bytes_in_use`].
     #[must_use]
     pub fn db_bytes(&self) -> u64 {
         self.status.disk_bytes.max(self.db_bytes_in_use())
     }
 
-    /// Logical bytes of history, and at least a page for what an empty state has: members and settings. etcdctl and
-    /// other tools divide by these sizes.
+    /// The logical size of the history in bytes. It is at least one page, for the members and settings of an empty
+    /// state, because etcdctl and other tools divide by it.
     #[must_use]
     pub fn db_bytes_in_use(&self) -> u64 {
         const PAGE_BYTES: u64 = 4096;
         self.view.logical_bytes().max(PAGE_BYTES)
     }
 
-    /// Whether `cost` more bytes of state are beyond the quota. Logical bytes decide: they are the same on every member
-    /// and shrink at once when history is compacted.
+    /// Whether adding `cost` bytes would exceed the quota. The check uses the logical size, because it is the same on
+    /// every member and shrinks immediately when history is compacted.
     fn is_beyond_quota(&self, cost: u64) -> bool {
         let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
         cost > 0 && self.view.logical_bytes().saturating_add(cost) >= quota
@@ -166,7 +167,7 @@ impl ServerState<'_> {
 pub trait Method: prost::Message + Default + 'static {
     /// The reply message.
     type Reply: prost::Message + Default + 'static;
-    /// What [`Method::reply`] needs of the request.
+    /// The data from the request that [`Method::reply`] needs.
     type Context: Send + Sync;
 
     /// The full name, as in the path of the HTTP/2 request.
@@ -180,31 +181,31 @@ pub trait Method: prost::Message + Default + 'static {
         Self::IS_SERVED_BY_ANY_MEMBER
     }
 
-    /// Bytes that the request may add to the state, as the quota counts them. (etcd: quota.Cost)
+    /// The number of bytes that the request may add to the state, for the quota. (etcd: quota.Cost)
     fn cost(&self) -> u64 {
         0
     }
 
-    /// What the log says of the request if it is slow.
+    /// Describes the request for the slow-request log.
     fn subject(&self) -> Subject {
         Subject::default()
     }
 
-    /// Checks the request. Returns what to send to consensus before [`Method::reply`], and what that needs.
+    /// Checks the request. Returns the request to send to consensus, if any, and the context for [`Method::reply`].
     ///
     /// # Errors
-    /// etcd's status for a request it would refuse.
+    /// The status with which etcd would reject the request.
     fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status>;
 
-    /// What a caller must be allowed. There is no default: no call can forget to say.
+    /// The permission that the caller needs. There is no default, so that no method can omit it by accident.
     fn access(context: &Self::Context) -> Access<'_>;
 
-    /// A password whose hash the command still lacks: see `AuthCommand::set_password_hash`.
+    /// The password that must still be hashed for the command. See `AuthCommand::set_password_hash`.
     fn password(_: &Self::Context) -> Option<&str> {
         None
     }
 
-    /// What is needed between consensus' answer and the reply, if anything.
+    /// The step to run between the answer from consensus and the reply, if any.
     fn before_reply(_: &Self::Context) -> Step {
         Step::Reply
     }
@@ -214,29 +215,29 @@ pub trait Method: prost::Message + Default + 'static {
         false
     }
 
-    /// The reply. `answer` is consensus' answer, or `None` if it was sent no request.
+    /// Builds the reply. `answer` is the answer from consensus, or `None` if no request was sent.
     ///
     /// # Errors
     /// etcd's status for a request that cannot be answered.
     ///
     /// # Panics
-    /// If `answer` is to another request.
+    /// If `answer` belongs to a different kind of request.
     fn reply(context: Self::Context, answer: Option<Response>, state: &ServerState<'_>) -> Result<Self::Reply, Status>;
 }
 
-/// What a caller must be allowed for a call, when authentication is on, and which state decides that.
+/// The permission that a call needs when authentication is enabled, and the state that it is checked against.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
-    /// What the call's command needs. The state that the command changes decides, when it is applied.
+    /// The permission that the call's command needs. It is checked when the command is applied.
     Command,
-    /// This. The state that the reply is made from decides.
+    /// This permission, checked against the state that the reply is built from.
     State(Need<'a>),
-    /// This. The state before the call does anything decides, and nothing after: what is done is done.
+    /// This permission, checked only before the call takes effect, because the effect cannot be undone.
     Beforehand(Need<'a>),
 }
 
-/// Refuses every call if this member's state has diverged. On a learner it refuses all but those that
-/// `is_for_learners`. This comes before any other check.
+/// Rejects every call if this member's state has diverged. On a learner, also rejects calls unless `is_for_learners` is
+/// set. This check precedes all others.
 ///
 /// # Errors
 /// [`Error::Stopped`], [`Error::NotSupportedForLearner`].
@@ -257,7 +258,7 @@ pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &Mem
     published.view.authorize(author, &Need::Root)
 }
 
-/// Refuses everything once this member's state has diverged: a client should turn to another member.
+/// Fails if this member's state has diverged, so that the client tries another member.
 ///
 /// # Errors
 /// [`Error::Stopped`].
@@ -265,7 +266,7 @@ pub fn check_not_diverged(status: &MemberStatus) -> Result<(), Error> {
     if status.is_diverged { Err(Error::Stopped) } else { Ok(()) }
 }
 
-/// Panics because of an answer of the wrong kind: consensus answers what it was asked.
+/// Panics because consensus returned an answer of the wrong kind, which is a bug.
 fn mismatch(answer: Option<&Response>) -> ! {
     panic!("consensus answered another request: {answer:?}")
 }

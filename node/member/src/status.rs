@@ -1,4 +1,4 @@
-//! The status of a failed call: etcd's code and text. Clients tell errors apart by the text.
+//! The gRPC status of a failed call, with etcd's code and message. Clients distinguish errors by the message.
 
 #[cfg(feature = "grpc")]
 mod grpc;
@@ -28,24 +28,24 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// A gRPC status without a transport: the simulator's clients get it as it is.
+/// A gRPC status that is independent of the transport. The simulator's clients receive it directly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
     /// The kind of failure.
     pub code: Code,
-    /// The text clients look for.
+    /// The message, which clients match on.
     pub message: String,
 }
 
 impl Status {
-    /// A status that is no [`Error`].
+    /// Creates a status that does not correspond to an [`Error`].
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// The status as Go prints it: etcd has it in the text of another message.
+    /// Formats the status as Go does. etcd embeds this form in other messages.
     #[must_use]
     pub fn to_go_string(&self) -> String {
         format!("rpc error: code = {} desc = {}", self.code.name(), self.message)

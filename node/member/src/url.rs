@@ -1,22 +1,22 @@
-//! Addresses as etcd writes them: a scheme and `host:port`, or the path of a unix socket.
+//! URLs in etcd's syntax: a scheme followed by `host:port` or by the path of a Unix socket.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Where a member listens or is reached. Ordered as its text.
+/// A listen or advertise URL. URLs sort by their text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Url {
     is_secure: bool,
     address: Address,
 }
 
-/// What a URL leads to.
+/// The address in a [`Url`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
-    /// A port of a host.
+    /// A TCP host and port.
     Tcp {
-        /// Its name or address, an IPv6 address without brackets.
+        /// The host name or IP address. An IPv6 address has no brackets.
         host: String,
         /// The port.
         port: u16,
@@ -26,22 +26,22 @@ pub enum Address {
 }
 
 impl Url {
-    /// Whether connections to it are encrypted.
+    /// Whether connections to this URL use TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
 
-    /// What it leads to.
+    /// Returns the URL's address.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Refuses names that a listener cannot be bound to.
+    /// Checks that a listener can bind to this URL's host.
     ///
     /// # Errors
-    /// etcd's text.
+    /// etcd's error message.
     pub fn check_bindable(&self) -> Result<(), String> {
         match &self.address {
             Address::Tcp { host, .. } if host == "localhost" || host.is_empty() || host.parse::<IpAddr>().is_ok() => {
@@ -117,7 +117,7 @@ impl PartialOrd for Url {
 }
 
 impl Ord for Url {
-    // IDs are made of sorted texts: the order must be that of the texts, not of the parts.
+    // IDs are computed from sorted URL texts, so compare the texts and not the parts.
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.to_string().cmp(&other.to_string())
     }

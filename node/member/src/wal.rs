@@ -1,5 +1,5 @@
-//! The files of the write-ahead log: how records are appended and synced, and how segments are created and removed.
-//! What the bytes mean says `quorate_core::format::wal`.
+//! Manages the files of the write-ahead log: appends and syncs records, and creates and removes segments.
+//! `quorate_core::format::wal` defines the format.
 
 use std::io;
 
@@ -11,9 +11,9 @@ use quorate_core::format::wal::{
 
 use crate::disk::Disk;
 
-/// The log of one member, open for appending. One thread owns it.
+/// A member's log, open for appending and owned by one thread.
 ///
-/// After a failed call it refuses all others: a retried sync may report success although bytes are lost.
+/// After one call has failed, all later calls fail, because a retried sync may report success although data was lost.
 #[derive(Debug)]
 pub struct Wal<D> {
     disk: D,
@@ -21,7 +21,7 @@ pub struct Wal<D> {
     segment: Segment,
     /// The newest segment's file.
     name: String,
-    /// What the log says, up to the last appended record.
+    /// The state of the log as of the last appended record.
     checkpoint: Checkpoint,
     layout: Layout,
     /// Segments before this one may have been truncated, so they cannot serve as the reserve.
@@ -36,10 +36,10 @@ pub struct Wal<D> {
     buffer: Vec<u8>,
 }
 
-/// How the log is cut into files.
+/// The settings of the log's segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A segment of this length or more is followed by the next one. At most 512 MiB.
+    /// A new segment is started when the current one reaches this many bytes. The maximum is 512 MiB.
     pub segment_bytes: u32,
 }
 
@@ -49,10 +49,10 @@ impl Default for Options {
     }
 }
 
-/// Why there is no log to append to.
+/// Why the log cannot be opened or created.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// What the files contain cannot be believed (or belongs to a newer version: [`Damage::Newer`]).
+    /// The files are damaged, or a newer version wrote them ([`Damage::Newer`]).
     #[error(transparent)]
     Damage(#[from] Damage),
     /// The file system failed.
@@ -60,16 +60,16 @@ pub enum WalError {
     Io(#[from] io::Error),
 }
 
-/// Records that are written in one piece belong to one segment, unless that becomes so many times too long: offsets have
-/// 32 bits.
+/// Records that are written together stay in one segment, unless it would exceed its size by this factor. The limit
+/// exists because offsets have 32 bits.
 const SEGMENT_EXCESS_MAX: u32 = 4;
 
 /// The file that becomes the next segment. Its space is allocated already, so that deletes and compactions are still
 /// possible when the disk is full.
 const RESERVE: &str = "reserve";
 
-/// The first segment of a log that replaces another one, until that is moved aside. It is durable before anything is
-/// moved: from then on the old log is not used any more, whatever is left of it.
+/// The first segment of a replacement log, until the old log has been moved aside. This file is durable before anything
+/// is moved. From then on, any remains of the old log are ignored.
 const NEXT: &str = "next";
 
 /// The segments among the files of these names, oldest first.
@@ -79,7 +79,7 @@ fn sequences(names: &[String]) -> Vec<u64> {
     sequences
 }
 
-/// Whether `disk` holds a log, sound or damaged, or one that is replacing another.
+/// Whether `disk` holds a log, including a damaged log or an unfinished replacement.
 ///
 /// # Errors
 /// The file system failed.
@@ -93,8 +93,8 @@ pub fn begins_log(name: &str) -> bool {
     name == NEXT || sequence(name).is_some()
 }
 
-/// Finishes a [`Wal::replace`] that a crash has interrupted. Gives N if the rest of the old log was renamed to
-/// `<name>.damaged-N`; `None` if nothing was interrupted.
+/// Finishes a [`Wal::replace`] that a crash interrupted. Returns N if the rest of the old log was renamed to
+/// `<name>.damaged-N`, or `None` if nothing was interrupted.
 ///
 /// # Errors
 /// The file system failed.
@@ -107,7 +107,7 @@ pub fn finish_replacing<D: Disk>(disk: &mut D) -> io::Result<Option<u64>> {
     Ok(Some(aside))
 }
 
-/// What can still be read of a damaged log; `None` if that is nothing.
+/// Returns the readable part of a damaged log, or `None` if nothing is readable.
 ///
 /// # Errors
 /// The file system failed.
@@ -122,17 +122,17 @@ pub fn salvage<D: Disk>(disk: &mut D) -> io::Result<Option<SalvagedLog>> {
     failed.map_or(Ok(log), Err)
 }
 
-/// What the log on `disk` says. It is left as it is.
+/// Reads the log on `disk` without changing it.
 ///
 /// # Errors
-/// As [`Wal::open`].
+/// See [`Wal::open`].
 pub fn read<D: Disk>(disk: &mut D) -> Result<Recovered, WalError> {
     Ok(Inspected::read(disk)?.contents.recovered)
 }
 
 /// A log that was read and has not been changed yet.
 pub struct Inspected {
-    /// What the log says.
+    /// The contents of the log.
     pub contents: LogContents,
     /// The bytes of the newest segment.
     bytes: Vec<u8>,
@@ -153,7 +153,7 @@ impl Inspected {
     }
 }
 
-/// What the segments `chain` say, and the bytes of the last one.
+/// Returns the contents of the segments in `chain`, and the bytes of the last segment.
 fn recover<D: Disk>(disk: &mut D, chain: &[u64]) -> Result<(LogContents, Vec<u8>), WalError> {
     let mut recovery = Recovery::new();
     let mut bytes = Vec::new();
@@ -164,13 +164,13 @@ fn recover<D: Disk>(disk: &mut D, chain: &[u64]) -> Result<(LogContents, Vec<u8>
     Ok((recovery.finish()?, bytes))
 }
 
-/// Where in `sequences` the newest ones without a gap begin. Older ones do not belong to the log: segments are removed
-/// oldest first, but a power cut may bring any of them back.
+/// Returns the position in `sequences` where the newest gapless run begins. Older segments do not belong to the log.
+/// They are removed oldest first, but a power loss may bring any of them back.
 fn chain_start(sequences: &[u64]) -> usize {
     sequences.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |gap| gap + 1)
 }
 
-/// Renames every file of a log to `<name>.damaged-N`, and gives N: nothing is deleted.
+/// Renames every log file to `<name>.damaged-N` and returns N. Nothing is deleted.
 fn move_aside<D: Disk>(disk: &mut D) -> io::Result<u64> {
     let names = disk.list()?;
     let taken = |n: u64| names.iter().any(|name| name.ends_with(&format!(".damaged-{n}")));
@@ -183,11 +183,11 @@ fn move_aside<D: Disk>(disk: &mut D) -> io::Result<u64> {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Begins a log that says who the member is and who takes part, and has no entries. Its applied state belongs in
-    /// [`quorate_core::Generation::first`] of the incarnation. Durable on return.
+    /// Creates a log with the member's identity and configuration, and no entries. Its applied state belongs in
+    /// [`quorate_core::Generation::first`] of the incarnation. The log is durable on return.
     ///
     /// # Errors
-    /// The file system failed; or there is a log already (`AlreadyExists`).
+    /// The file system failed, or a log already exists (`AlreadyExists`).
     pub fn create(
         mut disk: D,
         options: Options,
@@ -202,8 +202,9 @@ impl<D: Disk> Wal<D> {
         Ok(Self::begin(disk, options, &file_name(1), 1, 0, checkpoint, Layout::default())?)
     }
 
-    /// Like [`Wal::create`], but replaces the log that is there: its files are renamed to `<name>.damaged-N`, and N is
-    /// returned. After a crash either that log is there as it was, or [`finish_replacing`] completes the replacement.
+    /// Creates a log as [`Wal::create`] does, and replaces the existing log. The old files are renamed to
+    /// `<name>.damaged-N`, and N is returned. After a crash, either the old log is unchanged or [`finish_replacing`]
+    /// completes the replacement.
     ///
     /// # Errors
     /// The file system failed.
@@ -220,10 +221,10 @@ impl<D: Disk> Wal<D> {
         Ok((wal, aside))
     }
 
-    /// Opens the log and gives what it says. A torn tail is cut.
+    /// Opens the log and returns its contents. A torn tail is truncated.
     ///
     /// # Errors
-    /// The log is damaged, or the file system failed. Nothing has been changed then.
+    /// The log is damaged, or the file system failed. In that case nothing has been changed.
     pub fn open(mut disk: D, options: Options) -> Result<(Self, Recovered), WalError> {
         let inspected = Inspected::read(&mut disk)?;
         Ok(Self::open_inspected(disk, options, inspected)?)
@@ -233,12 +234,12 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn open_inspected(mut disk: D, options: Options, inspected: Inspected) -> io::Result<(Self, Recovered)> {
         let Inspected { contents: found, bytes, stale } = inspected;
 
-        // The last process may have ended before its last sync, or because that failed. After a failed sync the system
-        // may take pages for clean that are not on disk. So everything that is not proven to be durable is written and
-        // synced again.
+        // The previous process may have exited before its last sync, or because that sync failed. After a failed sync,
+        // the kernel may treat pages as clean although they are not on disk. So rewrite and sync everything that is not
+        // proven to be durable.
         let name = file_name(found.sequence);
         disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
-        // Its unused space goes before another segment follows: no later start would come back for it.
+        // Free the segment's unused space before starting the next one, because no later start would do so.
         let (next, previous_end) = (found.sequence + 1, found.end);
         disk.truncate(&name, previous_end.into())?;
         disk.sync(&name)?;
@@ -281,13 +282,14 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Writes `records` in this order, in one piece unless they are very long. They are durable after the next [`Wal::sync`].
+    /// Appends `records` in order, in one write unless they are very large. They are durable after the next
+    /// [`Wal::sync`].
     ///
     /// # Errors
-    /// The file system failed: the log is unusable, the caller ends the process.
+    /// The file system failed. The log is then unusable, and the caller must exit the process.
     ///
     /// # Panics
-    /// If a record makes no sense after those before it: an entry after a gap, say.
+    /// If a record is inconsistent with earlier records, such as an entry after a gap.
     pub fn append(&mut self, records: &[Record]) -> io::Result<()> {
         if self.segment.end() >= self.options.segment_bytes {
             self.rotate()?;
@@ -307,7 +309,7 @@ impl<D: Disk> Wal<D> {
         self.write(offset)
     }
 
-    /// Returns once everything appended so far survives a power cut.
+    /// Returns once everything appended so far survives a power loss.
     ///
     /// # Errors
     /// Like [`Wal::append`].
@@ -320,12 +322,12 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Writes a mark that proves that everything synced so far was synced, unless there is one: without it, damage to
-    /// the last records would later be taken for a torn tail. For idle moments; and, followed by a sync, before a clean
-    /// stop.
+    /// Writes a mark that proves that the synced records are durable, unless such a mark exists. Without it, damage to
+    /// the last records would later look like a torn tail. Call this when the log is idle, and call it followed by a
+    /// sync before a clean stop.
     ///
     /// # Errors
-    /// Like [`Wal::append`].
+    /// See [`Wal::append`].
     pub fn mark(&mut self) -> io::Result<()> {
         self.buffer.clear();
         let offset = self.segment.end();
@@ -333,10 +335,10 @@ impl<D: Disk> Wal<D> {
         self.write(offset)
     }
 
-    /// Removes the segments that nothing needs since the last `Compact` or `Snapshot` record. Syncs first.
+    /// Syncs the log, then removes the segments that the last `Compact` or `Snapshot` record made obsolete.
     ///
     /// # Errors
-    /// Like [`Wal::append`].
+    /// See [`Wal::append`].
     pub fn release(&mut self) -> io::Result<()> {
         let free = self.layout.release(self.checkpoint.start_index);
         let Some(newest) = free.last().copied() else { return Ok(()) };
@@ -375,7 +377,7 @@ impl<D: Disk> Wal<D> {
         self.segment.sequence()
     }
 
-    /// Gives the disk back, without a sync.
+    /// Returns the disk without syncing it.
     pub fn into_disk(self) -> D {
         self.disk
     }
@@ -408,7 +410,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Runs `act` on the disk and the name of the newest segment's file, and refuses everything after it has failed.
+    /// Runs `act` with the disk and the file name of the newest segment. After one failure, every later call fails.
     fn guard<T>(&mut self, act: impl FnOnce(&mut D, &str) -> io::Result<T>) -> io::Result<T> {
         if let Some(first) = &self.failed {
             return Err(io::Error::other(format!("the write-ahead log is unusable after an earlier error: {first}")));
@@ -419,7 +421,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Renames a file. The new name survives a power cut on return.
+/// Renames a file. The new name survives a power loss on return.
 fn rename_durably<D: Disk>(disk: &mut D, from: &str, to: &str) -> io::Result<()> {
     disk.rename(from, to)?;
     disk.sync_dir()
@@ -447,7 +449,7 @@ fn place<D: Disk>(
     Ok(segment)
 }
 
-/// Allocates the next segment's space, and gives whether there was enough.
+/// Allocates the next segment's space, and returns whether there was enough.
 fn reserve<D: Disk>(disk: &mut D, bytes: u64) -> io::Result<bool> {
     match disk.create(RESERVE, bytes) {
         Ok(()) => Ok(true),

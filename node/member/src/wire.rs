@@ -1,6 +1,8 @@
-//! Protobuf to core types and back. Only this module knows the wire's sentinels, such as 0 for "now".
+//! Converts between protobuf messages and core types, including the API's sentinel values, such as revision 0 for
+//! "now".
 //!
-//! Requests are checked in etcd's order and refused with etcd's texts: clients tell errors apart by the text.
+//! Requests are checked in etcd's order and rejected with etcd's messages, because clients distinguish errors by the
+//! message.
 
 pub mod request;
 pub mod response;
@@ -8,12 +10,12 @@ pub mod response;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{ClusterId, NodeId, Revision, Term};
 
-/// How large requests may be. (etcd: `--max-request-bytes`, `--max-txn-ops`)
+/// The limits on request size. (etcd: `--max-request-bytes`, `--max-txn-ops`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Largest replicated request, in bytes of protobuf.
     pub request_bytes_max: u64,
-    /// The longest list of a txn. A nested txn may have what its parent's lists leave.
+    /// The maximum length of a list in a txn. A nested txn may use the remainder that its parent's lists leave.
     pub txn_ops_max: u32,
 }
 
@@ -39,7 +41,7 @@ impl Default for Limits {
 pub struct Responder {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The member that answers, also for work another member did.
+    /// The member that responds, even if another member did the work.
     pub member: NodeId,
 }
 

@@ -1,15 +1,15 @@
-//! The data directory: who may use it, and what it says about itself before anything in it is read.
+//! The data directory: its layout, its lock and its format check.
 //!
 //! ```text
-//! <data-dir>/member/format           text: "quorate data directory, format 1" and a line "features:" with their names
-//! <data-dir>/member/wal/             the write-ahead log, see quorate_core::format::wal; or a link to where it is
-//! <data-dir>/member/wal.moved-<n>/   the log as it was when it was moved to `--wal-dir`; not used any more
-//! <data-dir>/member/log-stamp        text: how far the log had got at the last start or stop, see boot::Stamp
-//! <data-dir>/member/kv/<generation>/ applied state, see crate::fjall
-//! <data-dir>/member/kv.damaged-<n>/  applied state that is not used any more; for people to look at and remove
-//! <data-dir>/member/removed          exists if the member was removed from its cluster: it does not start again
-//! <data-dir>/member/lock             empty; whoever uses the directory has it locked, and nobody removes it
-//! <data-dir>/restoring/              a directory like this one that is being made from a snapshot; never beside `member`
+//! <data-dir>/member/format           text: "quorate data directory, format 1", then "features:" and their names
+//! <data-dir>/member/wal/             the write-ahead log (see quorate_core::format::wal), or a link to it
+//! <data-dir>/member/wal.moved-<n>/   the unused original of a log that was moved to `--wal-dir`
+//! <data-dir>/member/log-stamp        text: the log's position at the last start or stop (see boot::Stamp)
+//! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
+//! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
+//! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
+//! <data-dir>/member/lock             an empty file, locked by the process that uses the directory and never removed
+//! <data-dir>/restoring/              a data directory that is being restored from a snapshot; never next to `member`
 //! ```
 
 use std::fs::{self, File};
@@ -42,7 +42,8 @@ const FEATURES: [&str; 0] = [];
 /// The file that says that the member was removed from its cluster.
 const REMOVED: &str = "removed";
 
-/// What a snapshot is restored into until it is complete. One that is found was left by a restore that was interrupted.
+/// The directory that a snapshot is restored into until the restore is complete. An interrupted restore leaves it
+/// behind.
 pub(super) const RESTORING: &str = "restoring";
 
 /// The file that is locked.
@@ -56,7 +57,7 @@ pub struct DataDir {
     member: PathBuf,
     syncs_log: bool,
     _lock: Lock,
-    /// The lock of the folder that `member/wal` is a link to.
+    /// The lock of the directory that `member/wal` is a link to.
     wal_lock: Option<Lock>,
 }
 
@@ -66,18 +67,20 @@ pub enum DataDirError {
     /// The file system failed, or its contents conflict (`InvalidData`).
     #[error("data directory {path}: {error}")]
     Io {
-        /// The file or folder it failed on.
+        /// The file or directory that the operation failed on.
         path: PathBuf,
-        /// How.
+        /// The cause.
         error: io::Error,
     },
     /// Another process uses it.
     #[error("data directory {0} is in use by another process")]
     Locked(PathBuf),
     /// Written by a newer build.
-    #[error("data directory {path} has format {format}, newer than this program's {FORMAT}: use a newer version of Quorate")]
+    #[error(
+        "data directory {path} has format {format}, newer than this program's {FORMAT}: use a newer version of Quorate"
+    )]
     Newer {
-        /// Its `member` folder.
+        /// Its `member` directory.
         path: PathBuf,
         /// Its format.
         format: u32,
@@ -85,18 +88,18 @@ pub enum DataDirError {
     /// Written by a build with a feature that this one lacks.
     #[error("data directory {path} uses feature {feature:?}, which this version of Quorate does not support")]
     Feature {
-        /// Its `member` folder.
+        /// Its `member` directory.
         path: PathBuf,
         /// The feature.
         feature: String,
     },
-    /// Whoever was to make it has not finished.
+    /// A snapshot restore into the directory has not finished.
     #[error(
         "{0} is not complete: a snapshot restore is running or was interrupted. Run the restore again, or move its \
          subdirectory `restoring` aside"
     )]
     Incomplete(PathBuf),
-    /// It contains something, but no data of Quorate.
+    /// The directory is not empty, but contains no Quorate data.
     #[error(
         "{0} is not a quorate data directory: its `member` directory has no valid `format` file. Check --data-dir. If Quorate \
          wrote this directory, put `member/format` back: the file is the same for all members of a release"
@@ -115,10 +118,10 @@ impl DataDirError {
 }
 
 impl DataDir {
-    /// Locks the data directory `path`, after creating it if it does not exist, and checks its format.
+    /// Creates the data directory `path` if necessary, locks it and checks its format.
     ///
     /// # Errors
-    /// See [`DataDirError`]; nothing has been changed then, except that empty folders may have been created.
+    /// See [`DataDirError`]. After an error nothing has changed, except that empty directories may have been created.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let (member, restoring) = (path.join("member"), path.join(RESTORING));
         // A restore that was interrupted after its last rename is complete, and has left an empty directory.
@@ -149,7 +152,7 @@ impl DataDir {
         for folder in [&member, path] {
             sync_dir(folder).map_err(io(folder))?;
         }
-        // Up to the first folder that existed before. A folder of another user may not be readable, and then cannot be
+        // Up to the first directory that existed before. A directory of another user may not be readable, and then cannot be
         // synced.
         for folder in &above[..above.len().min(first + 1)] {
             match sync_dir(folder) {
@@ -165,10 +168,11 @@ impl DataDir {
         Ok(Self { member, syncs_log: true, _lock: lock, wal_lock })
     }
 
-    /// The same, but waits for as long as another process uses the directory, and says so in the log. (etcd)
+    /// Opens the directory as [`DataDir::open`] does. Like etcd, it waits and logs a warning while another process
+    /// holds the lock.
     ///
     /// # Errors
-    /// See [`DataDirError`]; never [`DataDirError::Locked`].
+    /// See [`DataDirError`]. It never returns [`DataDirError::Locked`].
     pub async fn open_when_free(path: &Path) -> Result<Self, DataDirError> {
         /// A process that exits releases the locks of its data directory and of its log one after the other.
         const RELEASE_DELAY: Duration = Duration::from_secs(1);
@@ -192,12 +196,13 @@ impl DataDir {
         when_free(attempt, |error| matches!(error, DataDirError::Locked(_))).await
     }
 
-    /// Whether the log is synced. Without that a power cut may lose what was acknowledged. (etcd: `--unsafe-no-fsync`)
+    /// Sets whether the log is synced. Without syncing, a power loss may lose acknowledged writes. (etcd:
+    /// `--unsafe-no-fsync`)
     pub fn sync_log(&mut self, syncs: bool) {
         self.syncs_log = syncs;
     }
 
-    /// The folder of the write-ahead log.
+    /// The directory of the write-ahead log.
     ///
     /// # Errors
     /// It cannot be created, or `member/wal` is a link to a directory that does not exist.
@@ -220,25 +225,25 @@ impl DataDir {
         self.member.join(REMOVED).exists()
     }
 
-    /// Notes that the member was removed from its cluster.
+    /// Records that the member was removed from its cluster.
     ///
     /// # Errors
-    /// The note cannot be written.
+    /// The marker file cannot be written.
     pub fn mark_removed(&self) -> io::Result<()> {
         File::create(self.member.join(REMOVED))?.sync_all()?;
         sync_dir(&self.member)
     }
 
-    /// Where the generations of applied state are.
+    /// The directory that contains the generations of applied state.
     #[must_use]
     pub fn kv(&self) -> PathBuf {
         self.member.join("kv")
     }
 
-    /// Moves all applied state aside, and gives where it is now; `None` if there is none.
+    /// Moves all applied state aside and returns its new path, or `None` if there is no state.
     ///
     /// # Errors
-    /// It cannot be renamed.
+    /// The directory cannot be renamed.
     pub fn set_kv_aside(&self) -> io::Result<Option<PathBuf>> {
         if !self.kv().exists() {
             return Ok(None);
@@ -249,17 +254,18 @@ impl DataDir {
         Ok(Some(free))
     }
 
-    /// Likewise, if there is applied state, but not `generation`, which the log names: an earlier incarnation has left
-    /// it, and it may be the only copy. If `generation` exists, it has replaced the others, and they need not be kept.
+    /// Moves all applied state aside if it lacks `generation`, which the log refers to, and returns its new path. Such
+    /// a state is from an earlier incarnation and may be the only copy. If `generation` exists, it has replaced the
+    /// other generations, so they need not be kept.
     ///
     /// # Errors
-    /// It cannot be read or renamed.
+    /// The directory cannot be read or renamed.
     pub fn set_old_kv_aside(&self, generation: Generation) -> io::Result<Option<PathBuf>> {
         if self.kv().join(generation.to_string()).exists() || !self.kv().exists() {
             return Ok(None);
         }
         for entry in fs::read_dir(self.kv())? {
-            // One that was not filled completely cannot be used: its name has an extension.
+            // An incomplete generation is unusable. Its name has an extension.
             if Path::new(&entry?.file_name()).extension().is_none() {
                 return self.set_kv_aside();
             }
@@ -282,7 +288,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Tries until it fails no more because of another process's lock, and says in the log what it waits for.
+/// Retries `attempt` while it fails because of another process's lock, and logs the reason for waiting.
 pub(super) async fn when_free<T, E: std::fmt::Display>(
     mut attempt: impl AsyncFnMut() -> Result<T, E>,
     is_locked: impl Fn(&E) -> bool,
@@ -304,11 +310,11 @@ pub(super) async fn when_free<T, E: std::fmt::Display>(
     }
 }
 
-/// What keeps other processes out of a data directory: two locks, both released when the process ends.
+/// Two locks that keep other processes out of a data directory. Both are released when the process exits.
 #[derive(Debug)]
 struct Lock {
-    /// The folder `member`, locked by `flock`. NFS does not tell the server of locks on folders, so this one excludes
-    /// only processes on the same host: among them those of versions that took no other lock.
+    /// The `member` directory, locked with `flock`. NFS does not send directory locks to the server, so this lock
+    /// excludes only processes on the same host. These include older versions that take no other lock.
     _folder: File,
     /// The file `lock` in it, locked by `fcntl`, which NFS passes on to the server and so to other hosts.
     _file: File,
@@ -322,7 +328,7 @@ impl Lock {
             Err(Errno::AGAIN | Errno::ACCESS) => Err(DataDirError::Locked(path.to_owned())),
             Err(error) => Err(io(name, error.into())),
         };
-        // The folder comes first. A lock of `fcntl` belongs to the process, which would lose it by opening and closing
+        // The directory comes first. A lock of `fcntl` belongs to the process, which would lose it by opening and closing
         // the file a second time.
         let folder = File::open(member).map_err(|error| io(member, error))?;
         check(member, flock(&folder, FlockOperation::NonBlockingLockExclusive))?;
@@ -413,7 +419,7 @@ fn check_no_etcd_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
     Err(DataDirError::refusal(path, text))
 }
 
-/// A folder without a format file must be a new one.
+/// A directory without a format file must be a new one.
 fn check_empty(path: &Path, member: &Path) -> Result<(), DataDirError> {
     if is_etcd(path) {
         return Err(DataDirError::Etcd(path.to_owned()));
@@ -449,7 +455,7 @@ pub fn is_etcd(path: &Path) -> bool {
     member.join("snap").is_dir() && !member.join("format").exists() && !member.join("kv").exists()
 }
 
-/// Whether the data directory at `path` holds a log, or etcd's. It is not locked for that.
+/// Whether the data directory at `path` holds a log of Quorate or etcd. This does not lock the directory.
 #[must_use]
 pub fn has_log(path: &Path) -> bool {
     if is_etcd(path) {

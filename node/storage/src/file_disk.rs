@@ -1,4 +1,4 @@
-//! Real files.
+//! The file system implementation of the write-ahead log's `Disk` trait.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File, OpenOptions};
@@ -11,13 +11,13 @@ use quorate_member::disk::Disk;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-/// A folder of the file system. Subfolders in it are not listed.
+/// A directory in the file system. Its subdirectories are not listed.
 #[derive(Debug)]
 pub struct FileDisk {
     folder: PathBuf,
     /// Files written to, by name.
     open: BTreeMap<String, OpenFile>,
-    /// Files that have lost their names. While they are open their space is not freed, which would hold up the log.
+    /// Unlinked files. They are kept open, because freeing their space immediately would stall the log.
     unlinked: Vec<File>,
     /// Whether anything is synced.
     syncs: bool,
@@ -31,23 +31,24 @@ struct OpenFile {
     reserved: u64,
 }
 
-/// The first write to reserved blocks is followed by zeros up to a multiple of this many bytes. A file system notes in
-/// its journal when reserved blocks are first written to; without the zeros the sync of every append would wait for
-/// that journal as well: on ext4 that takes 166 us instead of 97.
+/// The first write to reserved blocks is padded with zeros to a multiple of this many bytes. A file system journals the
+/// first write to a reserved block. Without the zeros, the sync of every append would also wait for that journal, which
+/// takes 166 µs instead of 97 µs on ext4.
 const ZEROS: usize = 1 << 20;
 
 impl FileDisk {
-    /// The folder `folder`, which is created if it does not exist; then its name is durable on return.
+    /// Opens the directory `folder`. If it does not exist, it is created durably.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// The directory cannot be created.
     pub fn new(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         sync_dir(folder.parent().unwrap_or(folder))?;
         Ok(Self { folder: folder.to_owned(), open: BTreeMap::new(), unlinked: Vec::new(), syncs: true })
     }
 
-    /// Syncs nothing from now on, unless `syncs`: a power cut may lose what was acknowledged. (etcd: `--unsafe-no-fsync`)
+    /// Disables syncing unless `syncs` is true. Without syncing, a power loss may lose acknowledged writes. (etcd:
+    /// `--unsafe-no-fsync`)
     #[must_use]
     pub fn syncing(self, syncs: bool) -> Self {
         Self { syncs, ..self }
@@ -74,7 +75,7 @@ impl FileDisk {
     }
 }
 
-/// Makes the names in `folder` survive a power cut.
+/// Makes the names in `folder` survive a power loss.
 ///
 /// # Errors
 /// The file system failed.
@@ -82,8 +83,8 @@ pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })?.sync_all()
 }
 
-/// Frees the space of a file that has no name any more, a piece at a time, and calls `pause` after each. All at once would
-/// hold up the file system's journal, and with it syncs of the log, for a tenth of a second or more.
+/// Frees the space of an unlinked file in pieces, and calls `pause` after each piece. Freeing it at once would block
+/// the file system's journal, and therefore syncs of the log, for 100 ms or more.
 pub(crate) fn free_gradually(file: File, mut pause: impl FnMut()) {
     const PIECE_BYTES: u64 = 4 << 20;
     let mut bytes = file.metadata().ok().filter(|it| it.nlink() == 0).map_or(0, |it| it.len());
@@ -94,7 +95,7 @@ pub(crate) fn free_gradually(file: File, mut pause: impl FnMut()) {
     }
 }
 
-/// Has those of `files` that have no name any more [freed gradually](free_gradually) by another thread.
+/// [Gradually frees](free_gradually) the unlinked files among `files` on another thread.
 pub(crate) fn free_in_background(mut files: Vec<File>) {
     const PAUSE: Duration = Duration::from_millis(10);
     files.retain(|file| file.metadata().is_ok_and(|it| it.nlink() == 0));
@@ -175,7 +176,7 @@ impl Disk for FileDisk {
             return Ok(());
         }
         sync_dir(&self.folder)?;
-        // Not before: a power cut could bring them back, cut short.
+        // Not before: a power loss could bring them back, cut short.
         free_in_background(unlinked);
         Ok(())
     }

@@ -1,22 +1,21 @@
 //! The backend: a log-structured merge tree in fjall's format, whose tables are always a prefix of the committed batches.
 //!
-//! fjall's own tree syncs under the lock that each read takes, keeps all rows in memory that were written since the
-//! oldest snapshot, and stops flushes while it is defragmented. So only its tables are used (lsm-tree), and fjall to
-//! create and open the folder. Which tables there are, and when they are written and merged, is decided here.
+//! fjall's own tree syncs while holding the lock that every read takes, keeps all rows written since the oldest
+//! snapshot in memory, and stops flushing during defragmentation. This module therefore uses only fjall's tables
+//! (lsm-tree), and uses fjall itself to create and open the directory. It decides on its own which tables exist and
+//! when they are written and merged.
 //!
-//! How the crash contract is kept:
-//! - Memtables take whole batches, are frozen between batches, and are written out one after the other. Each becomes
-//!   synced tables that one synced manifest lists. A power cut therefore leaves the state at the end of some memtable.
-//! - fjall's journal is **not written at all**. Only replaying it could leave any other state: the journal does not
-//!   record what of it was durable, and at damage the replay may stop, fail or continue silently. Our log is replayed
-//!   instead. That also saves writing every value twice.
-//! - The journal *file* must exist, though empty: without it fjall does not look for the highest sequence number. So it
-//!   is emptied, or put back, before every open.
-//! - fjall stores the checksum of a manifest, and never compares it: it takes a damaged manifest for the state, and
-//!   deletes tables that the manifest does not list. So every open compares the checksum first, and so does
-//!   [`Backend::verify`].
-//! - The files that an open finds may not have been synced by a process that was killed. So all of them are synced
-//!   first.
+//! The backend meets the crash contract as follows:
+//! - Memtables take whole batches, are frozen between batches, and are flushed in order. Each becomes a set of synced
+//!   tables that one synced manifest lists. A power loss therefore leaves the state at the end of some memtable.
+//! - fjall's journal is **never written**. Replaying it is the only way that any other state could arise, because the
+//!   journal does not record which parts were durable, and on damage the replay may stop, fail or silently continue.
+//!   Quorate's log is replayed instead, which also avoids writing every value twice.
+//! - An empty journal *file* must exist, because fjall does not look for the highest sequence number without it. The
+//!   file is emptied or recreated before every open.
+//! - fjall stores a manifest's checksum but never verifies it. It would accept a damaged manifest and delete the tables
+//!   that the manifest does not list. Every open therefore verifies the checksum first, as does [`Backend::verify`].
+//! - A process that was killed may have left files unsynced, so every open first syncs all files.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -53,10 +52,11 @@ mod tree;
 /// Memory and disk use of one generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The largest memtable. The larger they are, the less often merges rewrite each row; and the more memory they take, and
-    /// the more of the log is replayed at the start. So they are smaller while there is little in tables.
+    /// The maximum size of a memtable in bytes. Larger memtables make merges rewrite each row less often, but use more
+    /// memory and lengthen the log replay at startup. Memtables therefore stay smaller while the tables hold little
+    /// data.
     pub memtable_bytes: u64,
-    /// Blocks of tables kept in memory.
+    /// The size of the block cache in bytes.
     pub cache_bytes: u64,
 }
 
@@ -67,8 +67,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// For the backend of `member`. Members apply the same rows: if their memtables had the same size, all would write
-    /// them out and compact at the same moment.
+    /// Returns the options for `member`. The memtable size varies by member, because members apply the same rows and
+    /// would otherwise all flush and compact at the same time.
     #[must_use]
     pub fn of(member: NodeId) -> Self {
         const SPREAD_BYTES: u64 = 16 << 20;
@@ -78,15 +78,15 @@ impl Options {
     }
 }
 
-/// A memtable is written out once the tables are at most so many times as large as it is...
+/// A memtable is flushed once the tables are at most this many times its size.
 const TABLES_PER_MEMTABLE: u64 = 8;
-/// ...but not before it has this part of its largest size.
+/// A memtable is not flushed for its size before it reaches the maximum size divided by this number.
 const MEMTABLE_PART_MIN: u64 = 4;
 
-/// Filling makes one table of so many bytes of rows.
+/// A bulk load writes one table for this many bytes of rows.
 const FILL_BYTES: usize = 16 << 20;
 
-/// The generations in one folder, `<data-dir>/member/kv`.
+/// The generations in one directory, `<data-dir>/member/kv`.
 #[derive(Debug)]
 pub struct FjallBackends {
     folder: PathBuf,
@@ -182,7 +182,7 @@ impl Backends for FjallBackends {
     }
 }
 
-/// One generation, open. See the module for how it keeps its promises.
+/// An open generation. The module documentation explains how it meets the crash contract.
 pub struct FjallBackend {
     _workers: Workers,
     tree: Arc<Tree>,
@@ -206,7 +206,7 @@ impl std::fmt::Debug for FjallBackend {
 }
 
 impl FjallBackend {
-    /// Has the memtable written out in the background.
+    /// Starts flushing the memtable in the background.
     fn freeze(&mut self) -> Result<(), BackendError> {
         self.tree.check()?;
         if self.memtable.is_empty() {
@@ -226,7 +226,7 @@ impl Backend for FjallBackend {
 
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
         assert!(applied >= self.applied, "applied {applied} after {}", self.applied);
-        // The next flush may be days away: the member would end for a disk that has long had room again.
+        // Report a failed flush now. Otherwise the member could exit days later for an error long since resolved.
         self.tree.check()?;
         if writes.is_empty() {
             return Ok(());
@@ -264,7 +264,7 @@ impl Backend for FjallBackend {
         Box::new(move || tree.verify(damage::PAUSE))
     }
 
-    /// Has the memtable written out; then all tables are merged until each row is there once.
+    /// Flushes the memtable, then merges all tables until each row is stored once.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.freeze()?;
         let (tree, frozen) = (Arc::clone(&self.tree), self.tree.frozen_count());
@@ -313,7 +313,8 @@ impl Rows for FjallSnapshot {
 }
 
 impl FjallSnapshot {
-    /// Ends the process. Damage would end the next process, too, so it is noted for it.
+    /// Terminates the process. If the cause is damage, records it first, because the next process would fail in the
+    /// same way.
     fn unreadable(&self, error: &lsm_tree::Error) -> ! {
         damage::note_fatal(&self.tree.folder.path, error);
         panic!("the backend cannot be read: {error}")

@@ -1,4 +1,4 @@
-//! What tools do with the data directory of a member that does not run, Quorate's or etcd's. (etcdutl)
+//! Operations on the data directory of a stopped Quorate or etcd member. (etcdutl)
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,31 +21,31 @@ use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackend, FjallBackends, Options};
 use crate::snapshot_file::{DiskFile, FileError};
 
-/// Why nothing was done.
+/// Why an offline operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// The file cannot be used.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It is no file of etcd.
+    /// The file is not a valid etcd database.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// Its log is damaged.
+    /// The log is damaged.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// Its state cannot be opened.
+    /// The applied state cannot be opened.
     #[error(transparent)]
     State(#[from] BackendError),
-    /// Its state is damaged.
+    /// The applied state is damaged.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// Its state was written by a newer version.
+    /// A newer version wrote the applied state.
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// Its state was lost; the other members have it.
+    /// The applied state was lost. The other members still have it.
     #[error("the applied state ends at entry {applied}, but the log begins after entry {start}")]
     StateLost {
         /// The last entry that the state contains.
@@ -53,13 +53,13 @@ pub enum OfflineError {
         /// The entry that the log continues.
         start: LogIndex,
     },
-    /// The file system failed otherwise.
+    /// Another file system error occurred.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
 impl OfflineError {
-    /// Whether it may work once another process has ended.
+    /// Whether another process holds a lock on the data, so that a retry may succeed.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::File(FileError::Locked(_)) | Self::DataDir(DataDirError::Locked(_)))
@@ -85,8 +85,8 @@ pub fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
     path.ancestors().nth(2).filter(|data_dir| is_quorate(data_dir)).map(Path::to_owned)
 }
 
-/// Opens what is at `path` as etcd's database: a snapshot file, a data directory of etcd or of Quorate, or the applied
-/// state of Quorate without its log ([`data_dir_of_state`]). Checksums are not looked at.
+/// Opens `path` as an etcd database, without verifying a snapshot's checksum. The path may be a snapshot file, a data
+/// directory of etcd or Quorate, or Quorate's applied state without its log ([`data_dir_of_state`]).
 ///
 /// # Errors
 /// See [`OfflineError`].
@@ -101,10 +101,10 @@ pub fn open(path: &Path) -> Result<DiskFile, OfflineError> {
     }
 }
 
-/// Gives back what is free in the data directory at `path`.
+/// Reclaims unused space in the data directory at `path`.
 ///
 /// # Errors
-/// See [`OfflineError`]; the data is as it was.
+/// See [`OfflineError`]. The data is unchanged.
 pub fn defragment(path: &Path) -> Result<(), OfflineError> {
     if !is_quorate(path) {
         return rewrite(&etcd_database(path), None);
@@ -113,10 +113,10 @@ pub fn defragment(path: &Path) -> Result<(), OfflineError> {
     Ok(())
 }
 
-/// Makes the database of etcd at `path` one of storage version `version`.
+/// Sets the storage version of the etcd database at `path`.
 ///
 /// # Errors
-/// See [`OfflineError`]; the database is as it was.
+/// See [`OfflineError`]. The database is unchanged.
 pub fn set_storage_version(path: &Path, version: StorageVersion) -> Result<(), OfflineError> {
     rewrite(path, Some(version))
 }
@@ -145,7 +145,7 @@ fn rewrite(path: &Path, version: Option<StorageVersion>) -> Result<(), OfflineEr
     Ok(database.source().retire()?)
 }
 
-/// The member's state as a snapshot file, which has no name: it is gone when it is closed.
+/// Writes the member's state to an unnamed snapshot file, which disappears when it is closed.
 fn snapshot(member: &Member) -> Result<DiskFile, OfflineError> {
     let mut rows = Overlay { below: member.backend.snapshot(), above: BTreeMap::new() };
     let log = member.log.as_ref();
@@ -162,7 +162,7 @@ fn snapshot(member: &Member) -> Result<DiskFile, OfflineError> {
         }
         _ => {}
     }
-    // All entries count, as when the member is forced to go on alone: each may have been acknowledged.
+    // Apply all entries, as `--force-new-cluster` does, because any of them may have been acknowledged.
     let entries: Vec<_> =
         log.iter().flat_map(|log| &log.entries).filter(|entry| entry.index > applied).cloned().collect();
     for entries in entries.chunks(ENTRIES_MAX) {
@@ -186,10 +186,10 @@ fn snapshot(member: &Member) -> Result<DiskFile, OfflineError> {
     Ok(DiskFile::of(file)?)
 }
 
-/// So many entries are applied at once.
+/// This many entries are applied at once.
 const ENTRIES_MAX: usize = 2048;
 
-/// The data of a member of Quorate that does not run.
+/// The data of a stopped Quorate member.
 struct Member {
     /// `None` if only the applied state is read.
     log: Option<Recovered>,
@@ -244,7 +244,7 @@ impl Member {
 }
 
 impl Drop for Member {
-    /// Files made by root must not keep the server out.
+    /// Restores file ownership, so that files created by root do not lock the server out.
     fn drop(&mut self) {
         if let Ok(owner) = fs::metadata(&self.path) {
             let _ = give(&self.path.join("member"), (owner.uid(), owner.gid()));

@@ -1,4 +1,4 @@
-//! Threads for work that the core divides into jobs.
+//! Runs the core's parallel jobs on threads.
 
 use std::panic::resume_unwind;
 use std::sync::Mutex;
@@ -6,7 +6,7 @@ use std::thread;
 
 use quorate_core::parallel::{Parallel, Sequential};
 
-/// Runs jobs on as many threads as there are processors. A single job needs none.
+/// Runs jobs on one thread per processor. A single job runs on the calling thread.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Threads;
 

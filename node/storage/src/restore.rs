@@ -1,9 +1,9 @@
-//! Makes a data directory from a snapshot file: to restore a cluster from a backup, or to move one over from etcd.
+//! Creates a data directory from a snapshot file, to restore a cluster from a backup or to migrate it from etcd.
 //!
-//! Every member of the new cluster is restored from the same file, each with its own name. Then they are started. A
-//! majority begins the cluster, on top of the state that they were given (`quorate_core::entry::RESTORED_LOG_START`);
-//! those that come later start over and are given the cluster's state. The data is made in a folder of its own, and
-//! moved into its place once all of it is durable.
+//! Every member of the new cluster is restored from the same file with its own name, and is then started. A majority
+//! starts the cluster on top of the restored state (`quorate_core::entry::RESTORED_LOG_START`). Members that start
+//! later start over and receive the cluster's state. The data is built in a separate directory and moved into place
+//! once all of it is durable.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -25,14 +25,14 @@ use crate::fjall::{FjallBackends, Options};
 use crate::offline::{self, OfflineError};
 use crate::snapshot_file::{DiskFile, FileError};
 
-/// What to restore, and to where. (etcdutl: snapshot restore)
+/// The options of [`restore`]. (etcdutl: snapshot restore)
 #[derive(Clone, Debug)]
 pub struct Restore {
-    /// A snapshot file; or the file in etcd's data directory, `member/snap/db`; or a data directory of etcd or Quorate.
+    /// The source: a snapshot file, etcd's `member/snap/db`, or a data directory of etcd or Quorate.
     pub file: PathBuf,
-    /// The directory to make: it must be empty or missing.
+    /// The data directory to create. It must be empty or missing.
     pub data_dir: PathBuf,
-    /// Where its log is to be, if not in it: a folder that does not exist.
+    /// A separate directory for the log. It must not exist yet.
     pub wal_dir: Option<PathBuf>,
     /// Accept a file without a checksum, or with a wrong one.
     pub skip_hash_check: bool,
@@ -42,43 +42,43 @@ pub struct Restore {
     pub initial_cluster: InitialCluster,
 }
 
-/// Why nothing was made.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// There is something already. (etcd's text)
+    /// The data directory is not empty. (etcd's text)
     #[error("data-dir {0:?} not empty or could not be read")]
     Occupied(PathBuf),
-    /// The folder for the log exists. (etcd's text)
+    /// The directory for the log exists. (etcd's text)
     #[error("wal-dir {0:?} exists")]
     WalDir(PathBuf),
-    /// The cluster makes no sense.
+    /// The cluster configuration is invalid.
     #[error(transparent)]
     Cluster(#[from] ConfigError),
-    /// The file is not trusted.
+    /// The file cannot be opened or fails its checksum.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The data directory that is to be read cannot be.
+    /// The source data directory cannot be read.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// The file is no snapshot.
+    /// The file is not a valid snapshot.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The directory cannot be made.
+    /// The data directory cannot be created.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// Its log cannot be begun.
+    /// The log cannot be created.
     #[error(transparent)]
     Log(#[from] BootError),
-    /// Its state cannot be written.
+    /// The state cannot be written.
     #[error(transparent)]
     State(#[from] BackendError),
-    /// The file system failed otherwise.
+    /// Another file system error occurred.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
 impl RestoreError {
-    /// Whether it may work once another process has ended.
+    /// Whether another process holds a lock on the source, so that a retry may succeed.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         match self {
@@ -89,11 +89,11 @@ impl RestoreError {
     }
 }
 
-/// Makes the data directory. `progress` is told how many bytes were written, and how long the file is: it can be longer,
-/// since it may have unused pages. It says whether to go on.
+/// Creates the data directory. `progress` receives the number of bytes written and the file's length, and returns
+/// whether to continue. The length may exceed the final count, because the file may have unused pages.
 ///
 /// # Errors
-/// See [`RestoreError`]; then nothing is left of it.
+/// See [`RestoreError`]. The partial result is removed.
 pub fn restore(
     options: &Restore,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
@@ -180,8 +180,8 @@ fn make(
     Ok(imported)
 }
 
-/// Names the members of a restored cluster that have not joined yet: the same for all that are made from one state. Its
-/// highest bit is set, so that it is a large number whatever the hash is.
+/// Returns the placeholder incarnation for members of a restored cluster that have not joined yet. It is the same for
+/// all members restored from one state. Its highest bit is set, so it is large for any hash.
 pub(super) fn awaited(cluster: ClusterId, state_hash: u64) -> Incarnation {
     Incarnation((cluster.0.rotate_left(32) ^ state_hash) | 1 << 63)
 }

@@ -1,4 +1,4 @@
-//! Snapshot files on a real disk.
+//! Opens, locks and verifies snapshot files and etcd databases.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -13,7 +13,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
-/// The bbolt file at the beginning of a file.
+/// A bbolt database on disk, without the checksum that may follow it.
 #[derive(Debug)]
 pub struct DiskFile {
     file: File,
@@ -29,43 +29,43 @@ pub enum FileError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// A running etcd has it, and may be writing to it.
+    /// A running etcd has locked the file and may be writing to it.
     #[error("{} is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`", .0.display())]
     Locked(PathBuf),
-    /// It has no checksum, as the file in a data directory has none. (etcd's text)
+    /// The file has no checksum, like the database in a data directory. (etcd's text)
     #[error("snapshot missing hash but --skip-hash-check=false")]
     Unchecked,
-    /// Its checksum is another. (etcd's text)
+    /// The checksum does not match. (etcd's text)
     #[error("expected sha256 {}, got {}", list(expected), list(found))]
     Checksum {
-        /// What stands behind it.
+        /// The checksum at the end of the file.
         expected: [u8; CHECKSUM_BYTES],
-        /// What it comes to.
+        /// The checksum computed from the contents.
         found: [u8; CHECKSUM_BYTES],
     },
 }
 
-/// As Go prints bytes.
+/// Formats bytes as Go does.
 fn list(bytes: &[u8]) -> String {
     format!("[{}]", bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(" "))
 }
 
 impl DiskFile {
-    /// Opens the file at `path` without looking at its checksum, should it have one.
+    /// Opens the file at `path` without verifying its checksum.
     ///
     /// # Errors
-    /// It cannot be read, or somebody writes to it.
+    /// The file cannot be read, or another process has locked it for writing.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         Self::lock(path, FlockOperation::NonBlockingLockShared)
     }
 
-    /// Opens etcd's own database at `path`, and keeps etcd and everybody else away from it.
+    /// Opens etcd's database at `path` with an exclusive lock.
     ///
     /// # Errors
-    /// It cannot be read, or somebody else uses it.
+    /// The file cannot be read, or another process is using it.
     pub fn open_alone(path: &Path) -> Result<Self, FileError> {
         Self::lock(path, FlockOperation::NonBlockingLockExclusive)
     }
@@ -82,8 +82,8 @@ impl DiskFile {
         }
     }
 
-    /// Makes a database that has been replaced unusable. An etcd that was started meanwhile has opened it and waits for
-    /// its lock: it would go on with a file that has no name any more, and lose what it writes.
+    /// Makes a replaced database unusable. An etcd that started in the meantime has opened the file and is waiting for
+    /// its lock. It would otherwise continue with the unlinked file and lose its writes.
     pub(super) fn retire(&self) -> io::Result<()> {
         match self.file.metadata()?.nlink() {
             0 => self.file.set_len(1),
@@ -104,10 +104,10 @@ impl DiskFile {
         Ok(Self { file, bytes, checksum })
     }
 
-    /// Opens the file at `path` and checks all of it against its checksum.
+    /// Opens the file at `path` and verifies its checksum.
     ///
     /// # Errors
-    /// It cannot be read, has no checksum, or another one.
+    /// The file cannot be read, or its checksum is missing or wrong.
     pub fn open_checked(path: &Path) -> Result<Self, FileError> {
         let mut opened = Self::open(path)?;
         let Some(expected) = opened.checksum else { return Err(FileError::Unchecked) };

@@ -1,18 +1,19 @@
-//! Makes a data directory of etcd one of Quorate. What the files say: [`quorate_etcd::etcd_dir`].
+//! Converts an etcd data directory to a Quorate data directory. [`quorate_etcd::etcd_dir`] interprets the files.
 //!
 //! ```text
-//! <data-dir>/member            etcd's, until Quorate's is complete
-//! <data-dir>/takeover/member   Quorate's, until it is complete
-//! <data-dir>/member.etcd       etcd's, afterwards: as it was, with a file `taken-over` in it
+//! <data-dir>/member            etcd's data, until the conversion is complete
+//! <data-dir>/takeover/member   Quorate's data, until the conversion is complete
+//! <data-dir>/member.etcd       etcd's data afterwards, unchanged except for the marker file `taken-over`
 //! <data-dir>/member.etcd-<n>   an earlier `member.etcd`, if a restored backup was taken over since
 //! ```
 //!
-//! In a folder of `--wal-dir` the files of both logs stand side by side; their names differ.
+//! With `--wal-dir`, the files of both logs share one directory. Their names differ.
 //!
-//! Until `member` is renamed, nothing of etcd's is changed, and the next start begins anew. Between the two renames there
-//! is no `member`, and the next start does what is left. What was taken over is marked, and refused from then on: by then
-//! its members may have voted and acknowledged, and an old state that takes part under the same name would have forgotten
-//! that.
+//! None of etcd's data changes until `member` is renamed, so an interrupted takeover starts again from the beginning.
+//! Between the two renames `member` does not exist, and the next start finishes the remaining steps.
+//!
+//! The original data is marked and is never taken over again. The member may have voted and acknowledged entries since
+//! the takeover, and an old state that joined under the same identity would have forgotten those promises.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,20 +45,20 @@ use crate::fjall::{FjallBackends, Options};
 use crate::restore::awaited;
 use crate::snapshot_file::{DiskFile, FileError};
 
-/// Why etcd's data directory was not taken over. It is as it was.
+/// The error of a failed takeover. etcd's data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot take over etcd's data directory {}, which is unchanged: {reason}", path.display())]
 pub struct TakeoverError {
     /// The data directory.
     pub path: PathBuf,
-    /// What is wrong.
+    /// The cause.
     pub reason: Reason,
 }
 
 /// See [`TakeoverError`].
 #[derive(Debug, thiserror::Error)]
 pub enum Reason {
-    /// That happened before.
+    /// The directory was already taken over.
     #[error(
         "it was taken over before, and its cluster may have accepted writes since. To join that cluster, move {} out of the \
          data directory and start with --initial-cluster-state existing. To start again from this state and lose all \
@@ -65,9 +66,9 @@ pub enum Reason {
         member.display(), mark.display()
     )]
     Repeated {
-        /// Its folder `member`.
+        /// The path of its `member` directory.
         member: PathBuf,
-        /// The file that says so.
+        /// The path of the marker file.
         mark: PathBuf,
     },
     /// The original of another takeover is in the way.
@@ -93,10 +94,10 @@ pub enum Reason {
     /// The log is damaged.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Something in it has no counterpart in Quorate.
+    /// etcd's data uses a feature that Quorate does not support.
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
-    /// Quorate's directory cannot be made.
+    /// Quorate's directory cannot be created.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// Its state cannot be written.
@@ -105,12 +106,12 @@ pub enum Reason {
     /// Its log cannot be written.
     #[error(transparent)]
     OwnLog(#[from] WalError),
-    /// The file system failed otherwise.
+    /// Another file system error occurred.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-/// The file in etcd's folder that says that it was taken over.
+/// The file in etcd's directory that says that it was taken over.
 const MARK: &str = "taken-over";
 
 /// The longest file of etcd's log. etcd begins a new file after the write that passes 64 MB.
@@ -133,8 +134,8 @@ pub struct Flags {
     pub ttl_min: Ttl,
 }
 
-/// Takes over the data directory at `path` if it is etcd's, with the log in `wal_dir` if it is there. Waits for as long as
-/// etcd uses it. Assumes that etcd ran with the default `--max-learners` and `--election-timeout`.
+/// Takes over the data directory at `path` if it is etcd's. The log is read from `wal_dir` if it is there. Waits while
+/// etcd uses the directory. Assumes that etcd ran with the default `--max-learners` and `--election-timeout`.
 ///
 /// # Errors
 /// See [`TakeoverError`].
@@ -168,7 +169,7 @@ pub async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -
     done.map_err(|reason| TakeoverError { path: path.to_owned(), reason })
 }
 
-/// The folders of the table above.
+/// The directories of the table above.
 struct Paths {
     data_dir: PathBuf,
     member: PathBuf,
@@ -238,7 +239,7 @@ impl Paths {
         }
     }
 
-    /// Puts Quorate's folder into the place of etcd's, which has been renamed.
+    /// Puts Quorate's directory into the place of etcd's, which has been renamed.
     fn finish(&self) -> io::Result<()> {
         let mut mark = fs::File::create(self.original.join(MARK))?;
         mark.write_all(MARK_TEXT.as_bytes())?;
@@ -253,7 +254,7 @@ impl Paths {
         Ok(())
     }
 
-    /// Makes Quorate's folder from what etcd's database, which is open, and log say.
+    /// Builds Quorate's directory from etcd's open database and its log.
     fn make(&self, database: &EtcdFile<DiskFile>, flags: Flags, changes: &AtomicU64) -> Result<(), Reason> {
         let Found { received, info, log } = self.read(database)?;
         let database = received.as_ref().unwrap_or(database);
@@ -313,12 +314,12 @@ impl Paths {
         Ok(())
     }
 
-    /// Reads the log behind the database, and finds out whether the database is the one to use.
+    /// Reads the log entries after the database's applied index, and decides which database to use.
     fn read(&self, database: &EtcdFile<DiskFile>) -> Result<Found, Reason> {
         let info = database.info()?;
         let (applied, log) = (info.applied, self.read_log(info.applied)?);
         let snapshot = log.snapshot.0;
-        // It is there if etcd ended after it had received a snapshot, and before it replaced the database.
+        // This file exists if etcd exited after it had received a snapshot but before it replaced the database.
         let received = self.member.join(format!("snap/{:016x}.snap.db", snapshot.0));
         if applied >= snapshot || !received.exists() {
             // etcd 3.4 notes an index only when keys are written.
@@ -360,8 +361,8 @@ impl Paths {
     }
 }
 
-/// What `quoratectl snapshot restore` would have made instead of `log`. With an incarnation that follows from the IDs, a
-/// data directory from before the restore would count in the restored cluster.
+/// Returns the log that `quoratectl snapshot restore` would have created instead of `log`. If the incarnation were
+/// derived from the IDs, a data directory from before the restore would count in the restored cluster.
 fn restored(log: Recovered, incarnation: Incarnation) -> Recovered {
     let Recovered { identity, mut config, .. } = log;
     config.voters.insert(identity.member, incarnation);
@@ -412,7 +413,7 @@ fn read_log_in(folder: &Path, applied: LogIndex) -> Result<WrittenLog, Reason> {
     Ok(reader.finish()?)
 }
 
-/// The names of the files of etcd's log in `folder`, in order; none if there is no such folder.
+/// The names of the files of etcd's log in `folder`, in order; none if there is no such directory.
 fn log_files(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -426,7 +427,7 @@ fn log_files(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// What is in etcd's folder.
+/// The contents of etcd's directory.
 struct Found {
     /// The database, if it is not the one that etcd used last.
     received: Option<EtcdFile<DiskFile>>,
@@ -434,7 +435,7 @@ struct Found {
     log: WrittenLog,
 }
 
-/// A database that counts what was read of it.
+/// A database that counts its reads, for progress reports.
 struct Counted<'a> {
     database: &'a EtcdFile<DiskFile>,
     changes: &'a AtomicU64,

@@ -1,4 +1,4 @@
-//! SRV records of DNS: which hosts and ports serve something in a domain. The C library resolves host names.
+//! Looks up DNS SRV records, which list the hosts and ports of a service. The C library resolves host names.
 
 mod resolv_conf;
 
@@ -17,7 +17,7 @@ use self::resolv_conf::ResolvConf;
 /// The size of UDP replies that queries ask for. Replies of this size are not fragmented. (RFC 6891)
 const UDP_BYTES: u16 = 1232;
 
-/// Where a service is. (RFC 2782)
+/// An SRV record. (RFC 2782)
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceRecord {
     /// Clients use the hosts with the lowest number that they can reach.
@@ -30,18 +30,18 @@ pub struct ServiceRecord {
     pub port: u16,
 }
 
-/// One of the two ways in which a domain offers a service.
+/// The result of looking up the TLS or the plaintext variant of a service.
 #[derive(Debug)]
 pub struct Offer {
     /// `https` or `http`.
     pub scheme: &'static str,
     /// The service's name in DNS.
     pub service: String,
-    /// Where it is, in order of priority. An error if no name server answers, or there are no records.
+    /// The records in order of priority. It is an error if no name server answers or there are no records.
     pub records: io::Result<Vec<ServiceRecord>>,
 }
 
-/// Looks up `_service-ssl._tcp.domain`, and then `_service._tcp.domain`. A `suffix` ends the names of both services.
+/// Looks up `_service-ssl._tcp.domain` and then `_service._tcp.domain`. `suffix` is appended to both service names.
 pub async fn offers(service: &str, suffix: &str, domain: &str) -> [Offer; 2] {
     let offer = async |scheme, security| {
         let dash = if suffix.is_empty() { "" } else { "-" };

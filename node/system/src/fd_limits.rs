@@ -1,7 +1,7 @@
-//! File descriptors: how many this process may open, and what for.
+//! Divides the process's file descriptor limit among its uses.
 //!
-//! A member that cannot open the next file of its log stops. So connections get a fixed share of the process's limit.
-//! More connections than that wait to be accepted, even if the others are idle.
+//! A member stops if it cannot open the next file of its log, so connections get a fixed share of the limit. Further
+//! connections wait to be accepted, even if the existing ones are idle.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +16,7 @@ const TABLES_MAX: usize = 900;
 const GENERATIONS: usize = 2;
 /// However low the limit is, each listener accepts this many connections: enough for the members of a cluster.
 const CONNECTIONS_MIN: usize = 32;
-/// What an unlimited process counts with.
+/// The limit that is assumed for an unlimited process.
 const LIMIT_MAX: usize = 1 << 24;
 
 /// How the file descriptors of a process are divided.
@@ -32,8 +32,8 @@ pub struct Budget {
     pub others: usize,
 }
 
-/// This process's budget. The first call raises its soft limit to the hard limit: only programs that use select(2) need
-/// a low one.
+/// Returns this process's budget. The first call raises the soft limit to the hard limit, because only programs that
+/// use select(2) need a low limit.
 pub fn budget() -> Budget {
     static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -60,14 +60,14 @@ impl Budget {
 /// Which limit the connections of a listener count towards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionLimit {
-    /// That of all client listeners together.
+    /// The limit that all client listeners share.
     Clients,
-    /// One of the listener's own.
+    /// A separate limit for this listener.
     PerListener,
 }
 
 impl ConnectionLimit {
-    /// The slots for connections: each holds one.
+    /// Returns a semaphore with one permit per allowed connection.
     #[must_use]
     pub fn slots(self) -> Arc<Semaphore> {
         static CLIENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(budget().clients)));

@@ -1,6 +1,6 @@
-//! Tells the service manager how the process is: systemd's `sd_notify`, for units of `Type=notify`.
+//! Reports the process's state to the service manager with systemd's `sd_notify` protocol, for units of `Type=notify`.
 //!
-//! Our own lines, since the small crates for this do not know abstract sockets.
+//! The protocol is implemented here because the small crates for it do not support abstract sockets.
 
 use std::env;
 use std::io;
@@ -11,23 +11,23 @@ use std::time::Duration;
 
 use tracing::{error, info};
 
-/// What a service manager can be told.
+/// A state to report to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It will take another minute, at least, until it serves.
+    /// The process needs at least another minute to start.
     Starting,
-    /// It has started and serves.
+    /// The process has started and is serving.
     Ready,
-    /// It is about to end.
+    /// The process is about to exit.
     Stopping,
-    /// It is not stuck.
+    /// The process is responsive. This resets the watchdog.
     Alive,
 }
 
-/// Tells the service manager. Does nothing if there is none.
+/// Reports `state` to the service manager, if there is one.
 ///
 /// # Errors
-/// Its socket cannot be reached.
+/// The service manager's socket cannot be reached.
 pub fn notify(state: State) -> io::Result<()> {
     let Some(path) = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return Ok(()) };
     let address = match path.as_bytes() {

@@ -1,4 +1,4 @@
-//! The signals that stop a member or a proxy, and how its process ends then.
+//! Handles the signals that stop a member or a proxy, and exits the process afterwards.
 
 use std::io;
 use std::process::ExitCode;
@@ -14,15 +14,15 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// From now on they do not end the process by themselves.
+    /// Installs the handlers, so that these signals no longer terminate the process.
     ///
     /// # Errors
-    /// They cannot be received.
+    /// A handler cannot be installed.
     pub fn new() -> io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next one and logs it.
+    /// Waits for the next signal and logs it.
     pub async fn next(&mut self) -> SignalKind {
         let (name, signal) = tokio::select! {
             _ = self.terminate.recv() => ("terminated", SignalKind::terminate()),
@@ -33,9 +33,9 @@ impl Signals {
     }
 }
 
-/// Ends the process as if `signal` had killed it. (etcd) For systemd that is a clean end, and a shell sees 128 and the
-/// signal's number. Returns only if that is impossible: the first process of a container cannot be killed by its own
-/// signal, and succeeds. (etcd, too)
+/// Terminates the process as if `signal` had killed it, as etcd does. systemd treats this as a clean exit, and a shell
+/// sees 128 plus the signal number. The function returns only in the first process of a container, which cannot be
+/// killed by its own signal. That process exits successfully, also as in etcd.
 #[must_use]
 pub fn end_by(signal: SignalKind) -> ExitCode {
     if std::process::id() == 1 {

@@ -1,21 +1,21 @@
-//! Copies a file in order of its keys: what changes have left free in it is not copied.
+//! Copies a bbolt file in key order, without its free space.
 
 use std::io::Write;
 
 use super::{BoltError, Plan, Reader, Source, Writer};
 
-/// A key that is another one in the copy.
+/// A change to one key in the copy.
 #[derive(Clone, Copy, Debug)]
 pub struct Edit<'a> {
-    /// Its bucket, which exists.
+    /// The key's bucket, which must exist.
     pub bucket: &'a [u8],
     /// The key.
     pub key: &'a [u8],
-    /// Its value; `None` leaves it out.
+    /// The new value, or `None` to omit the key.
     pub value: Option<&'a [u8]>,
 }
 
-/// Writes what `from` holds to `out`, but for `edit`. Reads all of it twice: see [`Writer`].
+/// Copies `from` to `out` and applies `edit`. It reads the source twice, as [`Writer`] requires.
 ///
 /// # Errors
 /// The file is damaged, or `out` cannot be written.

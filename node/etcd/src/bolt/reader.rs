@@ -1,8 +1,8 @@
-//! Reads a file that anybody may have written: every number is checked before it is believed.
+//! Reads an untrusted bbolt file. Every number is validated before it is used.
 //!
-//! Walking visits no leaf twice, since keys must ascend over all of them, and descends at most [`DEPTH_MAX`] levels: it
-//! ends on any file. A page must fit in the file. Of a long page only the keys and values that are asked for are read,
-//! because bbolt keeps several values in one page however large they are.
+//! A walk terminates on any input, because keys must ascend across all leaves, so that no leaf is visited twice, and
+//! the depth is limited to [`DEPTH_MAX`]. A page must fit in the file. For a long page, only the requested keys and
+//! values are read, because bbolt keeps several values in one page however large they are.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use super::{
     VERSION, damaged, fnv1a,
 };
 
-/// A file's bytes.
+/// Random access to a file's bytes.
 pub trait Source {
-    /// How many there are.
+    /// Returns the file's length.
     fn bytes(&self) -> u64;
 
-    /// Exactly `len` of them from `offset` on; the caller keeps within [`Source::bytes`].
+    /// Reads exactly `len` bytes at `offset`. The caller must stay within [`Source::bytes`].
     ///
     /// # Errors
     /// The file system failed.
@@ -49,7 +49,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 const VALUE_BYTES_MAX: usize = 512 << 20;
 const PAGE_BYTES_MIN: u64 = 512;
 const PAGE_BYTES_MAX: u64 = 64 << 10;
-/// So many pages that did not overflow are kept at hand.
+/// The maximum number of cached pages. Pages with overflow are not cached.
 const CACHED_MAX: usize = 2048;
 
 /// An open file.
@@ -57,7 +57,7 @@ const CACHED_MAX: usize = 2048;
 pub struct Reader<S> {
     source: S,
     page_bytes: u64,
-    /// Every page's id is below.
+    /// The number of pages. Every page ID is below it.
     pages: u64,
     root: u64,
     cache: RefCell<BTreeMap<u64, Page>>,
@@ -115,13 +115,13 @@ impl<S: Source> Reader<S> {
         self.pages * self.page_bytes
     }
 
-    /// Opens a file by the newer of its meta pages that is valid.
+    /// Opens a file using its newest valid meta page.
     ///
     /// # Errors
-    /// Neither is; or the file is shorter than it says.
+    /// Neither meta page is valid, or the file is truncated.
     pub fn open(source: S) -> Result<Self, BoltError> {
         let first = meta(&source, 0)?;
-        // The second one stands where the first says, or else at any place where it can.
+        // The first meta page gives the offset of the second. If the first is invalid, try every possible page size.
         let sizes = match &first {
             Ok(meta) => vec![meta.page_bytes],
             Err(_) => (9..=16).map(|power| 1 << power).collect(),
@@ -146,7 +146,7 @@ impl<S: Source> Reader<S> {
         Ok(Self { source, page_bytes, pages, root, cache: RefCell::default() })
     }
 
-    /// What it reads from.
+    /// Returns the underlying source.
     pub fn source(&self) -> &S {
         &self.source
     }
@@ -270,7 +270,7 @@ enum MetaError {
     PageSize(u64),
 }
 
-/// The meta page at `offset`, or why it is none.
+/// Reads the meta page at `offset`. The outer error is a read failure, and the inner error is an invalid page.
 fn meta<S: Source>(source: &S, offset: u64) -> Result<Result<Meta, MetaError>, BoltError> {
     let len = PAGE_HEADER_BYTES + META_BYTES;
     if source.bytes() < offset + len as u64 {
@@ -367,10 +367,10 @@ pub struct Cursor<'a, S> {
 }
 
 impl<S: Source> Cursor<'_, S> {
-    /// The next key with its value.
+    /// Returns the next key and its value.
     ///
     /// # Errors
-    /// The file is damaged here; or there is a bucket within the bucket.
+    /// The file is damaged at this position, or the bucket contains a nested bucket.
     #[allow(clippy::should_implement_trait, reason = "an iterator would go on after an error")]
     pub fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, BoltError> {
         match self.element()? {

@@ -1,4 +1,4 @@
-//! What is written is read back, by plan; whatever else a file may contain, reading it ends in an error, not a panic.
+//! Tests that written files match their plan and can be read back, and that invalid files cause errors and not panics.
 
 use std::collections::BTreeMap;
 
@@ -210,7 +210,10 @@ fn errors_name_the_page() {
         read(&bytes.into()).unwrap_err().to_string()
     };
     assert_eq!(error(&|bytes| bytes[4 * 4096] = 9), "page 4 is damaged: its header has page ID 9");
-    assert_eq!(error(&|bytes| bytes[4 * 4096 + 8] = 4), "page 4 is damaged: expected a branch or leaf page, found flags 0x4");
+    assert_eq!(
+        error(&|bytes| bytes[4 * 4096 + 8] = 4),
+        "page 4 is damaged: expected a branch or leaf page, found flags 0x4"
+    );
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 12] = 200), "page 4 is damaged: it claims to go on for 200 pages");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 11] = 1), "page 4 is damaged: 324 elements in 4096 bytes");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 22] = 1), "page 4 is damaged: element 0 ends at byte 66684 of 4096");

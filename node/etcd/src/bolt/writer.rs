@@ -1,7 +1,8 @@
-//! A file from sorted buckets of sorted keys, in one go: no page is ever changed, none is free.
+//! Writes a bbolt file sequentially from sorted buckets of sorted keys. No page is rewritten or left free.
 //!
-//! Where the root will be and how long the file gets stands at its beginning, so everything is put twice: once to plan,
-//! by sizes alone, and once to write. What is held meanwhile is one page per level of one tree.
+//! The caller makes two passes over the data, because the file's header contains the root's position and the total
+//! size. The first pass plans the layout from sizes alone, and the second writes the data. The writer holds one page
+//! per level of one tree in memory.
 
 use super::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, IS_BUCKET, LEAF, MAGIC, META, META_BYTES, PAGE_HEADER_BYTES,
@@ -14,7 +15,7 @@ const FIRST_PAGE: u64 = 3;
 /// bbolt's own deletes rely on a branch having two children at least.
 const BRANCH_MIN: usize = 2;
 
-/// What a file will look like.
+/// The layout of a file, computed by the first pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     pages: u64,
@@ -64,13 +65,13 @@ struct Element {
 }
 
 impl Writer {
-    /// A writer that only finds out what the file will look like.
+    /// Creates a writer for the first pass, which only computes the layout.
     #[must_use]
     pub fn planning() -> Self {
         Self { plan: None, rendered: Vec::new(), next_page: FIRST_PAGE, bucket: None, buckets: Vec::new() }
     }
 
-    /// A writer of the file that was planned: exactly the same must be put.
+    /// Creates a writer for the second pass, which must receive exactly the same data as the first.
     #[must_use]
     pub fn new(plan: Plan) -> Self {
         let mut writer = Self { plan: Some(plan), ..Self::planning() };
@@ -82,10 +83,10 @@ impl Writer {
         writer
     }
 
-    /// Begins a bucket; names ascend.
+    /// Begins a bucket.
     ///
     /// # Panics
-    /// If they do not.
+    /// If bucket names are not in ascending order.
     pub fn bucket(&mut self, name: &[u8]) {
         self.end_bucket();
         let last = self.buckets.last().map(|(last, _)| last);
@@ -93,18 +94,18 @@ impl Writer {
         self.bucket = Some((name.to_vec(), vec![Node::new(LEAF)]));
     }
 
-    /// Adds a key to the open bucket; keys ascend.
+    /// Adds a key to the open bucket.
     ///
     /// # Panics
-    /// If they do not, or no bucket is open.
+    /// If keys are not in ascending order, or no bucket is open.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.leaf(key, value.len(), value);
     }
 
-    /// Like [`Writer::put`], while planning: a value's length is all that matters.
+    /// Adds a key during the first pass, which needs only the length of the value.
     ///
     /// # Panics
-    /// As [`Writer::put`]; and when not planning.
+    /// In the same cases as [`Writer::put`], and during the second pass.
     pub fn plan(&mut self, key: &[u8], value_bytes: usize) {
         assert!(self.plan.is_none(), "a value is missing");
         self.leaf(key, value_bytes, &[]);
@@ -117,10 +118,10 @@ impl Writer {
         self.add(0, Element { flags: 0, key_bytes: key.len(), value_bytes, child: 0 }, key, value);
     }
 
-    /// Ends the file and says what it looks like.
+    /// Finishes the file and returns its layout.
     ///
     /// # Panics
-    /// If that is not what was planned.
+    /// If the layout differs from the plan.
     pub fn finish(&mut self) -> Plan {
         self.end_bucket();
         let mut root = Node::new(LEAF);
@@ -140,12 +141,12 @@ impl Writer {
         plan
     }
 
-    /// Bytes of the file that are complete, in order; each is given once.
+    /// Removes and returns the bytes that have been completed since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.rendered)
     }
 
-    /// How many bytes [`Writer::take`] would give.
+    /// The number of bytes that [`Writer::take`] would return.
     #[must_use]
     pub fn ready(&self) -> usize {
         self.rendered.len()

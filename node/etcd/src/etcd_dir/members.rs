@@ -1,5 +1,5 @@
-//! etcd's records of its members, in JSON: in changes of the membership, in its database, and in the store of API
-//! version 2 that its snapshot files contain.
+//! Parses etcd's JSON member records. They appear in membership changes, in the database, and in the v2 store that
+//! etcd's snapshot files contain.
 
 use bytes::Bytes;
 use crc::{CRC_32_ISCSI, Crc, Table};
@@ -51,20 +51,20 @@ fn parse(json: &[u8]) -> Result<Record, MalformedMember> {
     Ok(serde_json::from_slice(json)?)
 }
 
-/// A member's record.
+/// Parses a member record.
 ///
 /// # Errors
-/// It is malformed.
+/// The record is malformed.
 pub fn parse_member(json: &[u8]) -> Result<Member, String> {
     parse(json).map(Member::from).map_err(|error| error.to_string())
 }
 
-/// The member that a change of the membership adds, and whether it only promotes a learner.
+/// Returns the member that a membership change adds or updates, and whether the change only promotes a learner.
 pub(super) fn parse_change(json: &[u8]) -> Result<(Member, bool), MalformedMember> {
     parse(json).map(|record| (record.is_promotion, record)).map(|(is_promotion, record)| (record.into(), is_promotion))
 }
 
-/// What member `id` publishes about itself.
+/// Parses the name and client URLs that member `id` publishes.
 pub(super) fn parse_attributes(id: NodeId, json: &str) -> Result<Member, MalformedMember> {
     parse(json.as_bytes()).map(|record| Member { id, ..record.into() })
 }
@@ -135,7 +135,7 @@ struct Store {
     root: Node,
 }
 
-/// A folder or a key of API version 2.
+/// A directory or a key of API version 2.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Node {
@@ -155,7 +155,7 @@ impl Node {
     }
 }
 
-/// What a snapshot file (`member/snap/*.snap`) says.
+/// The contents of a snapshot file (`member/snap/*.snap`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotContents {
     /// The members, unless it has none.

@@ -1,4 +1,4 @@
-//! Entries of etcd's log have the effect that they had in the version that wrote them.
+//! Tests that entries of etcd's log have the same effect as in the version that wrote them.
 
 use bytes::Bytes;
 use prost::Message as _;

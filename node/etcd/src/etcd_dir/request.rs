@@ -1,4 +1,4 @@
-//! What is in the entries of etcd's log: requests as version 3.4 to 3.7 write them, and changes of the membership.
+//! Decodes the entries of etcd's log: the requests that versions 3.4 to 3.7 write, and membership changes.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -16,7 +16,7 @@ use super::members::{parse_attributes, parse_change};
 use super::rules::Release;
 use super::{RawEntry, Unsupported, txn};
 
-/// Hashes a password with a salt. etcd 3.4 replicates passwords themselves, and has each member hash them.
+/// Hashes a password with a salt. etcd 3.4 replicates plaintext passwords, and each member hashes them.
 pub type Hash<'a> = dyn Fn(&str, [u8; 16]) -> String + 'a;
 
 /// etcd has checked these requests before.
@@ -292,14 +292,18 @@ fn membership(change: &ConfChange) -> Result<Command, EntryError> {
     }))
 }
 
-fn v3(replicated: Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Result<(Command, Author), EntryError> {
+fn v3(
+    replicated: Replicated,
+    release: Release,
+    hash: &dyn Fn(&str) -> String,
+) -> Result<(Command, Author), EntryError> {
     let author = match &replicated.header {
         Some(Header { user, auth_revision }) if !user.is_empty() => {
             Author::User { name: user.clone(), revision: AuthRevision(*auth_revision) }
         }
         _ => Author::Nobody,
     };
-    // These etcd checks again when it applies them, against the users and roles at that moment.
+    // etcd authorizes these requests again when it applies them, against the users and roles at that time.
     let checked = if let Some(put) = replicated.put {
         Command::Put(request::put(put, LIMITS).map_err(RequestError::from)?)
     } else if let Some(delete) = replicated.delete_range {
@@ -369,7 +373,7 @@ fn roles(replicated: &Replicated) -> Option<AuthCommand> {
     })
 }
 
-/// What members ask for, and what etcd checks only before it is proposed.
+/// Converts the requests that members make themselves, and those that etcd authorizes only before proposing them.
 fn unchecked(replicated: Replicated) -> Result<Command, EntryError> {
     let no_effect = [
         &replicated.range,

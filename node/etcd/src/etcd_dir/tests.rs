@@ -1,4 +1,4 @@
-//! Logs as etcd writes them, made here record by record, and every reason to refuse one.
+//! Builds etcd logs record by record, and tests the reasons to reject one.
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -1,4 +1,4 @@
-//! The files of etcd's write-ahead log. (etcd: server/storage/wal)
+//! Reads the files of etcd's write-ahead log. (etcd: server/storage/wal)
 //!
 //! ```text
 //! file   = frame*, then zeros up to the length that was allocated
@@ -72,7 +72,7 @@ struct SnapshotMark {
     term: u64,
 }
 
-/// An entry as etcd has it. (etcd: raftpb.Entry)
+/// An entry of etcd's log. (etcd: raftpb.Entry)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RawEntry {
     /// 0 for a request, 1 for a change of the membership.
@@ -81,15 +81,15 @@ pub struct RawEntry {
     /// The term of the leader that created it.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Its position.
+    /// The entry's index.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// A request, or a change; nothing in the first entry of a leader.
+    /// The encoded request or membership change. It is empty in a leader's first entry.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
 }
 
-/// What the log says.
+/// The contents of etcd's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenLog {
     /// The cluster.
@@ -98,20 +98,21 @@ pub struct WrittenLog {
     pub member: NodeId,
     /// Term, vote and a lower bound of the commit index.
     pub hard_state: HardState,
-    /// The newest snapshot that etcd would start from: its last entry, and the term of that; 0 if there is none.
+    /// The index and term of the newest snapshot that etcd would start from, or zeros if there is none.
     pub snapshot: (LogIndex, Term),
-    /// The last entry, or the snapshot behind it.
+    /// The index of the last entry, or of a later snapshot.
     pub last: LogIndex,
     /// The term of the applied entry, if it is in the log.
     pub applied_term: Option<Term>,
-    /// Those after the applied one, and those before it that are about the cluster; ascending.
+    /// The entries after the applied index, and earlier entries that concern the cluster, in ascending order.
     pub entries: Vec<RawEntry>,
     /// The file and the offset where a torn tail was left out.
     pub torn_at: Option<(String, usize)>,
 }
 
 impl WrittenLog {
-    /// Whether `etcdutl snapshot restore` has made it, and nobody has been elected since: the first leader has term 2.
+    /// Whether `etcdutl snapshot restore` created this log and no leader has been elected since. The first leader has
+    /// term 2.
     #[must_use]
     pub fn is_restored(&self) -> bool {
         (self.snapshot.1, self.hard_state.term) == (Term(1), Term(1))
@@ -121,17 +122,17 @@ impl WrittenLog {
 /// Why the log cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// A file is not what etcd wrote.
+    /// A file is damaged.
     #[error("the write-ahead log is damaged: {file} at byte {offset}: {reason}")]
     Damaged {
-        /// Its name.
+        /// The file's name.
         file: String,
-        /// Where.
+        /// The byte offset of the damage.
         offset: usize,
         /// What is wrong.
         reason: String,
     },
-    /// Something that was written is gone.
+    /// A file or an entry is missing.
     #[error("the write-ahead log is incomplete: {0}")]
     Missing(String),
 }
@@ -184,7 +185,7 @@ pub fn sequence(name: &str) -> Option<u64> {
 }
 
 impl LogReader {
-    /// For a database that contains the entries up to `applied`.
+    /// Creates a reader for a database that contains the entries up to `applied`.
     #[must_use]
     pub fn new(applied: LogIndex) -> Self {
         Self {
@@ -206,7 +207,8 @@ impl LogReader {
     /// # Errors
     /// It is damaged, or does not follow the one before.
     pub fn file(&mut self, name: &str, bytes: &Bytes, is_last: bool) -> Result<(), LogError> {
-        let sequence = sequence(name).ok_or_else(|| LogError::Missing(format!("{name} is not the name of a log file")))?;
+        let sequence =
+            sequence(name).ok_or_else(|| LogError::Missing(format!("{name} is not the name of a log file")))?;
         if let Some(before) = self.sequence.replace(sequence)
             && before.checked_add(1) != Some(sequence)
         {
@@ -232,7 +234,7 @@ impl LogReader {
                     return Err(LogError::Damaged { file: name.to_owned(), offset, reason });
                 }
                 Frame::Malformed(error, _) => {
- return Err(LogError::Damaged { file: name.to_owned(), offset, reason: error.to_string() });
+                    return Err(LogError::Damaged { file: name.to_owned(), offset, reason: error.to_string() });
                 }
             }
         }
@@ -240,10 +242,10 @@ impl LogReader {
         Ok(())
     }
 
-    /// What the files say together.
+    /// Returns the combined contents of the files.
     ///
     /// # Errors
-    /// There was none, or entries are missing that the database does not contain.
+    /// No file was read, or entries that the database does not contain are missing.
     pub fn finish(self) -> Result<WrittenLog, LogError> {
         let missing = |what: &str| LogError::Missing(what.to_owned());
         let Metadata { node, cluster } =
@@ -318,7 +320,7 @@ impl LogReader {
         Ok(())
     }
 
-    /// Entries from its index on, if any, are void.
+    /// Adds an entry, which replaces any entries from its index on.
     fn entry(&mut self, mut entry: RawEntry) -> Result<(), RecordError> {
         let index = LogIndex(entry.index);
         if index == LogIndex(0) || index == LogIndex(u64::MAX) {
@@ -341,15 +343,15 @@ impl LogReader {
     }
 }
 
-/// What stands at an offset.
+/// The result of reading at an offset.
 enum Frame {
-    /// Nothing any more.
+    /// The end of the data.
     End,
     /// A record, and where the next frame begins.
     Record(Record, usize),
     /// A record that reaches past the end of the file.
     CutOff,
-    /// No record, up to this offset.
+    /// An undecodable record that ends at this offset.
     Malformed(prost::DecodeError, usize),
 }
 
@@ -384,10 +386,10 @@ fn is_torn(bytes: &[u8], first: usize, end: usize) -> bool {
     sectors.into_iter().any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
-/// Whether two records that continue each other follow behind `offset`: then the frame there is not the end of the log,
-/// but damaged.
+/// Whether two records with chained checksums follow `offset`. If so, the frame at `offset` is damaged and is not the
+/// end of the log.
 ///
-/// Differs from etcd, which cuts its log at a length that is damaged, and forgets what follows.
+/// This differs from etcd, which truncates its log at a damaged length and loses the later records.
 fn has_later_records(bytes: &Bytes, offset: usize) -> bool {
     let begins = |at: &usize| matches!(bytes[*at..], [_, _, _, _, _, _, _, _, 8, 1..=5, 16, ..]);
     (offset.next_multiple_of(FRAME_BYTES) + FRAME_BYTES..bytes.len()).step_by(FRAME_BYTES).filter(begins).any(|at| {
@@ -397,7 +399,7 @@ fn has_later_records(bytes: &Bytes, offset: usize) -> bool {
     })
 }
 
-/// The CRC of what `crc` is of, followed by `data`.
+/// Extends the checksum `crc` with `data`.
 fn update(crc: u32, data: &[u8]) -> u32 {
     let mut digest = CRC.digest_with_initial((!crc).reverse_bits());
     digest.update(data);

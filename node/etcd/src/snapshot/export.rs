@@ -1,9 +1,9 @@
 //! Writes a published state as a snapshot file, piece by piece, as fast as the receiver takes it.
 //!
-//! The file's first page says how long the file is, so the state is read twice: first without the values, to lay out
-//! every page by the sizes, then with them. Spooling to a temporary file would read it once, but needs as much disk
-//! space as the backup, possibly when the disk is full. Until the last piece is taken, rows that compaction removes
-//! stay on disk.
+//! The state is read twice, because the file's first page contains its total length. The first pass lays out the pages
+//! from sizes alone, and the second reads the values. Spooling to a temporary file would need only one pass, but it
+//! would need as much disk space as the backup, possibly when the disk is full. Rows that compaction removes stay on
+//! disk until the last piece has been taken.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ enum Phase {
     End,
 }
 
-/// How far consensus had got, as the file says it.
+/// The consensus position to record in the file.
 #[derive(Clone, Debug)]
 pub struct RaftPosition {
     /// The last entry that the state contains.
@@ -53,7 +53,8 @@ pub struct RaftPosition {
 }
 
 impl<R: Rows> Export<R> {
-    /// Lays the file out: reads every record, so it takes a while. `rows` are those that `view` was published with.
+    /// Plans the file's layout. This is slow, because it reads every record. `rows` must be the rows that `view` was
+    /// published with.
     #[must_use]
     pub fn new(view: View, rows: R, position: &RaftPosition) -> Self {
         let buckets = buckets(&view, position);
@@ -82,7 +83,8 @@ impl<R: Rows> Export<R> {
         self.plan.bytes()
     }
 
-    /// The next piece of the file, of some MiB at most unless a value is larger; at last its checksum, alone.
+    /// Returns the next piece of the file, which is at most a few MiB unless a value is larger. The last piece is the
+    /// checksum.
     pub fn next_piece(&mut self) -> Option<Vec<u8>> {
         loop {
             let from = match self.phase {

@@ -14,13 +14,13 @@ use super::status::CRC;
 use super::{names, parse_revision_key};
 use crate::bolt::Source;
 
-/// Why there is no hash.
+/// Why the hash cannot be computed.
 #[derive(Debug, thiserror::Error)]
 pub enum HashError {
-    /// The history up to there is gone. (etcd's text)
+    /// The revision has been compacted. (etcd's text)
     #[error("mvcc: required revision has been compacted")]
     Compacted,
-    /// The file does not reach that far. (etcd's text)
+    /// The revision is newer than the file. (etcd's text)
     #[error("mvcc: required revision is a future revision")]
     Future,
     /// The file cannot be read.

@@ -1,4 +1,4 @@
-//! From a snapshot file, ours or etcd's, or the file in etcd's own data directory, to a store's history.
+//! Reads a store's history from a snapshot file of Quorate or etcd, or from the database in etcd's data directory.
 
 use std::collections::BTreeSet;
 
@@ -14,16 +14,16 @@ use super::{LeaseValue, names, parse_revision_key, revision_key};
 use crate::bolt::{BoltError, Bucket, Reader, Source};
 use crate::etcd_dir::{DatabaseInfo, parse_learners, parse_member};
 
-/// Why a file is no snapshot, or cannot be made a state of.
+/// Why a snapshot cannot be read or imported.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It cannot be read.
+    /// The bbolt file cannot be read.
     #[error(transparent)]
     Bolt(#[from] BoltError),
-    /// It is a bbolt file, but not of etcd.
+    /// The bbolt file lacks this bucket, so it is not an etcd database.
     #[error("not an etcd snapshot: it has no bucket {0:?}")]
     Foreign(String),
-    /// An entry of it is not what it should be.
+    /// A key or value is malformed.
     #[error("bucket {bucket:?}, key {key}: {reason}")]
     Malformed {
         /// The bucket.
@@ -33,10 +33,10 @@ pub enum SnapshotError {
         /// What is wrong.
         reason: String,
     },
-    /// It contradicts itself.
+    /// The history is inconsistent.
     #[error("the history cannot be restored: {0}")]
     History(#[from] ImportError),
-    /// What was made of it could not be stored.
+    /// The imported rows could not be stored.
     #[error("{0}")]
     Write(String),
 }
@@ -54,20 +54,20 @@ pub struct EtcdFile<S> {
 }
 
 impl<S: Source> EtcdFile<S> {
-    /// Opens the bbolt file that `source` holds; no checksum may follow it.
+    /// Opens the bbolt file in `source`, which must not include a trailing checksum.
     ///
     /// # Errors
-    /// It is none, or has no keys.
+    /// The source is not a bbolt file, or has no bucket of keys.
     pub fn open(source: S) -> Result<Self, SnapshotError> {
         let reader = Reader::open(source)?;
         let keys = reader.bucket(names::KEY)?.ok_or_else(|| SnapshotError::Foreign("key".to_owned()))?;
         Ok(Self { reader, keys })
     }
 
-    /// What it holds beside its history: for a log that starts after entry `index` of `term`.
+    /// Returns everything that an import needs except the history, for a log that starts after entry `index` of `term`.
     ///
     /// # Errors
-    /// Part of it is malformed.
+    /// Part of the file is malformed.
     pub fn import(&self, index: LogIndex, term: Term) -> Result<Import, SnapshotError> {
         let (leases, alarms, auth) = (self.leases()?, self.alarms()?, self.auth()?);
         Ok(Import { leases, alarms, auth, floor: self.floor()?, bump: 0, index, term })
@@ -104,20 +104,20 @@ impl<S: Source> EtcdFile<S> {
         Ok(learners)
     }
 
-    /// Its length.
+    /// The file's length in bytes.
     pub fn bytes(&self) -> u64 {
         self.source().bytes()
     }
 
-    /// What it is read from.
+    /// Returns the underlying source.
     pub fn source(&self) -> &S {
         self.reader.source()
     }
 
-    /// What it says about the log and the members, in etcd's own data directory.
+    /// Returns the log position and the members that the database in etcd's data directory records.
     ///
     /// # Errors
-    /// Part of it is malformed.
+    /// Part of the file is malformed.
     pub fn info(&self) -> Result<DatabaseInfo, SnapshotError> {
         let (mut applied, mut term, mut storage_version) = (0, 0, String::new());
         self.each(names::META, |key, value| {

@@ -1,6 +1,6 @@
-//! The storage version that etcd's database names: etcd refuses to start on one that is newer than itself.
+//! Reads and sets the storage version of etcd's database. etcd refuses to start on a version newer than its own.
 //!
-//! Between the versions that there are nothing else differs. (etcd: server/storage/schema)
+//! The existing storage versions differ in nothing else. (etcd: server/storage/schema)
 
 use std::fmt;
 use std::io::Write;
@@ -12,15 +12,15 @@ use crate::bolt::{Edit, Source, copy};
 /// The storage version of a minor release of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StorageVersion {
-    /// 3.
+    /// The major version, which is 3.
     pub major: i64,
-    /// 5 or more.
+    /// The minor version, which is at least 5.
     pub minor: i64,
 }
 
-/// The oldest: its files do not name it.
+/// The oldest storage version. Files of this version do not record it.
 pub const STORAGE_VERSION_MIN: StorageVersion = StorageVersion { major: 3, minor: 5 };
-/// The newest.
+/// The newest storage version.
 pub const STORAGE_VERSION_MAX: StorageVersion = StorageVersion { major: 3, minor: 7 };
 
 impl fmt::Display for StorageVersion {

@@ -1,4 +1,4 @@
-//! What a snapshot file holds, in figures. (etcdutl: snapshot status)
+//! Computes the statistics of a snapshot file. (etcdutl: snapshot status)
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::bolt::{Reader, Source};
 
 pub(super) const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
-/// What a snapshot file holds.
+/// The statistics of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStatus {
     /// CRC-32C of every bucket's name, and every key and value in it.
@@ -21,16 +21,16 @@ pub struct FileStatus {
     pub revision: i64,
     /// Keys that exist at that revision.
     pub keys: u64,
-    /// How much of the file has been used. etcd's own file is longer than that.
+    /// The number of used bytes. etcd's own database file is longer.
     pub bytes: u64,
     /// The storage version it names; empty if it names none, as before etcd 3.6.
     pub version: String,
 }
 
-/// Reads the whole file, which no checksum may follow.
+/// Reads the whole file, which must not include a trailing checksum.
 ///
 /// # Errors
-/// It is no snapshot, or damaged.
+/// The file is damaged or is not a snapshot.
 pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
     let reader = Reader::open(source)?;
     let mut floor = Revision(0);

@@ -1,4 +1,4 @@
-//! A member's state as a snapshot file, in a stream. (etcd: Maintenance.Snapshot)
+//! Streams a member's state to a client as a snapshot file. (etcd: Maintenance.Snapshot)
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -40,10 +40,11 @@ impl<S: Rows> Rows for Pinned<S> {
 }
 
 impl<S: Rows> SnapshotStream<S> {
-    /// The snapshot of `published`, for `author`. Takes a while.
+    /// Prepares a snapshot of `published` for `author`. This is slow.
     ///
     /// # Errors
-    /// [`Error::Stopped`] if the member's state has diverged; the author does not have the role root.
+    /// [`Error::Stopped`] if the member's state has diverged, or an authorization error if the author lacks the root
+    /// role.
     pub fn new(author: &Author, published: Arc<Published<S>>, status: &MemberStatus) -> Result<Self, Error> {
         check_snapshot(author, &published, status)?;
         let voters = status.raft.config.voters.keys().copied().collect();
@@ -52,10 +53,10 @@ impl<S: Rows> SnapshotStream<S> {
         Ok(Self { remaining: export.bytes(), export, rest: Bytes::new() })
     }
 
-    /// The next message: the file, then its checksum alone; `None` at the end. May take a while.
+    /// Returns the next message, or `None` at the end. The last message contains only the checksum. This may be slow.
     ///
     /// # Panics
-    /// If a row is missing: the backend is corrupt.
+    /// If a row is missing, which means that the backend is corrupt.
     pub fn next_message(&mut self) -> Option<pb::SnapshotResponse> {
         if self.rest.is_empty() {
             self.rest = self.export.next_piece()?.into();

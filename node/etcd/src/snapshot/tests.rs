@@ -1,4 +1,4 @@
-//! A state survives being written to a snapshot file and read back, and anything else is refused.
+//! Tests that a state survives export and import, and that invalid files are rejected.
 
 use bytes::Bytes;
 use prost::Message as _;

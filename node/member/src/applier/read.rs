@@ -1,4 +1,4 @@
-//! Reads that take too long for the applier's thread, where entries would wait for them.
+//! Reads that run outside the applier's thread, because they would delay applying entries.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use quorate_core::{Blob, JobId, Revision, watch};
 
 use super::{Input, Published};
 
-/// A read of a state that may be old by now; carried out by [`HistoryRead::run`], on any thread.
+/// A read of a past state. [`HistoryRead::run`] executes it on any thread.
 #[derive(Debug)]
 pub struct HistoryRead<S>(pub(super) Read<S>);
 
@@ -24,12 +24,12 @@ pub(super) enum Read<S> {
         previous: bool,
         published: Arc<Published<S>>,
     },
-    /// The next chunk of a snapshot for a follower: about so many bytes of rows, from a key on.
+    /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
     Chunk { snapshot: SnapshotId, rows: Arc<S>, from: Vec<u8>, bytes: usize },
 }
 
 impl<S: Rows> HistoryRead<S> {
-    /// Reads, and gives what to tell the applier.
+    /// Executes the read and returns the input to pass to the applier.
     #[must_use]
     pub fn run(self) -> Input {
         match self.0 {

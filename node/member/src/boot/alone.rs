@@ -1,7 +1,8 @@
-//! A member goes on alone, with all that its log and its state hold. (etcd: `--force-new-cluster`)
+//! Turns a member into a single-member cluster that keeps everything in its log and state. (etcd:
+//! `--force-new-cluster`)
 //!
-//! Entries at the end of its log say so: a configuration in which it is the only voter, and commands that remove the
-//! others from the members' records. As the only voter it commits them, and all that was in its log before.
+//! The member appends a configuration in which it is the only voter, followed by commands that remove the other
+//! members' records. As the only voter, it then commits these entries and all earlier ones.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,11 @@ use quorate_core::{BootId, LogIndex, NodeId};
 use super::{BootError, OpenedLog};
 use crate::disk::Disk;
 
-/// Makes the member that `opened` belongs to the only one, and gives the others. Changes nothing if there are none.
+/// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
+/// the only member and its peer URLs are unchanged.
 ///
-/// `members` are the records at index `applied`. `own` is this member's record by its command line: its peer URLs are
-/// taken from there. `boot_id` names the commands, and must not have named others.
+/// `members` are the records at index `applied`. `own` is this member's record from the command line, and supplies its
+/// peer URLs. `boot_id` identifies the commands and must not have been used before.
 ///
 /// # Errors
 /// The log cannot be written.
@@ -48,7 +50,7 @@ pub(super) fn go_on_alone<D: Disk>(
     }
 
     let removals = others.iter().map(|id| MemberChange::Remove { id: *id, strict: false });
-    // What does not apply is refused and changes nothing: it may be a voter, and have a record.
+    // The member may already be a voter and have a record. Changes that do not apply are rejected without effect.
     let changes = [MemberChange::Bootstrap(vec![own.clone()]), MemberChange::Promote { id, strict: false }]
         .into_iter()
         .chain(removals)
@@ -58,7 +60,7 @@ pub(super) fn go_on_alone<D: Disk>(
         Payload::Command(codec::encode(&Envelope { origin, command: Command::Members(change), author: Author::Member }))
     });
     let (last, last_term) = entries.last().map_or((*start_index, *start_term), |entry| (entry.index, entry.term));
-    // A term of its own: whatever the others have written since, it is not in this log.
+    // Use a new term, because this log lacks any entries that the other members have written since.
     let term = hard_state.term.max(last_term).next();
     *hard_state = HardState { term, vote: Some(id), commit: hard_state.commit };
     *identity = Identity { recovery_state: RecoveryState::Normal, ..identity.clone() };

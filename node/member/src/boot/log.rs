@@ -1,4 +1,4 @@
-//! Opening the log of a member that starts, creating one, and discarding one that cannot be used.
+//! Opens, creates or discards the log of a starting member.
 
 use std::io;
 
@@ -17,83 +17,84 @@ use super::restorable::{can_discard_damaged, can_restore};
 use crate::disk::Disk;
 use crate::wal::{self, Inspected, Wal, WalError};
 
-/// Who a member is told to be. Of a member that has a log, that says itself who it is.
+/// A member's configured identity. If the member has a log, the identity in the log takes precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootOptions {
     /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Its own ID.
+    /// The member's ID.
     pub member: NodeId,
-    /// The initial voters, or those that a running cluster names; itself among them unless it is a learner.
+    /// The initial voters, or the voters that a running cluster reports. They include this member unless it is a
+    /// learner.
     pub voters: Vec<NodeId>,
-    /// Drawn at random at every start: the incarnation of a new log.
+    /// The incarnation for a new log. It is chosen at random at every start.
     pub incarnation: Incarnation,
     /// Without a log, it joins a running cluster instead of bootstrapping a new one.
     pub joins: bool,
-    /// The voters of each active configuration, as one of the other members says; `None` if nobody was asked.
+    /// The voters of each active configuration according to another member, or `None` if no member was asked.
     pub active_configs: Option<Vec<Vec<NodeId>>>,
 }
 
 impl BootOptions {
-    /// The same for the member that a log names.
+    /// Returns these options with the cluster and member IDs of `identity`.
     #[must_use]
     pub fn with_identity(&self, identity: &Identity) -> Self {
         Self { cluster: identity.cluster, member: identity.member, ..self.clone() }
     }
 
-    /// Where the applied state of a new log belongs.
+    /// The generation for the applied state of a new log.
     #[must_use]
     pub fn generation(&self) -> Generation {
         Generation::first(self.incarnation)
     }
 
-    /// Whether the others can restore `member`, by what one of them says; `None` if nobody was asked.
+    /// Whether the other members can restore `member` according to `active_configs`, or `None` if no member was asked.
     pub(super) fn is_restorable(&self, member: NodeId) -> Option<bool> {
         let configs = self.active_configs.as_ref()?;
         Some(!configs.is_empty() && configs.iter().all(|voters| can_restore(voters.iter(), member)))
     }
 }
 
-/// What became of the log on a member's disk.
+/// What happened to the log on a member's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootResult {
-    /// There was none, and one was created: the member is new, or its disk was lost.
+    /// No log existed, so one was created. The member is new or has lost its disk.
     Created,
-    /// It is sound and open.
+    /// The log is intact and was opened.
     Opened,
     /// An earlier process was interrupted while it discarded the log. That is finished now.
     DiscardFinished {
         /// The rest of the old files now ends in `.damaged-<aside>`.
         aside: u64,
     },
-    /// It cannot be used, and was replaced by a new one.
+    /// The log was unusable and was replaced by a new one.
     Discarded {
-        /// Why.
+        /// The reason why the log was unusable.
         damage: Damage,
         /// The old files now end in `.damaged-<aside>`.
         aside: u64,
     },
 }
 
-/// A log, open for appending, and what it says.
+/// A log that is open for appending, and its contents.
 #[derive(Debug)]
 pub struct OpenedLog<D> {
     /// The log.
     pub wal: Wal<D>,
-    /// What it says.
+    /// The contents of the log.
     pub recovered: Recovered,
-    /// What became of the log that the disk held.
+    /// What happened to the log that was on the disk.
     pub result: BootResult,
 }
 
-/// Opens the log on the disk that `open` gives, or creates one. If there is a log, even a damaged one, it says who the
-/// member is, and `boot` does not matter for that. (etcd)
+/// Opens the log on the disk that `open` returns, or creates one. As in etcd, an existing log determines the member's
+/// identity, even if it is damaged, and the identity in `boot` is ignored.
 ///
-/// A damaged log is discarded if the others can restore the member: so say the readable part of that log, and whoever
-/// was asked. The command line may be outdated.
+/// A damaged log is discarded if the other members can restore this member, according to both the readable part of the
+/// log and any member that was asked. The command line is not used for this, because it may be outdated.
 ///
 /// # Errors
-/// [`BootError::Damage`], and nothing was changed; or [`BootError::Io`].
+/// [`BootError::Damage`], in which case nothing was changed, or [`BootError::Io`].
 pub fn open_log<D: Disk>(
     open: impl FnMut() -> io::Result<D>,
     options: wal::Options,
@@ -153,8 +154,8 @@ pub(super) fn open_checked_log<D: Disk>(
     }
 }
 
-/// Puts the log aside and creates one of a new incarnation, which is recovering. If a crash interrupts this, the next
-/// [`open_log`] finds either the old log, whole, or a recovering member's: never nothing, and never a part.
+/// Moves the log aside and creates a recovering log with a new incarnation. If a crash interrupts this, the next
+/// [`open_log`] finds either the complete old log or the new log. It never finds a partial or missing log.
 ///
 /// # Errors
 /// The file system failed.
@@ -170,16 +171,16 @@ pub fn discard_log<D: Disk>(
     Ok(OpenedLog { wal, recovered, result: BootResult::Discarded { damage, aside } })
 }
 
-/// Creates the log of a member whose applied state was made from a snapshot file, up to [`RESTORED_LOG_START`], in
-/// generation [`BootOptions::generation`]. Like any new member it is bootstrapping, but a majority is enough to begin.
-/// Durable on return.
+/// Creates the log of a member that was restored from a snapshot file. Its state ends at [`RESTORED_LOG_START`] and is
+/// in generation [`BootOptions::generation`]. Like any new member it is bootstrapping, but a majority is enough to
+/// start the cluster. The log is durable on return.
 ///
-/// `awaited` names the other members until they join. It must be the same for all members that are given this state, and
-/// another one for other states: so members that are late learn whether the cluster that runs is theirs. The incarnation of
-/// no disk may equal it.
+/// `awaited` is the placeholder incarnation of the other members until they join. It must be the same for all members
+/// restored from this state and different for other states, so that a late member can tell whether the running cluster
+/// is its own. It must not equal the incarnation of any disk.
 ///
 /// # Errors
-/// The file system failed; or there is a log already.
+/// The file system failed, or a log already exists.
 pub fn create_restored_log<D: Disk>(
     disk: D,
     options: wal::Options,
@@ -195,11 +196,11 @@ pub fn create_restored_log<D: Disk>(
     Ok(())
 }
 
-/// Creates a log that says what `recovered` does. Durable on return. The log of an earlier attempt is put aside, unless a
-/// member has run on it and stored writes that `recovered` lacks.
+/// Creates a log with the contents of `recovered`. The log is durable on return. A log from an earlier attempt is moved
+/// aside, unless a member has run on it and stored writes that `recovered` lacks.
 ///
 /// # Errors
-/// The file system failed; or there is another log already (`AlreadyExists`).
+/// The file system failed, or another log already exists (`AlreadyExists`).
 pub fn create_log_of<D: Disk>(mut disk: D, options: wal::Options, recovered: &Recovered) -> Result<(), WalError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, generation } = recovered;
     // A bootstrapping member has promised nothing.
@@ -258,7 +259,7 @@ fn create_log<D: Disk>(
     Ok(OpenedLog { wal, recovered, result: BootResult::Created })
 }
 
-/// What the log of a new incarnation says before its first entry.
+/// The contents of a new incarnation's log before its first entry.
 fn empty_log(boot: &BootOptions, recovery_state: RecoveryState) -> Recovered {
     let BootOptions { cluster, member, incarnation, .. } = *boot;
     // Nobody knows the others' incarnations yet. No disk has incarnation 0, so no message can carry it.

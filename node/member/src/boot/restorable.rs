@@ -1,4 +1,4 @@
-//! What a member may discard: only what the other members can restore.
+//! Decides which data a member may discard. It may discard only data that the other members can restore.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::BootOptions;
 
-/// Whether `voters` can restore `member`. A voter that starts over is readmitted by a quorum without it: so there must
-/// be two others, a quorum of three. A learner needs one voter to learn from.
+/// Whether `voters` can restore `member`. A voter that starts over is readmitted by a quorum that excludes it, so two
+/// other voters are needed, which are a quorum of three. A learner needs only one voter.
 pub(super) fn can_restore<'a>(voters: impl Iterator<Item = &'a NodeId>, member: NodeId) -> bool {
     let (own, others): (Vec<&NodeId>, Vec<&NodeId>) = voters.partition(|id| **id == member);
     others.len() >= if own.is_empty() { 1 } else { 2 }
@@ -20,21 +20,21 @@ fn can_config_restore(config: &Configuration, member: NodeId) -> bool {
     can_restore(&config.voters) && (config.outgoing.is_empty() || can_restore(&config.outgoing))
 }
 
-/// Whether the others can restore the member, by what its log says. That must hold of every configuration that may be
-/// active: the entry that readmits the member has to be committed by the committed one, however far its own log has
-/// got.
+/// Whether the log shows that the other members can restore this member. This must hold for every configuration that
+/// may be active, because the committed configuration has to commit the entry that readmits the member, however far the
+/// member's own log has got.
 fn is_restorable(recovered: &Recovered) -> bool {
     active_configs(recovered).all(|config| can_config_restore(config, recovered.identity.member))
 }
 
-/// Whether a member may discard its log: the log says that the others can restore the member, and so does whoever was
-/// asked. Of a member that has joined somebody has to be asked, since its log may end before the member became a voter.
+/// Whether a member may discard its log. Both the log and any member that was asked must confirm that it can be
+/// restored. A member that joined a cluster must ask, because its log may end before it became a voter.
 pub(super) fn can_discard(boot: &BootOptions, recovered: &Recovered) -> bool {
     is_restorable(recovered) && boot.is_restorable(recovered.identity.member).unwrap_or(!boot.joins)
 }
 
-/// The same of a damaged log. The unreadable part may hold any configuration: unless that is ruled out, somebody has to
-/// be asked.
+/// Whether a member may discard a damaged log. The unreadable part may contain any configuration, so another member
+/// must be asked unless that is ruled out.
 pub(super) fn can_discard_damaged(boot: &BootOptions, log: Option<&SalvagedLog>) -> bool {
     let member = log.map_or(boot.member, |log| log.identity.member);
     match log.and_then(SalvagedLog::active_configs) {
@@ -54,8 +54,8 @@ pub(super) fn can_lose_state(boot: &BootOptions, recovered: &Recovered) -> bool 
     recovered.start_index == LogIndex(0) || can_others_restore()
 }
 
-/// Whether other members may rely on what this one has acknowledged and voted. They say themselves when they no longer
-/// do: by excluding its incarnation.
+/// Whether other members may rely on this member's acknowledgements and votes. When they no longer do, they exclude its
+/// incarnation.
 fn is_relied_on(recovered: &Recovered) -> bool {
     recovered.identity.recovery_state == RecoveryState::Normal
 }
@@ -63,18 +63,19 @@ fn is_relied_on(recovered: &Recovered) -> bool {
 /// How a member continues from the log and the applied state that it has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RecoveryPlan {
-    /// With both.
+    /// Keep both the log and the state.
     Continue,
-    /// With its log alone: it is sound, and others may rely on it. The state ends before the log begins.
+    /// Keep only the log, because it is intact and other members may rely on it. The state ends before the log begins.
     KeepLog(Damage),
-    /// With neither, as a new incarnation: entries are lost, or nobody relies on the log. See [`super::discard_log`].
+    /// Discard both and use a new incarnation, because entries are lost or no member relies on the log. See
+    /// [`super::discard_log`].
     StartOver(Damage),
 }
 
-/// How a member continues whose applied state has got to index `applied`.
+/// Decides how a member continues if its applied state ends at index `applied`.
 ///
 /// # Errors
-/// Entries are missing between state and log, and the others cannot restore them.
+/// Entries are missing between the state and the log, and the other members cannot restore them.
 pub(super) fn plan(boot: &BootOptions, recovered: &Recovered, applied: LogIndex) -> Result<RecoveryPlan, Damage> {
     let Err(missing) = check_applied(recovered, applied) else { return Ok(RecoveryPlan::Continue) };
     let is_log_sound = applied < recovered.start_index;
@@ -99,8 +100,8 @@ fn check_applied(recovered: &Recovered, applied: LogIndex) -> Result<(), Damage>
     Ok(())
 }
 
-/// Whether the log says, beyond doubt, that its member was removed. `applied` is the applied index. As long as the
-/// entry that removes it may not be committed, the member may still be needed to commit it.
+/// Whether the log proves that its member was removed. `applied` is the applied index. While the removal may be
+/// uncommitted, the member may still be needed to commit it.
 pub(super) fn is_removed(recovered: &Recovered, applied: LogIndex) -> bool {
     let (index, config) = configurations(recovered).next().expect("there is always the configuration at the start");
     index > LogIndex(0)

@@ -1,4 +1,4 @@
-//! What a member does with connections, calls and streams in each phase of its life.
+//! Decides how a member treats connections, calls and streams in each lifecycle phase.
 
 use quorate_core::error::Error;
 

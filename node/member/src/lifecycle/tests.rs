@@ -1,4 +1,4 @@
-//! Rare turns of a member's start and stop. The simulator covers the usual ones under faults.
+//! Rare cases of startup and shutdown. The simulator covers the common cases under faults.
 
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::replica::{self, Input};

@@ -1,10 +1,10 @@
-//! A part of the key space that clients take for the whole: all of their keys get a prefix. (etcd: `--namespace`)
+//! Confines clients to a part of the key space by adding a prefix to all their keys. (etcd: `--namespace`)
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::mvccpb::KeyValue;
 
-/// The prefix; empty if there is none.
+/// The key prefix, which is empty if no namespace is set.
 #[derive(Clone, Debug, Default)]
 pub struct Namespace(Vec<u8>);
 
@@ -18,14 +18,14 @@ impl Namespace {
         self.0.is_empty()
     }
 
-    /// The member's key of a client's. An empty one is left to the member to refuse.
+    /// Adds the prefix to a client's key. An empty key stays empty, so that the member rejects it.
     fn enter_key(&self, key: &mut Bytes) {
         if !self.is_empty() && !key.is_empty() {
             *key = [&self.0, &key[..]].concat().into();
         }
     }
 
-    /// The member's range of a client's.
+    /// Adds the prefix to a client's range.
     pub fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
         if self.is_empty() || key.is_empty() {
             return;
@@ -39,7 +39,7 @@ impl Namespace {
         }
     }
 
-    /// The client's key of a member's.
+    /// Removes the prefix from a key that a member returned.
     pub fn leave_key(&self, key: &mut Bytes) {
         if !self.is_empty() && key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
@@ -51,7 +51,7 @@ impl Namespace {
         kvs.into_iter().for_each(|kv| self.leave_key(&mut kv.key));
     }
 
-    /// The keys of a lease that are in the namespace, as clients know them.
+    /// Keeps only the keys of a lease that are in the namespace, and removes their prefix.
     pub fn leave_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.0));
         keys.iter_mut().for_each(|key| self.leave_key(key));
@@ -108,7 +108,7 @@ impl Namespace {
     }
 }
 
-/// The first key behind all that begin with `prefix`; a zero byte if there is none.
+/// Returns the first key after all keys that begin with `prefix`, or a zero byte if there is none.
 fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|&byte| byte < u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),

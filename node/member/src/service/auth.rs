@@ -1,8 +1,7 @@
 //! Users, roles and permissions. (etcd: service Auth)
 //!
-//! Whoever drives a call hashes the password in its request, see [`Method::password`]: the hash is replicated, the
-//! password is not. So the password does not count towards the size of the request. `Authenticate` is in
-//! [`super::authenticate`].
+//! The code that drives a call hashes the password in its request (see [`Method::password`]). Only the hash is
+//! replicated, so the password does not count towards the request size. `Authenticate` is in [`super::authenticate`].
 
 use std::mem::take;
 

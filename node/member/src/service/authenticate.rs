@@ -1,8 +1,8 @@
-//! `Authenticate`: a password for a token. (etcd: service Auth)
+//! `Authenticate`: exchanges a password for a token. (etcd: service Auth)
 //!
-//! The password is compared with its hash as of a state that a read index has confirmed. A session is opened through
-//! the log, on every member. If users or roles have changed in between, and with them perhaps the password, all of it
-//! starts again.
+//! The password is compared with the hash in a state that a read index has confirmed. The session is then opened on
+//! every member through the log. If users or roles have changed in between, the call starts again, because the password
+//! may have changed too.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
@@ -15,23 +15,24 @@ use super::call::{Call, Event, Step, Token};
 use super::{ServerState, admit, mismatch};
 use crate::status::Status;
 
-/// The path of `Authenticate`, which is no [`Method`](super::Method): a password is compared in its middle.
+/// The gRPC path of `Authenticate`. It is not a [`Method`](super::Method), because it compares a password halfway
+/// through.
 pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
-/// An `Authenticate`.
+/// The state of one `Authenticate` call.
 pub struct AuthenticateCall {
     request: pb::AuthenticateRequest,
     /// The random part of the token while its session is being opened.
     secret: Option<String>,
-    /// The token, once it is good.
+    /// The token, once it is valid.
     token: String,
-    /// Of users and roles when the password's hash was looked up.
+    /// The auth revision at which the password's hash was looked up.
     revision: AuthRevision,
     attempts: usize,
 }
 
 impl AuthenticateCall {
-    /// An `Authenticate` that has just arrived.
+    /// Starts a call for `request`.
     #[must_use]
     pub fn new(request: pb::AuthenticateRequest) -> Self {
         Self { request, secret: None, token: String::new(), revision: AuthRevision(0), attempts: 0 }

@@ -1,8 +1,8 @@
 //! Authorization of a call: a state machine without I/O.
 //!
-//! A command is authorized by the state that it changes, when it is applied. The check before that only keeps out of
-//! the log what would be refused. Everything else is authorized by the state that the reply is made from. This member's
-//! state may be behind, so a refusal is given only after a read index has confirmed it.
+//! A command is authorized when it is applied, against the state that it changes. The earlier check only keeps commands
+//! that would be rejected out of the log. Every other call is authorized against the state that its reply is built
+//! from. This member's state may be behind, so a rejection is returned only after a read index has confirmed it.
 
 use std::mem;
 
@@ -17,27 +17,28 @@ use super::Access;
 use crate::applier::Published;
 use crate::status::Status;
 
-/// How often a request is tried while users or roles change.
+/// The maximum number of attempts for a request while users or roles keep changing.
 pub(super) const ATTEMPTS_MAX: usize = 10;
 
-/// A caller, and the published state that says what it may do.
+/// A caller and the published state that defines its permissions.
 pub struct Authorizer<'a, F> {
-    /// What the caller must be allowed.
+    /// The permission that the caller needs.
     pub access: Access<'a>,
     /// The published state.
     pub view: &'a View,
-    /// Looks up who the caller is, which renews its session. Fails with [`Error::InvalidAuthToken`].
+    /// Identifies the caller and renews its session. Fails with [`Error::InvalidAuthToken`].
     pub author: F,
 }
 
 impl<F: Fn() -> Result<Author, Error>> Authorizer<'_, F> {
-    /// Who the caller is, if it is allowed. `request` is what will be sent to consensus.
+    /// Returns the caller's identity if it has the permission. `request` is the request for consensus.
     fn authorize(&self, request: Option<&Request>) -> Result<Author, Error> {
         let author = (self.author)()?;
         let need = match (self.access, request) {
             (Access::Beforehand(need) | Access::State(need), _) => need,
             (Access::Command, Some(Request::Command(command))) => Need::Command(command),
-            // The call has no command, although it says so: this must not open it to everybody.
+            // The call declares a command but has none. Require root, so that this mistake does not open it to
+            // everyone.
             (Access::Command, _) => Need::Root,
         };
         self.view.authorize(&author, &need)?;
@@ -45,10 +46,10 @@ impl<F: Fn() -> Result<Author, Error>> Authorizer<'_, F> {
     }
 }
 
-/// The owner of a simple token, at the member's time `now`. This renews its session.
+/// Returns the owner of a simple token at the member's time `now`, and renews its session.
 ///
 /// # Errors
-/// [`Error::InvalidAuthToken`]: no session has this token.
+/// [`Error::InvalidAuthToken`] if no session has this token.
 pub fn session_author<S>(token: &str, published: &Published<S>, now: Instant) -> Result<Author, Error> {
     let auth = published.view.auth();
     if !auth.is_enabled() {
@@ -66,7 +67,7 @@ pub enum Next {
     Request(Request),
     /// Hash the password in the request, then call `Authorization::hashed`.
     HashPassword,
-    /// Nothing: the caller is authorized. This is consensus' answer, if it was sent a request.
+    /// The caller is authorized. Contains the answer from consensus, if a request was sent.
     Done(Option<Response>),
 }
 
@@ -84,7 +85,7 @@ pub struct Authorization {
     awaited: Awaited,
 }
 
-/// What the next answer of consensus is to.
+/// The request that the next answer from consensus belongs to.
 #[derive(Debug)]
 enum Awaited {
     /// The call's own request.
@@ -103,13 +104,14 @@ impl Authorization {
         Self { request, is_anonymous, needs_hash, author, attempts: 1, awaited }
     }
 
-    /// For a request of a stream. It sends nothing to consensus but the read index that confirms a refusal.
+    /// Creates the authorization of a stream's request. Its only request to consensus is the read index that confirms a
+    /// rejection.
     #[must_use]
     pub fn of_stream_request() -> Self {
         Self::new(None, false, false)
     }
 
-    /// The first step.
+    /// Returns the first step.
     pub fn start(&mut self, authorizer: &Authorizer<'_, impl Fn() -> Result<Author, Error>>) -> Next {
         if self.request == Some(Request::ReadIndex) {
             return Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
@@ -123,13 +125,14 @@ impl Authorization {
         }
     }
 
-    /// Consensus has answered.
+    /// Handles an answer from consensus.
     ///
-    /// A command is refused without effect when it is applied if its author has changed since the caller was looked up.
-    /// It is tried again once this member knows that change, if the caller is somebody else then.
+    /// A command is rejected without effect when it is applied if its author has changed since the caller was
+    /// identified. Once this member knows that change, the command is retried if the caller's identity is now
+    /// different.
     ///
     /// # Errors
-    /// The refusal; or why it could not be confirmed.
+    /// The rejection, or the reason why it could not be confirmed.
     pub fn answered(
         &mut self,
         answer: Result<Response, Status>,
@@ -176,7 +179,7 @@ impl Authorization {
         if self.needs_hash { Next::HashPassword } else { self.next_request() }
     }
 
-    /// Whether the request is a command that may succeed on behalf of whom the caller is by now.
+    /// Whether the request is a command that may succeed with the caller's current identity.
     fn is_retried(&self, refusal: &Status) -> bool {
         let is_outdated = [Error::UserEmpty, Error::AuthOldRevision].into_iter().any(|error| *refusal == error.into());
         is_outdated

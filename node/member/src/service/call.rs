@@ -1,10 +1,11 @@
 //! Unary calls from the request to the reply: state machines without I/O, driven by the server and by the simulator.
 //!
-//! [`Call::step`] says what a call needs next. Whoever drives the call does that and reports back with an [`Event`].
+//! [`Call::step`] returns the next action that a call needs. The caller performs it and reports the result as an
+//! [`Event`].
 //!
-//! A [`MethodCall`] checks the quota, the request and the caller, asks consensus if the method needs that, lets the
-//! disk catch up if the method waits for it, and makes the reply from the state published then. The other call is
-//! [`Authenticate`](super::authenticate).
+//! A [`MethodCall`] checks the quota, the request and the caller. If the method requires it, the call then sends a
+//! request to consensus and waits for the disk. Finally it builds the reply from the state published at that time. The
+//! other kind of call is [`Authenticate`](super::authenticate).
 
 use quorate_core::Revision;
 use quorate_core::auth::{AuthRevision, Author};
@@ -23,8 +24,8 @@ pub trait Call {
     /// The reply message.
     type Reply;
 
-    /// What to do next, after `event`. `state` is the member's state since then, and `author` looks up in it who the
-    /// caller is.
+    /// Handles `event` and returns the next step. `state` is the member's state after the event, and `author`
+    /// identifies the caller in that state.
     ///
     /// # Errors
     /// The status that ends the call.
@@ -41,13 +42,13 @@ pub trait Call {
     /// Whether [`Call::reply`] may take long enough to disturb other work on its thread.
     fn is_long(&self) -> bool;
 
-    /// The reply, for [`Step::Reply`]. `state` and `author` are as in the last step.
+    /// Builds the reply after [`Step::Reply`]. `state` and `author` must be those of the last step.
     ///
     /// # Errors
     /// etcd's status for a request that cannot be answered.
     ///
     /// # Panics
-    /// If the last step was another one.
+    /// If the last step was not [`Step::Reply`].
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<Self::Reply, Status>;
 }
 
@@ -60,11 +61,11 @@ pub enum Step {
     HashPassword,
     /// Compare [`Call::password`] with a hash. If it matches, make a token; then [`Event::Authenticated`].
     Authenticate {
-        /// Whose password it is.
+        /// The user's name.
         user: String,
-        /// The hash of the right one.
+        /// The stored password hash.
         hash: String,
-        /// Of users and roles when the hash was looked up.
+        /// The auth revision at which the hash was looked up.
         revision: AuthRevision,
     },
     /// Wait until every row below this revision is physically gone; then [`Event::Done`].
@@ -75,7 +76,7 @@ pub enum Step {
     Reply,
 }
 
-/// What has happened since the last [`Step`].
+/// The result of the last [`Step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The request has arrived.
@@ -84,7 +85,7 @@ pub enum Event {
     Answered(Result<Response, Status>),
     /// The password has this hash.
     Hashed(String),
-    /// The password is the right one, and this is the user's token.
+    /// The password is correct, and this is the user's token.
     Authenticated(Token),
     /// The wait is over, or the backend is defragmented.
     Done,
@@ -93,9 +94,9 @@ pub enum Event {
 /// A new token. (etcd: --auth-token)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
-    /// A signed one.
+    /// A signed token.
     Signed(String),
-    /// The random part of a simple one. Every member has to know its session.
+    /// The random part of a simple token. Its session must be opened on every member.
     Session(String),
 }
 
@@ -118,7 +119,7 @@ struct Checked<M: Method> {
 }
 
 impl<M: Method> MethodCall<M> {
-    /// A call that has just arrived. `is_anonymous`: the caller sent neither a token nor a certificate.
+    /// Starts a call for `request`. `is_anonymous` means that the caller sent neither a token nor a certificate.
     #[must_use]
     pub fn new(request: M, is_anonymous: bool) -> Self {
         Self { request, is_anonymous, checked: None }
@@ -129,7 +130,7 @@ impl<M: Method> MethodCall<M> {
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
             Err(status) => {
-                // etcd looks at the size last of all, when it knows who has sent the request.
+                // etcd checks the size last, after it has identified the caller.
                 if status == Error::RequestTooLarge.into() {
                     author()?;
                 }
@@ -190,7 +191,7 @@ impl<M: Method> Call for MethodCall<M> {
         self.context().is_some_and(M::is_long)
     }
 
-    /// What [`Access::State`] says is authorized by the very state that the reply is made from.
+    /// Checks [`Access::State`] against the same state that the reply is built from.
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<M::Reply, Status> {
         let Checked { context, answer, .. } = self.checked.expect("a request is checked before it is answered");
         let context = context?;
@@ -218,7 +219,7 @@ impl<M: Method> Checked<M> {
     }
 }
 
-/// What the caller must be allowed: nothing, if the request itself is refused.
+/// The permission that the caller needs. An invalid request needs none.
 fn access<M: Method>(context: &Result<M::Context, Status>) -> Access<'_> {
     context.as_ref().map_or(Access::State(Need::Nothing), M::access)
 }

@@ -1,4 +1,4 @@
-//! The members of the cluster. (etcd: service Cluster)
+//! Membership calls. (etcd: service Cluster)
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
@@ -136,7 +136,7 @@ fn members_after(answer: Option<Response>) -> Vec<pb::Member> {
     }
 }
 
-/// Peer URLs as etcd keeps them: sorted, and each one a URL.
+/// Validates peer URLs and sorts them, as etcd does.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Status> {
     let urls: Result<Vec<Url>, _> = texts.iter().map(|text| text.trim().parse()).collect();
     let mut urls = urls.ok().filter(|urls| !urls.is_empty()).ok_or(Error::BadMemberUrls)?;
@@ -144,8 +144,8 @@ fn peer_urls(texts: &[String]) -> Result<Vec<String>, Status> {
     Ok(urls.iter().map(Url::to_string).collect())
 }
 
-/// Every member, ascending by ID. Until the initial members are recorded, just after the first election, they are as in
-/// `--initial-cluster`.
+/// Returns all members in order of ID. Until the initial members are recorded, shortly after the first election,
+/// returns the members from `--initial-cluster`.
 #[must_use]
 pub fn members(state: &ServerState<'_>) -> Vec<Member> {
     let recorded: Vec<Member> = state.view.members().iter().cloned().collect();

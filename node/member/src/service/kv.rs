@@ -212,8 +212,8 @@ fn txn_cost(txn: &pb::TxnRequest) -> u64 {
 /// Reads that look at more keys than this run where they do not hold up other requests.
 const LONG_READ_KEYS: u64 = 100;
 
-/// Whether more keys than [`LONG_READ_KEYS`] may have to be looked at. A small limit bounds that only if the answer is
-/// the first keys of now: an order or a filter needs all keys, and a read of the past has to count them.
+/// Whether the read may visit more than [`LONG_READ_KEYS`] keys. A small limit bounds the work only for the first keys
+/// at the current revision. Sorting and filtering need all keys, and a read at a past revision must count them.
 fn is_long(range: &RangeRequest) -> bool {
     if matches!(range.range, KeyRange::Key(_)) {
         return false;
@@ -265,17 +265,17 @@ impl RangeStream {
         Ok((read_index, Self { request, now: None, chunk, bytes_max, sent: 0, count: 0, finished: false }))
     }
 
-    /// What the caller must be allowed.
+    /// The permission that the caller needs.
     #[must_use]
     pub fn access(&self) -> Access<'_> {
         Access::State(Need::Read(&self.request.range))
     }
 
-    /// The next message, or `None` after the last one. Only the last one has a header, `more` and `count`. The first
-    /// one authorizes `author` and sets the revision for all of them.
+    /// Returns the next message, or `None` after the last. Only the last message has a header, `more` and `count`. The
+    /// first call authorizes `author` and fixes the revision for the whole stream.
     ///
     /// # Errors
-    /// As `KV.Range`; compaction may overtake a slow reader.
+    /// The errors of `KV.Range`. A compaction may overtake a slow reader.
     pub fn next(
         &mut self,
         author: &Author,

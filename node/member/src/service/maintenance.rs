@@ -1,4 +1,4 @@
-//! Calls of operators. (etcd: service Maintenance)
+//! Calls for operators, such as status, alarms and defragmentation. (etcd: service Maintenance)
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
@@ -197,7 +197,7 @@ impl Method for pb::DowngradeRequest {
     }
 }
 
-/// The version `text` stands for, as X.Y.0, if the cluster may be downgraded to it: the minor version before its own.
+/// Returns `text` as X.Y.0 if it is a valid downgrade target, which is the cluster's previous minor version.
 fn downgrade_target(text: &str) -> Result<String, Error> {
     let plain = text.split(['-', '+']).next().unwrap_or_default();
     let parts: Option<Vec<u64>> = plain
@@ -281,7 +281,7 @@ pub fn alarms(alarms: impl Iterator<Item = Alarm>) -> Vec<pb::AlarmMember> {
     alarms
 }
 
-/// etcd's word for a kind of alarm.
+/// Converts an alarm kind to etcd's alarm type.
 fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
     match kind {
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
@@ -289,7 +289,7 @@ fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
     }
 }
 
-/// The alarms that make this member unhealthy. That *another* member is excluded does not.
+/// Returns the alarms that make this member unhealthy. The exclusion of *another* member is not one of them.
 pub fn own_alarms(state: &ServerState<'_>) -> impl Iterator<Item = pb::AlarmType> {
     let own = state.settings.responder.member;
     let concerns = move |alarm: &Alarm| !matches!(alarm.kind, AlarmKind::Excluded(_)) || alarm.member == own;

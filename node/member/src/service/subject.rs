@@ -1,9 +1,9 @@
-//! What a request is about, for the log.
+//! A summary of a request for log lines.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 
-/// What a log line says of a request: never a value. Cheap to make.
+/// The parts of a request that may be logged. It never contains a value, and it is cheap to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// The key, or the first one of a txn.
@@ -12,7 +12,7 @@ pub struct Subject {
     pub range_end: Bytes,
     /// Bytes of the value that is put.
     pub value_bytes: Option<usize>,
-    /// A txn's compares and operations if they succeed and if they fail.
+    /// For a txn, the numbers of compares, success operations and failure operations.
     pub txn: Option<[usize; 3]>,
 }
 

@@ -1,4 +1,4 @@
-//! Which calls a member answers, and from which state.
+//! Tests which calls a member answers, and from which state.
 
 use std::sync::{Arc, Mutex};
 

@@ -116,11 +116,12 @@ pub struct WatchReply {
     pub events: Vec<Bytes>,
 }
 
-/// Adds a reply to those that wait. Events for a watcher that is behind join its last reply: a message costs more than an event.
+/// Appends a reply to the queue. Events for a watcher that is behind are merged into its last reply, because a message
+/// costs more than an event.
 pub fn queue(waiting: &mut VecDeque<WatchReply>, reply: WatchReply) {
     /// A larger message would keep the stream's other watchers waiting.
     const JOINED_EVENTS_MAX: usize = 64;
-    /// Some clients take no more than 4 MiB.
+    /// Some clients accept at most 4 MiB.
     const JOINED_BYTES_MAX: usize = 256 << 10;
     let has_only_events = |reply: &WatchReply| {
         let WatchReply { header: _, watch_id: _, created, canceled, compact_revision, cancel_reason, fragment, events } =

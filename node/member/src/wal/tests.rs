@@ -1,4 +1,4 @@
-//! The log against power cuts, crashes and damage, on a disk that keeps no more than the trait promises.
+//! Tests the log under power loss, crashes and corruption, on a disk that gives only the guarantees of the trait.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use super::*;
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
 
-/// A folder whose unsynced bytes and names survive a power cut as chance has it.
+/// A directory whose unsynced bytes and names survive a power loss as chance has it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CrashDisk {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names since the last sync of the folder.
+    /// Changes of names since the last sync of the directory.
     changes: Vec<Change>,
     /// If not 0: the power goes at the so manieth change from now.
     fuse: u64,

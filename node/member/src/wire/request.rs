@@ -1,4 +1,4 @@
-//! Requests from the wire: checked as etcd checks them, then decoded.
+//! Validates protobuf requests as etcd does, and converts them to core types.
 
 pub mod overlap;
 
@@ -18,7 +18,8 @@ use super::Limits;
 /// What etcd's replicated envelope adds to a request: a header with a 64-bit ID, and the request's tag and length.
 const ENVELOPE_BYTES: u64 = 17;
 
-/// The keys meant by `key` and `range_end`: an empty end is one key, a single zero byte is no end.
+/// Converts `key` and `range_end` to a range. An empty end means a single key, and a single zero byte means no upper
+/// bound.
 ///
 /// # Errors
 /// [`Error::EmptyKey`].
@@ -31,7 +32,7 @@ pub fn key_range(key: Bytes, range_end: Bytes) -> Result<KeyRange, Error> {
     })
 }
 
-/// What a role may do.
+/// Converts a role's permission.
 #[must_use]
 pub fn permission(permission: authpb::Permission) -> Permission {
     use authpb::permission::Type;
@@ -77,10 +78,10 @@ pub fn delete_range(request: pb::DeleteRangeRequest, limits: Limits) -> Result<D
     Ok(request)
 }
 
-/// A txn. (etcd: checkTxnRequest, then checkIntervals)
+/// Validates and converts a txn. (etcd: checkTxnRequest, then checkIntervals)
 ///
 /// # Errors
-/// In this order: [`Error::TooManyOps`] and what its parts are refused for, [`Error::DuplicateKey`],
+/// In this order: [`Error::TooManyOps`] and the errors of its operations, [`Error::DuplicateKey`],
 /// [`Error::RequestTooLarge`].
 pub fn txn(request: pb::TxnRequest, limits: Limits) -> Result<TxnRequest, Error> {
     let bytes = request.encoded_len();
@@ -92,8 +93,8 @@ pub fn txn(request: pb::TxnRequest, limits: Limits) -> Result<TxnRequest, Error>
     Ok(request)
 }
 
-/// A lease grant. With an ID of 0 the member chooses one. The TTL is checked when the grant is proposed: that must come
-/// after authorization. (etcd)
+/// Converts a lease grant. If the ID is 0, the member chooses one. The TTL is checked later, when the grant is
+/// proposed, because etcd checks it after authorization.
 #[must_use]
 pub fn lease_grant(request: &pb::LeaseGrantRequest) -> Lease {
     Lease { id: LeaseId(request.id), ttl: Ttl(request.ttl) }

@@ -1,11 +1,11 @@
-//! Responses to the wire. Inner responses of a txn carry a header with nothing but a revision, as etcd's do.
+//! Converts results to protobuf responses. As in etcd, the headers of a txn's inner responses contain only a revision.
 
 use bytes::Bytes;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{Allows, Permission};
 use quorate_core::request::{DeleteRangeResult, KeyValue, Member, PutResult, RangeResult, ResponseOp, TxnResult};
 
-/// One key as protobuf; its bytes are shared, not copied.
+/// Converts a key-value pair without copying its bytes.
 #[must_use]
 pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
@@ -79,7 +79,7 @@ pub fn member(member: Member) -> pb::Member {
     }
 }
 
-/// What a role may do.
+/// Converts a role's permission.
 #[must_use]
 pub fn permission(permission: Permission) -> authpb::Permission {
     use authpb::permission::Type;
@@ -92,7 +92,7 @@ pub fn permission(permission: Permission) -> authpb::Permission {
     authpb::Permission { perm_type, key: permission.key.0, range_end: permission.range_end.0 }
 }
 
-/// The keys of a lease, as its time-to-live answers them.
+/// Converts the keys of a lease for a time-to-live response.
 #[must_use]
 pub fn keys(keys: Vec<quorate_core::Blob>) -> Vec<Bytes> {
     keys.into_iter().map(Bytes::from).collect()

@@ -1,8 +1,8 @@
-//! Which tables are merged next.
+//! Chooses the tables to merge next.
 //!
-//! Level 0 gets a run with each memtable. Its runs are merged with each other until they are as large together as the
-//! tables below them, which are then merged with them. Each level below has a size that it should not exceed: what is
-//! more moves down, a table at a time. So a merge rewrites a bounded part of the rows.
+//! Each memtable adds a run to level 0. These runs are merged with each other until their total size reaches that of
+//! the tables below them, and are then merged with those tables. Each lower level has a target size, and any excess
+//! moves down one table at a time. A merge therefore rewrites a bounded share of the rows.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use lsm_tree::{Slice, Table};
 
 use super::tables::{LAST, Run, Tables, bytes, max, min, overlapping};
 
-/// From so many runs on level 0 is merged.
+/// Level 0 is merged once it has this many runs.
 const RUNS: usize = 8;
-/// The last level is at least so many times as large as the one above it, and so on.
+/// The minimum size ratio between a level and the level above it.
 const GROWTH: u64 = 10;
 
 /// How much is merged at once.
@@ -90,7 +90,7 @@ impl Policy {
         (1..first).find(|level| !tables.level(*level).is_empty()).unwrap_or(first)
     }
 
-    /// What keeps the number of runs in level 0 small.
+    /// Returns the next merge that limits the number of runs in level 0.
     pub(super) fn level_0(self, tables: &Tables) -> Option<Merge> {
         let runs = tables.runs(0);
         if runs.len() < RUNS {
@@ -107,7 +107,7 @@ impl Policy {
         Some(Merge::new(tables, runs[..count].to_vec(), 0))
     }
 
-    /// What keeps the levels below level 0 at their sizes.
+    /// Returns the next merge that keeps the lower levels at their target sizes.
     pub(super) fn levels(self, tables: &Tables) -> Option<Merge> {
         let first = self.first_level(tables);
         let mut size_max = bytes(tables.level(LAST));

@@ -1,5 +1,5 @@
-//! Damage to the files of a generation: which errors mean damage, how files are compared with their checksums, and what
-//! is noted in their folder for the next process.
+//! Detects damage to a generation's files. This module classifies errors, verifies checksums, and writes marker files
+//! for the next process.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -12,10 +12,10 @@ use lsm_tree::Table;
 use super::BackendError;
 use crate::file_disk::sync_dir;
 
-/// Folders of fjall's own keyspace and of ours.
+/// Directories of fjall's own keyspace and of ours.
 pub(super) const KEYSPACES: [&str; 2] = ["0", "1"];
 
-/// Tables are read in pieces of so many bytes.
+/// Tables are read in pieces of this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The pause after each piece limits reading to 32 MiB a second, while the member serves.
 pub(super) const PAUSE: Duration = Duration::from_nanos(1_000_000_000 * PIECE_BYTES as u64 / (32 << 20));
@@ -25,7 +25,8 @@ pub(super) fn failed(error: impl Error + 'static) -> BackendError {
     blame(&error, format!("backend: {error}"))
 }
 
-/// Likewise, with `text` as its message. A failure of the system does not mean that the files are damaged.
+/// Classifies `error` as damage or as a system failure, with `text` as the message. A system failure does not imply
+/// that the files are damaged.
 fn blame(error: &(dyn Error + 'static), text: String) -> BackendError {
     if is_damage(error) { BackendError::Damaged(text) } else { BackendError::Failed(text) }
 }
@@ -106,9 +107,9 @@ pub(super) fn check_table(table: &Table, pause: Duration) -> Result<(), BackendE
     Ok(())
 }
 
-/// In the folder of a generation that must not be used any more: why.
+/// A marker file in a generation that must never be used again. It contains the reason.
 pub(super) const DAMAGED: &str = "damaged";
-/// In the folder of a generation that must not be used before all of it has been read and found sound: why.
+/// A marker file in a generation that must be fully verified before it is used. It contains the reason.
 pub(super) const SUSPECT: &str = "suspect";
 
 /// Notes for the next process that the generation at `path` is suspect.

@@ -15,17 +15,17 @@ use crate::file_disk::sync_dir;
 
 /// Where tables are, and what they share.
 pub(super) struct Files {
-    /// The folder of the keyspace.
+    /// The directory of the keyspace.
     pub(super) folder: PathBuf,
     pub(super) tree: TreeId,
     pub(super) cache: Arc<Cache>,
     pub(super) descriptors: Option<Arc<DescriptorTable>>,
     pub(super) next_table: AtomicU64,
-    /// A table with so many bytes of rows is full.
+    /// A table with this many bytes of rows is full.
     pub(super) table_bytes: u64,
 }
 
-/// Tables are synced in pieces of so many bytes: a sync of the log may have to wait for one of them, and not for a table.
+/// Tables are synced in pieces of this many bytes: a sync of the log may have to wait for one of them, and not for a table.
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// Writes rows into tables.
@@ -75,7 +75,7 @@ impl<'a> TableWriter<'a> {
         let writer = match self.level {
             // Each read asks all runs of level 0, most of which do not have the row.
             0 => writer.use_bloom_policy(BloomConstructionPolicy::FalsePositiveRate(0.0001)),
-            // Who has come so far finds the row here: hardly anything is read that does not exist.
+            // A read that reaches the last level almost always finds its row, because missing rows are rarely read.
             LAST => writer.use_bloom_policy(BloomConstructionPolicy::BitsPerKey(0.0)).use_partitioned_index(),
             _ => writer.use_partitioned_index().use_partitioned_filter(),
         };
@@ -102,7 +102,7 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    /// Makes `tables` what an open finds, even after a power cut. They are synced already.
+    /// Makes `tables` what an open finds, even after a power loss. They are synced already.
     pub(super) fn write(&mut self, tables: &Tables) -> io::Result<()> {
         let bytes = encode(tables)?;
         let (old, number) = (self.path(self.number), self.number + 1);

@@ -1,4 +1,4 @@
-//! Rows that are not in tables yet.
+//! The memtable, which holds the rows that have not been flushed to tables.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use quorate_core::rows::RowWrite;
 
 use super::merge::Source;
 
-/// So many runs of about the same size are merged into one. More would make commits cheaper, and reads dearer.
+/// This many runs of similar size are merged into one. A higher number makes commits faster and reads slower.
 const SIMILAR_RUNS: usize = 4;
 
 /// The newest values of some rows, as sorted runs. A batch becomes a run, and runs are merged as they grow. So each row
@@ -45,8 +45,8 @@ struct Row {
     value: u32,
 }
 
-/// Tells of most keys that are not in a run that they are not: a Bloom filter within words. A search would look at many
-/// keys, each somewhere else in memory.
+/// A Bloom filter that keeps the bits of each key in one word. It rules out most absent keys, for which a search would
+/// compare many keys scattered in memory.
 #[derive(Debug)]
 struct Filter(Vec<u64>);
 
@@ -74,7 +74,7 @@ impl Filter {
     }
 }
 
-/// What filters know a key by, those of tables too.
+/// Returns the hash of `key` for the filters of memtables and tables.
 pub(super) fn hash(key: &[u8]) -> u64 {
     standard_bloom::Builder::get_hash(key)
 }

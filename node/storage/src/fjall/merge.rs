@@ -1,4 +1,4 @@
-//! Rows of several sorted sources as one.
+//! Merges several sorted sources of rows into one iterator.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;

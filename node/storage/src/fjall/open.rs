@@ -1,4 +1,4 @@
-//! A generation's folder: prepared for fjall, opened, and removed.
+//! Prepares, opens and removes the directory of a generation.
 
 use std::fs::{self, File};
 use std::io;
@@ -36,7 +36,7 @@ impl Drop for Folder {
     }
 }
 
-/// Removes a generation that nobody reads, now or after a power cut.
+/// Removes a generation that nobody reads, now or after a power loss.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let tables = hold_tables(path);
     fs::remove_dir_all(path)?;
@@ -57,7 +57,7 @@ fn hold_tables(path: &Path) -> Vec<File> {
 pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> {
     let found = hold_tables(path); // An interrupted merge leaves gigabytes.
     let database = Database::builder(path)
-        // It would write out and merge as it likes.
+        // fjall's workers would flush and merge on their own schedule.
         .worker_threads_unchecked(0)
         .cache_size(options.cache_bytes)
         .max_cached_files(Some(fd_limits::budget().tables))
@@ -85,7 +85,7 @@ pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> 
     Ok(Tree::new(tables, files, manifest, policy, folder))
 }
 
-/// What is left on the file system of `path`, to follow an error, if that is little.
+/// Returns a suffix for an error message if the file system of `path` is nearly full.
 pub(super) fn free_space(path: &Path) -> String {
     const LITTLE_BYTES: u64 = 64 << 20;
     match rustix::fs::statvfs(path).map(|disk| disk.f_bavail * disk.f_frsize) {
@@ -129,7 +129,7 @@ pub(super) fn clean(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a folder with everything in it survive a power cut.
+/// Makes a directory with everything in it survive a power loss.
 pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;

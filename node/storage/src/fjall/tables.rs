@@ -1,4 +1,4 @@
-//! The tables of one generation: which there are, and how rows are found in them.
+//! The set of tables in one generation, and row lookups in them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Damage to the files, what a batch may hold, and what goes on while tables are written and merged.
+//! Tests file damage, the limits of a batch, and concurrent use during flushes and merges.
 
 use std::collections::BTreeMap;
 use std::fs::File;

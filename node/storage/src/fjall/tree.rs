@@ -1,7 +1,7 @@
-//! One generation, open: its rows in memory and in tables, and the threads that move them from there to here.
+//! An open generation: its memtables, its tables, and the threads that flush and merge them.
 //!
-//! Everything that readers look at is a [`View`], which never changes. A writer, a flush and a compaction each put a
-//! new one in its place, so nobody waits for them. What has to be synced is synced before.
+//! Readers use an immutable [`View`]. A commit, a flush or a compaction replaces the view with a new one, so readers
+//! never wait for them. Any necessary sync happens before the replacement.
 
 use std::fs::File;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,9 +23,9 @@ use super::open::{Folder, free_space};
 use super::tables::Tables;
 use crate::file_disk::free_gradually;
 
-/// Commits wait while so many memtables are not written out yet.
+/// Commits wait while this many memtables are waiting to be flushed.
 const FROZEN_MAX: usize = 3;
-/// Memtables wait while level 0 has so many runs, each of which every read must look at.
+/// Flushes wait while level 0 has this many runs, because every read must check each run.
 const RUNS_MAX: usize = 64;
 /// How often a thread that writes many rows looks whether it should stop.
 const ROWS_BETWEEN_CHECKS: usize = 1024;
@@ -270,8 +270,8 @@ impl Tree {
         Pace { begun: Instant::now(), commits: self.commits.load(Ordering::Relaxed) }
     }
 
-    /// Pauses for as long as it took to write or free the last piece of a table, if there were commits meanwhile: they need the
-    /// same disk and the same processors. Not if they would soon have to wait because tables come too slowly.
+    /// Pauses for as long as the last piece of a table took to write or free, if there were commits in the meantime,
+    /// because commits need the same disk and processors. Does not pause if commits would soon have to wait for tables.
     fn give_way(&self, pace: &mut Pace) {
         let (time, commits) = (pace.begun.elapsed(), self.commits.load(Ordering::Relaxed));
         let view = self.latest();

@@ -63,7 +63,7 @@ impl Watches {
         self.client(id).creation.as_mut().expect("probes end with their creation")
     }
 
-    /// Sends a probe to the next member, and gives up on the previous probe.
+    /// Sends a probe to the next member, and returns up on the previous probe.
     pub(super) fn probe(&mut self, id: ClientId) {
         let token = self.client(id).token.clone();
         let creation = self.creation(id);
