@@ -33,7 +33,7 @@ fn files_that_are_no_backups_are_refused_and_left_as_they_are() {
     let missing = "no such file or directory";
     let cases = [
         ("etcdutl snapshot status none", 1, "Error: stat none: no such file or directory\n"),
-        ("etcdctl snapshot status text", 1, "Error: invalid database: 6 bytes are too short for one\n"),
+        ("etcdctl snapshot status text", 1, "Error: invalid database: the file has only 6 bytes\n"),
         ("etcdutl snapshot status empty", 1, "Error: invalid database"),
         ("etcdutl snapshot status", 128, "Error: snapshot status requires exactly one argument\n"),
         ("etcdutl snapshot restore none --data-dir new", 1, "Error: open none: no such file or directory\n"),

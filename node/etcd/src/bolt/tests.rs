@@ -214,7 +214,10 @@ fn errors_name_the_page() {
         error(&|bytes| bytes[4 * 4096 + 8] = 4),
         "page 4 is damaged: expected a branch or leaf page, found flags 0x4"
     );
-    assert_eq!(error(&|bytes| bytes[4 * 4096 + 12] = 200), "page 4 is damaged: it claims to go on for 200 pages");
+    assert_eq!(
+        error(&|bytes| bytes[4 * 4096 + 12] = 200),
+        "page 4 is damaged: its 200 overflow pages extend past the last page"
+    );
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 11] = 1), "page 4 is damaged: 324 elements in 4096 bytes");
     assert_eq!(error(&|bytes| bytes[4 * 4096 + 22] = 1), "page 4 is damaged: element 0 ends at byte 66684 of 4096");
     assert!(error(&|bytes| bytes.truncate(3 * 4096)).starts_with("the file is truncated: 12288 of at least "));

@@ -185,7 +185,10 @@ pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
     let mut members = Vec::new();
     for (name, node) in folder("members") {
         let record = |name: &str| node.child(name).map_or(Ok(Record::default()), |it| parse(it.value.as_bytes()));
-        let (raft, attributes) = (record("raftAttributes").map_err(wrong)?, record("attributes").map_err(wrong)?);
+        let (raft, attributes) = (
+            record("raftAttributes").map_err(|error| wrong(error.to_string()))?,
+            record("attributes").map_err(|error| wrong(error.to_string()))?,
+        );
         let (peer_urls, is_learner) = (raft.peer_urls, raft.is_learner);
         members.push(Member { id: id(name)?, ..Record { peer_urls, is_learner, ..attributes }.into() });
     }
