@@ -19,14 +19,14 @@ pub struct FileDisk {
     open: BTreeMap<String, OpenFile>,
     /// Unlinked files. They are kept open, because freeing their space immediately would stall the log.
     unlinked: Vec<File>,
-    /// Whether anything is synced.
+    /// Whether syncing is enabled.
     syncs: bool,
 }
 
 #[derive(Debug)]
 struct OpenFile {
     file: File,
-    /// Up to here the reserved blocks were written to, and from here to `reserved` never.
+    /// The reserved blocks before this offset have been written. Those from here to `reserved` have not.
     written: u64,
     reserved: u64,
 }
@@ -54,7 +54,7 @@ impl FileDisk {
         Self { syncs, ..self }
     }
 
-    /// Runs `unlink`, which takes `name` from its file, if there is one.
+    /// Runs `unlink`, which removes the name `name` from its file, if that file exists.
     fn unlink(&mut self, name: &str, unlink: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let path = self.folder.join(name);
         let file = OpenOptions::new().write(true).open(&path);
@@ -129,7 +129,7 @@ impl Disk for FileDisk {
                 Ok(()) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes)?,
                 Err(error) => {
-                    // It may have taken all space that was left, which others may need.
+                    // The file may have taken all remaining space, which other writers may need.
                     self.open.remove(name);
                     let _ = fs::remove_file(path);
                     return Err(error.into());
@@ -141,14 +141,14 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        // Short, since it is part of the program.
+        // The block is small because it is part of the binary.
         static BLOCK: [u8; 64 << 10] = [0; 64 << 10];
         let open = self.file(name)?;
         open.file.write_all_at(bytes, offset)?;
         let end = offset + bytes.len() as u64;
         if end > open.written && end < open.reserved {
             open.written = end.next_multiple_of(ZEROS as u64).min(open.reserved);
-            // Nothing is overwritten, since nothing was written there. If it fails, nothing is missing.
+            // These blocks were never written, so no data is overwritten and a failure loses nothing.
             for at in (end..open.written).step_by(BLOCK.len()) {
                 let bytes = BLOCK.len().min((open.written - at) as usize);
                 let _ = open.file.write_all_at(&BLOCK[..bytes], at);

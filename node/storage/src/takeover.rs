@@ -231,7 +231,7 @@ impl Paths {
         }
     }
 
-    /// Removes what an earlier attempt has left.
+    /// Removes the leftovers of an earlier attempt.
     fn clear(&self) -> io::Result<()> {
         match fs::remove_dir_all(&self.new) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -429,7 +429,7 @@ fn log_files(folder: &Path) -> io::Result<Vec<String>> {
 
 /// The contents of etcd's directory.
 struct Found {
-    /// The database, if it is not the one that etcd used last.
+    /// The database from a received snapshot, if it supersedes the database that etcd used last.
     received: Option<EtcdFile<DiskFile>>,
     info: DatabaseInfo,
     log: WrittenLog,

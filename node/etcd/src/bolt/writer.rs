@@ -33,7 +33,7 @@ impl Plan {
 /// Writes a file, or plans one.
 #[derive(Debug)]
 pub struct Writer {
-    /// What the file must come to; `None` while planning, when nothing is rendered.
+    /// The layout that the file must match. It is `None` during the first pass, which renders nothing.
     plan: Option<Plan>,
     rendered: Vec<u8>,
     next_page: u64,
@@ -52,7 +52,7 @@ struct Node {
     elements: Vec<Element>,
     /// Keys and values; empty while planning.
     data: Vec<u8>,
-    /// What it takes rendered.
+    /// The rendered size in bytes.
     bytes: usize,
 }
 
@@ -175,7 +175,7 @@ impl Writer {
         nodes[level].push(element, key, value, is_rendered);
     }
 
-    /// Writes the node of `level` and tells the one above.
+    /// Writes the node of `level` and adds it to its parent.
     fn flush(&mut self, level: usize) {
         let (_, nodes) = self.bucket.as_mut().expect("a bucket is open");
         let kind = nodes[level].kind;
@@ -205,7 +205,7 @@ impl Writer {
         self.buckets.push((name, root));
     }
 
-    /// Gives `node` its place.
+    /// Assigns `node` a page and returns the page ID.
     fn write(&mut self, node: &Node) -> u64 {
         let id = self.next_page;
         let pages = node.bytes.div_ceil(PAGE_BYTES);
@@ -226,7 +226,7 @@ impl Writer {
         for number in [MAGIC, VERSION, small(PAGE_BYTES), 0] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        // Transaction n is page n % 2's. Both say the same, so either may be lost.
+        // Transaction n belongs in page n % 2. Both meta pages describe the same tree, so either may be lost.
         for number in [plan.root, 0, 2, plan.pages, 2 + page] {
             out.extend_from_slice(&number.to_le_bytes());
         }

@@ -104,7 +104,7 @@ struct Outline {
     member_attributes: Option<MemberAttributes>,
 }
 
-/// Who has asked. (etcd: RequestHeader)
+/// The author of a request. (etcd: RequestHeader)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Header {
     #[prost(string, tag = "2")]
@@ -163,7 +163,7 @@ struct ConfChange {
     context: bytes::Bytes,
 }
 
-/// Where API version 2 keeps it.
+/// The v2 key that holds the cluster version.
 const CLUSTER_VERSION: &str = "/0/version";
 
 const NORMAL: i32 = 0;
@@ -204,8 +204,8 @@ fn convert(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Comma
     }
 }
 
-/// Whether the entry may change the members, the cluster's version, or keys of API version 2: what the database of etcd
-/// 3.4 and 3.5 does not have, or not reliably.
+/// Whether the entry may change the members, the cluster version or v2 keys. The database of etcd 3.4 and 3.5 does not
+/// store these reliably.
 pub(super) fn is_about_cluster(entry: &RawEntry) -> bool {
     match entry.kind {
         NORMAL if entry.data.is_empty() => false,

@@ -31,7 +31,7 @@ pub struct Export<R> {
     digest: Sha256,
 }
 
-/// What stands in each bucket but `key`, by name.
+/// The contents of every bucket except `key`, by bucket name.
 type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
 
 #[derive(Clone, Copy, Debug)]
@@ -163,7 +163,7 @@ fn leases(view: &View) -> BTreeMap<Vec<u8>, Vec<u8>> {
     view.all_leases().into_iter().map(lease).collect()
 }
 
-/// Without exclusions: a cluster restored from the file has new members.
+/// Returns the alarms except exclusions, because a cluster restored from the file has new members.
 fn alarms(view: &View) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let alarm = |alarm: Alarm| {
         let kind = match alarm.kind {

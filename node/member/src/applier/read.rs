@@ -15,7 +15,7 @@ pub struct HistoryRead<S>(pub(super) Read<S>);
 
 #[derive(Debug)]
 pub(super) enum Read<S> {
-    /// For watchers that catch up.
+    /// Past events for watchers that are catching up.
     Events {
         job: JobId,
         from: Revision,

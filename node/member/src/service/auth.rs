@@ -18,7 +18,7 @@ use super::{Access, Method, ServerState, mismatch};
 use crate::status::Status;
 use crate::wire::{request, response};
 
-/// A method that is one command, and whose reply has only a header.
+/// Implements a method that consists of one command and whose reply has only a header.
 macro_rules! command_method {
     ($request:ident => $reply:ident, $path:literal, |$it:ident| $command:expr) => {
         impl Method for pb::$request {

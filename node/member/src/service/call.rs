@@ -83,7 +83,7 @@ pub enum Event {
     Received,
     /// Consensus has answered.
     Answered(Result<Response, Status>),
-    /// The password has this hash.
+    /// The hash of the password.
     Hashed(String),
     /// The password is correct, and this is the user's token.
     Authenticated(Token),
@@ -229,9 +229,9 @@ fn is_beyond_quota<M: Method>(request: &M, state: &ServerState<'_>) -> bool {
     state.is_beyond_quota(request.cost()) && admit_call(request, state).is_ok()
 }
 
-/// Checks the request. Returns what to send to consensus, and what the reply needs.
+/// Checks the request. Returns the request for consensus and the context for the reply.
 ///
-/// A request beyond the quota is refused once the cluster has been told that there is no space. (etcd: quotaKVServer)
+/// A request that exceeds the quota is rejected after the NOSPACE alarm has been raised. (etcd: quotaKVServer)
 #[allow(clippy::type_complexity)]
 fn check_request<M: Method>(
     request: M,

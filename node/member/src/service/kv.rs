@@ -188,14 +188,14 @@ impl Method for pb::CompactionRequest {
     }
 }
 
-/// What the quota counts for a put beyond its key and its value. (etcd: kvOverhead)
+/// The bytes that the quota counts for a put in addition to its key and value. (etcd: kvOverhead)
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
 fn put_cost(put: &pb::PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// What the puts of the more expensive branch cost, those of nested txns included.
+/// The cost of the puts in the more expensive branch, including nested txns.
 fn txn_cost(txn: &pb::TxnRequest) -> u64 {
     use pb::request_op::Request;
     let branch = |ops: &[pb::RequestOp]| -> u64 {
@@ -244,10 +244,10 @@ impl RangeStream {
     /// Keys in the first chunk.
     const FIRST_CHUNK: u64 = 10;
 
-    /// Checks the request. Returns what to send to consensus before [`RangeStream::next`].
+    /// Checks the request. Returns the request to send to consensus before [`RangeStream::next`], and the stream.
     ///
     /// # Errors
-    /// etcd's status for a request it would refuse.
+    /// The status with which etcd would reject the request.
     pub fn start(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
         // A negative limit is none, and the first chunk then has all keys. (etcd)
         let chunk = if request.limit < 0 { 0 } else { Self::FIRST_CHUNK };

@@ -130,7 +130,7 @@ impl Method for pb::HashRequest {
 
 impl Method for pb::HashKvRequest {
     type Reply = pb::HashKvResponse;
-    /// Up to which revision; `None` is now.
+    /// The last revision to hash, or `None` for the current revision.
     type Context = Option<Revision>;
     const PATH: &'static str = "/etcdserverpb.Maintenance/HashKV";
 
@@ -163,7 +163,8 @@ impl Method for pb::HashKvRequest {
 
 impl Method for pb::DowngradeRequest {
     type Reply = pb::DowngradeResponse;
-    /// Whether a downgrade under way is an error; or why the request itself is refused, which only root is told.
+    /// Whether a downgrade in progress is an error. An `Err` means that the request is invalid, which is reported only
+    /// to root.
     type Context = Result<bool, Status>;
     const PATH: &'static str = "/etcdserverpb.Maintenance/Downgrade";
 
@@ -212,14 +213,14 @@ fn downgrade_target(text: &str) -> Result<String, Error> {
     if target == DOWNGRADE_VERSION { Ok(target) } else { Err(Error::InvalidDowngradeTargetVersion) }
 }
 
-/// What a request does with alarms.
+/// The action of an alarm request.
 pub enum AlarmTask {
-    /// It lists those of this type; NONE stands for all.
+    /// List the alarms of this type. NONE means all types.
     List(pb::AlarmType),
-    /// It raises or clears one.
+    /// Raise or clear an alarm.
     Change,
-    /// It raises or clears the alarm NONE, which changes nothing. The reply is as of now: etcd sends this through the
-    /// log, too.
+    /// Raise or clear the alarm NONE, which changes nothing. The reply is linearizable, because etcd sends this through
+    /// the log too.
     ChangeNone,
 }
 

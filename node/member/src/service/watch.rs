@@ -96,16 +96,16 @@ pub struct WatchReply {
     /// The watcher, or -1.
     #[prost(int64, tag = "2")]
     pub watch_id: i64,
-    /// Answers a create.
+    /// Whether this is the reply to a create request.
     #[prost(bool, tag = "3")]
     pub created: bool,
-    /// The watcher is gone.
+    /// Whether the watcher was canceled.
     #[prost(bool, tag = "4")]
     pub canceled: bool,
     /// The compacted revision, if the watcher needs older events; else 0.
     #[prost(int64, tag = "5")]
     pub compact_revision: i64,
-    /// Why it was canceled, in etcd's words.
+    /// etcd's message for the reason of the cancellation.
     #[prost(string, tag = "6")]
     pub cancel_reason: String,
     /// More events of the same revision follow.

@@ -15,7 +15,8 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 
 use super::Limits;
 
-/// What etcd's replicated envelope adds to a request: a header with a 64-bit ID, and the request's tag and length.
+/// The bytes that etcd's replicated envelope adds to a request: a header with a 64-bit ID, and the request's tag and
+/// length.
 const ENVELOPE_BYTES: u64 = 17;
 
 /// Converts `key` and `range_end` to a range. An empty end means a single key, and a single zero byte means no upper

@@ -15,10 +15,10 @@ const RUNS: usize = 8;
 /// The minimum size ratio between a level and the level above it.
 const GROWTH: u64 = 10;
 
-/// How much is merged at once.
+/// The size limits of merges.
 #[derive(Clone, Copy)]
 pub(super) struct Policy {
-    /// No level but the last one is expected to be smaller.
+    /// The minimum target size of every level except the last.
     pub(super) level_bytes_min: u64,
 }
 
@@ -75,7 +75,7 @@ fn is_settled(table: &Table) -> bool {
 }
 
 impl Policy {
-    /// The first level below level 0 that should have rows, by the size of the last one.
+    /// The first level below level 0 that should contain rows, given the size of the last level.
     fn first_level(self, tables: &Tables) -> usize {
         let (mut level, mut size) = (LAST, bytes(tables.level(LAST)));
         while size / GROWTH >= self.level_bytes_min && level > 1 {
@@ -84,7 +84,7 @@ impl Policy {
         level
     }
 
-    /// Where rows of level 0 go. Nothing is in the levels between.
+    /// The level that level 0 is merged into. The levels in between are empty.
     fn below_level_0(self, tables: &Tables) -> usize {
         let first = self.first_level(tables);
         (1..first).find(|level| !tables.level(*level).is_empty()).unwrap_or(first)
@@ -101,7 +101,7 @@ impl Policy {
         if size(&all.runs[runs.len()..]) <= size(runs) {
             return Some(all);
         }
-        // The newest, as long as the next one is not larger than those before it together.
+        // Take the newest runs, while the next run is no larger than the previous ones combined.
         let count =
             (2..runs.len()).find(|count| size(&runs[*count..=*count]) > size(&runs[..*count])).unwrap_or(runs.len());
         Some(Merge::new(tables, runs[..count].to_vec(), 0))
@@ -114,7 +114,7 @@ impl Policy {
         let mut overfull = None;
         for level in (1..LAST).rev() {
             size_max = if level < first { 0 } else { size_max / GROWTH };
-            // Some are a little larger for a moment.
+            // Allow a level to exceed its target temporarily.
             if bytes(tables.level(level)) > size_max + size_max / 4 {
                 overfull = Some(level);
             }
@@ -130,7 +130,7 @@ impl Policy {
     }
 }
 
-/// One after the other, all merges that leave each row once, in the last level.
+/// Produces the sequence of merges that leaves each row stored once, in the last level.
 #[derive(Default)]
 pub(super) struct Defragmentation {
     level: usize,
@@ -139,7 +139,7 @@ pub(super) struct Defragmentation {
 }
 
 impl Defragmentation {
-    /// The next merge, in small steps. Rows written meanwhile are not waited for.
+    /// Returns the next small merge. Rows written in the meantime need not be merged.
     pub(super) fn next(&mut self, policy: Policy, tables: &Tables) -> Option<Merge> {
         if self.level == 0 {
             self.level = 1;

@@ -81,7 +81,7 @@ pub(super) fn check_manifests(path: &Path) -> Result<(), BackendError> {
     Ok(())
 }
 
-/// What a keyspace's file `current` says: the number of its manifest, and the checksum of that. (lsm-tree 3.1)
+/// Parses a keyspace's `current` file, which holds the number and the checksum of its manifest. (lsm-tree 3.1)
 pub(super) fn noted_manifest(current: &[u8]) -> Option<(u64, u128)> {
     let number = u64::from_le_bytes(current.get(..8)?.try_into().ok()?);
     let sum = u128::from_le_bytes(current.get(8..24)?.try_into().ok()?);
@@ -112,12 +112,12 @@ pub(super) const DAMAGED: &str = "damaged";
 /// A marker file in a generation that must be fully verified before it is used. It contains the reason.
 pub(super) const SUSPECT: &str = "suspect";
 
-/// Notes for the next process that the generation at `path` is suspect.
+/// Marks the generation at `path` as suspect for the next process.
 pub(super) fn suspect(path: &Path, why: &str) {
     let _ = note(path, SUSPECT, why);
 }
 
-/// Notes for the next process if the `error` that ends this one means damage to the generation at `path`.
+/// Leaves a marker for the next process if the fatal `error` means that the generation at `path` is damaged.
 pub(super) fn note_fatal(path: &Path, error: &lsm_tree::Error) {
     if is_damage(error) {
         let name = if is_unreadable(error) { SUSPECT } else { DAMAGED };
@@ -132,12 +132,12 @@ fn note(path: &Path, name: &str, why: &str) -> io::Result<()> {
     sync_dir(path)
 }
 
-/// Why the generation at `path` has the note `name`, if it has.
+/// Returns the reason in the marker file `name` of the generation at `path`, if that file exists.
 pub(super) fn noted(path: &Path, name: &str) -> Option<String> {
     fs::read_to_string(path.join(name)).ok()
 }
 
-/// Removes the note that the generation at `path` is suspect.
+/// Removes the suspect marker from the generation at `path`.
 pub(super) fn clear(path: &Path) -> io::Result<()> {
     fs::remove_file(path.join(SUSPECT)).and_then(|()| sync_dir(path))
 }

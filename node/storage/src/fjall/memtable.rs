@@ -21,8 +21,8 @@ pub(super) struct Memtable {
     runs: Vec<Arc<Run>>,
 }
 
-/// Rows in ascending order of their keys, each once. Keys stand side by side, and values stay in their batches: so a merge
-/// reads and writes memory in order, and counts no reference for each row.
+/// Rows with unique keys in ascending order. Keys are stored contiguously and values stay in their batches, so a merge
+/// accesses memory sequentially and updates no reference count per row.
 #[derive(Debug)]
 pub(super) struct Run {
     rows: Vec<Row>,
@@ -35,7 +35,7 @@ pub(super) struct Run {
     merges: u32,
 }
 
-/// Where key and value of a row are in its run.
+/// The location of a row's key and value in its run.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     hash: u64,
@@ -104,7 +104,7 @@ impl Memtable {
         self.runs.iter().map(|run| run.bytes()).sum()
     }
 
-    /// What was last written under `key`, which has this hash, if anything was.
+    /// Returns the last write to `key`, if any. `hash` is the hash of `key`.
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<Blob>> {
         self.runs.iter().rev().filter(|run| run.filter.may_have(hash)).find_map(|run| {
             let at = run.rows.binary_search_by(|row| run.key(row).cmp(key)).ok()?;

@@ -30,7 +30,7 @@ pub(super) struct Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if *self.doomed.get_mut() {
-            // What stays is removed by the next `retain`.
+            // The next `retain` removes any leftovers.
             let _ = remove(&self.path);
         }
     }
@@ -52,8 +52,8 @@ fn hold_tables(path: &Path) -> Vec<File> {
     tables.flat_map(|table| File::options().write(true).open(table)).take(fd_limits::budget().removed_tables).collect()
 }
 
-/// Opens the database at `path`, or creates one. fjall itself is needed for that alone: it knows which tables there are,
-/// and removes files that belong to none. After that the tables are ours.
+/// Opens or creates the database at `path`. Only this step uses fjall itself, which finds the tables and removes files
+/// that belong to none. Afterwards this backend manages the tables.
 pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> {
     let found = hold_tables(path); // An interrupted merge leaves gigabytes.
     let database = Database::builder(path)

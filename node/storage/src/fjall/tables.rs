@@ -25,7 +25,8 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    /// What fjall has found. It may leave several runs in any level: such levels become part of level 0.
+    /// Builds the set from the tables that fjall found. fjall may leave several runs in any level, and such levels
+    /// become part of level 0.
     pub(super) fn found(mut levels: Vec<Vec<Run>>) -> Self {
         levels.resize(LEVELS, Vec::new());
         if let Some(last) = (1..LEVELS).rev().find(|level| levels[*level].len() > 1) {
@@ -40,7 +41,7 @@ impl Tables {
         Self { levels, bytes }
     }
 
-    /// These tables with `added`, which are in ascending order, in `level` instead of `removed`.
+    /// Returns these tables with `removed` replaced by `added` in `level`. `added` must be in ascending order.
     pub(super) fn replace(&self, removed: &[Arc<Table>], added: Vec<Arc<Table>>, level: usize) -> Self {
         let is_removed = |table: &Arc<Table>| removed.iter().any(|other| Arc::ptr_eq(table, other));
         let mut levels: Vec<Vec<Run>> = Vec::with_capacity(LEVELS);
@@ -86,7 +87,7 @@ impl Tables {
         self.levels.iter().flatten().flat_map(|run| run.iter())
     }
 
-    /// How much they take on disk, about.
+    /// The approximate size of the tables on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -137,7 +138,7 @@ pub(super) fn max(table: &Table) -> &Slice {
     table.metadata.key_range.max()
 }
 
-/// How much `tables` take on disk, about.
+/// The approximate size of `tables` on disk.
 pub(super) fn bytes(tables: &[Arc<Table>]) -> u64 {
     tables.iter().map(|table| table.metadata.file_size).sum()
 }

@@ -29,7 +29,7 @@ const FROZEN_MAX: usize = 3;
 const RUNS_MAX: usize = 64;
 /// How often a thread that writes many rows looks whether it should stop.
 const ROWS_BETWEEN_CHECKS: usize = 1024;
-/// How often it is looked whether the last reader of replaced tables has gone.
+/// The interval between checks for replaced tables that no longer have readers.
 const REPLACED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest pause between two pieces of a table.
@@ -70,7 +70,7 @@ impl View {
     }
 }
 
-/// See the module.
+/// The shared state of an open generation.
 pub(super) struct Tree {
     /// Locked for as long as it takes to copy a few pointers.
     view: RwLock<Arc<View>>,
@@ -82,7 +82,7 @@ pub(super) struct Tree {
     /// How many batches were committed.
     pub(super) commits: AtomicU64,
     state: Mutex<State>,
-    /// `state` or the view has changed.
+    /// Signaled when `state` or the view changes.
     changed: Condvar,
     pub(super) folder: Folder,
 }
@@ -90,7 +90,7 @@ pub(super) struct Tree {
 #[derive(Default)]
 struct State {
     is_closing: bool,
-    /// Why a thread has ended.
+    /// The error that stopped a background thread.
     failure: Option<String>,
     /// Memtables that were frozen, and how many of them are in tables.
     frozen: u64,
@@ -146,7 +146,8 @@ impl Tree {
         Ok(workers)
     }
 
-    /// Everything that was committed. `pinned` is the view of somebody who has already seen an older one.
+    /// Returns a view of all committed rows, or the view in `pinned` if the reader has already been pinned to an older
+    /// one.
     pub(super) fn view(&self, pinned: &OnceLock<Arc<View>>) -> Arc<View> {
         if let Some(view) = pinned.get() {
             return Arc::clone(view);
@@ -200,7 +201,7 @@ impl Tree {
         self.durable.store(applied.0, Ordering::Release);
     }
 
-    /// Has everything up to `applied`, which is in `memtable`, written out. Waits if that goes slower than commits.
+    /// Queues `memtable`, which holds the batches up to `applied`, for flushing. Waits if flushes lag behind commits.
     pub(super) fn freeze(&self, memtable: Memtable, applied: LogIndex) -> Result<(), BackendError> {
         let has_room = self.wait(|view, _| (view.frozen.len() < FROZEN_MAX).then_some(()));
         if has_room.is_none() {
@@ -331,7 +332,7 @@ impl Tree {
             }
             let Some(merge) = merge.or_else(|| self.policy.levels(&tables)) else {
                 drop(tables);
-                // Readers do not say when they have gone.
+                // Poll, because readers do not signal when they are done.
                 let timeout = if replaced.is_empty() { Duration::MAX } else { REPLACED_INTERVAL };
                 drop(self.changed.wait_timeout(state, timeout).expect("no holder panics"));
                 continue;
@@ -395,7 +396,7 @@ impl Tree {
         }
     }
 
-    /// Stops merges in the middle, or lets them go on.
+    /// Pauses or resumes running merges.
     #[cfg(test)]
     pub(super) fn hold_merges(&self, is_held: bool) {
         self.change(|state| state.is_held = is_held);
@@ -408,8 +409,8 @@ impl Tree {
         state.done == state.asked
     }
 
-    /// Waits until the first `count` memtables are in tables, or the tree is being closed. [`Tree::durable`] does not tell:
-    /// a compaction commits its batches at an index that may be durable already.
+    /// Waits until the first `count` memtables are in tables, or the tree is closing. [`Tree::durable`] cannot show
+    /// this, because a compaction commits its batches at an index that may already be durable.
     pub(super) fn wait_flushed(&self, count: u64) -> Result<(), BackendError> {
         match self.wait(|_, state| (state.flushed >= count).then_some(())) {
             Some(()) => Ok(()),
@@ -417,7 +418,7 @@ impl Tree {
         }
     }
 
-    /// What the tables take on disk, about. Replaced ones that somebody still reads do not count.
+    /// The approximate size of the tables on disk, excluding replaced tables that still have readers.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.latest().tables.bytes()
     }
