@@ -13,7 +13,7 @@ use crate::blob::Source;
 pub mod local_hash;
 mod sessions;
 
-pub use sessions::Sessions;
+pub use sessions::{SessionChange, Sessions};
 
 /// The name of the user that must exist before authentication can be enabled, and of the role that has all permissions.
 pub const ROOT: &str = "root";

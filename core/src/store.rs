@@ -52,6 +52,7 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+pub use crate::auth::SessionChange;
 pub use auth::{Auth, AuthState, Need, User};
 pub use hash_kv::KvHash;
 pub use members::Members;
@@ -111,25 +112,6 @@ pub enum LeaseChange {
     Checkpointed(LeaseId, Option<Ttl>),
     /// The lease has expired but still exists, because the CORRUPT alarm blocked its revocation.
     ExpiryRefused(LeaseId),
-}
-
-/// A change that an applied entry made to the login sessions. Sessions are not part of the replicated state: each
-/// member keeps them in memory, in [`Sessions`](crate::auth::Sessions).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionChange {
-    /// A session was opened.
-    Opened {
-        /// The index of the entry that opened the session.
-        index: LogIndex,
-        /// The random part of the session's token.
-        secret: alloc::string::String,
-        /// The name of the session's user.
-        user: alloc::string::String,
-    },
-    /// All sessions of this user were closed.
-    AllOfUserClosed(alloc::string::String),
-    /// All sessions were closed.
-    AllClosed,
 }
 
 /// A lease with its checkpoint.

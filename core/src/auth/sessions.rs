@@ -8,8 +8,26 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use crate::store::SessionChange;
 use crate::{Instant, LogIndex};
+
+/// A change that an applied entry made to the login sessions. Sessions are not part of the replicated state: each
+/// member keeps them in memory, in [`Sessions`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionChange {
+    /// A session was opened.
+    Opened {
+        /// The index of the entry that opened the session.
+        index: LogIndex,
+        /// The random part of the session's token.
+        secret: String,
+        /// The name of the session's user.
+        user: String,
+    },
+    /// All sessions of this user were closed.
+    AllOfUserClosed(String),
+    /// All sessions were closed.
+    AllClosed,
+}
 
 /// The login sessions that one member knows, looked up by token. (etcd: simple tokens)
 #[derive(Clone, Debug)]
