@@ -12,7 +12,7 @@ use quorate_core::format::codec;
 use quorate_core::replica::{self, Replica};
 use quorate_core::rng::Rng;
 use quorate_core::store::Store;
-use quorate_core::{Incarnation, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
+use quorate_core::{BootId, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
 use quorate_member::applier::{self, Applier, OpenError};
 use quorate_member::boot;
 use quorate_member::driver::{self, Driver};
@@ -64,7 +64,7 @@ pub struct Subscription {
 /// A running member. Dropping it is a crash of its process.
 pub struct Process {
     driver: Driver,
-    boot_id: Incarnation,
+    boot_id: BootId,
     events: Vec<driver::Event>,
     effects: driver::Effects,
     log: LogWriter<SimDisk>,

@@ -31,7 +31,7 @@ impl Process {
                         let (index, published) = (applied.index, self.published.applied);
                         assert!(index <= published, "entry {index} is answered while readers see entry {published}");
                         for (origin, _) in &applied.results {
-                            assert_eq!(origin.incarnation, self.boot_id, "a reply was built for another process");
+                            assert_eq!(origin.boot_id(), self.boot_id, "a reply was built for another process");
                         }
                     }
                     actions.applied.push(input.clone());

@@ -124,7 +124,7 @@ impl Process {
             replica: replica_config(start, rng),
             now,
         };
-        let boot_id = options.replica.boot_id;
+        let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
         let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
         let responder = Responder { cluster: CLUSTER, member };
