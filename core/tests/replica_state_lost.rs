@@ -1,5 +1,5 @@
-//! Whole replicas, one of which has its log and has lost its applied state: its votes and acknowledgements still count,
-//! so it goes on giving them until the others are a quorum without it.
+//! Clusters of replicas in which one member has kept its log but lost its applied state. Its votes and acknowledgements
+//! still count, so it keeps sending them until the other members form a quorum without it.
 
 use std::sync::Arc;
 

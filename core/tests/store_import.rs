@@ -227,7 +227,7 @@ fn an_inconsistent_history_is_refused() {
     };
     let (first, second) = (put("a", 2, 2, 1, None), put("a", 3, 2, 2, None));
     assert_eq!(refused(&[second.clone(), first.clone()], -1), "revision 3.0 follows 1.4294967295");
-    assert_eq!(refused(&[first.clone(), first.clone()], 9), "revision 2.0 comes late");
+    assert_eq!(refused(&[first.clone(), first.clone()], 9), "revision 2.0 is out of order");
     assert!(
         refused(&[first.clone(), put("a", 3, 2, 7, None)], -1)
             .contains("is inconsistent with the key's previous state")

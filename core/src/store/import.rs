@@ -258,7 +258,7 @@ impl IndexedHistory {
         history.changes(&mut |change| {
             let (main, sub) = (change.kv.mod_revision, change.sub);
             if last.is_some_and(|last| last >= (main, sub)) {
-                return Err(ImportError(format!("revision {main}.{sub} comes late")).into());
+                return Err(ImportError(format!("revision {main}.{sub} is out of order")).into());
             }
             last = Some((main, sub));
             revision = revision.max(main);

@@ -413,7 +413,7 @@ impl<'h> Replay<'h> {
         let mut keys = ConflictKeys { all: constraints.is_empty(), ranges: Vec::new() };
         keys.ranges.extend(constraints.iter().filter_map(Constraint::key).map(|key| KeyRange::Key(key.clone())));
         self.add_dependencies(choice, &mut keys);
-        let mut what = format!("revision {} was made by nobody", choice.revision);
+        let mut what = format!("no operation explains revision {}", choice.revision);
         for constraint in constraints {
             what.push_str(&format!("; seen of it: {constraint}"));
         }

@@ -180,7 +180,7 @@ pub(crate) fn describe_answer(answer: &Answer) -> String {
     match answer {
         Ok(_) => "answered".into(),
         Err(CallError::Status(status)) => format!("refused, {}", status.message),
-        Err(CallError::Refused) => "nobody listens".into(),
+        Err(CallError::Refused) => "connection refused".into(),
         Err(CallError::Broken) => "the connection breaks".into(),
     }
 }

@@ -19,7 +19,7 @@ pub(super) enum Constraint {
     Create(Blob),
     /// Removed the key.
     Delete(Blob),
-    /// Made so many changes.
+    /// Made this many changes.
     ChangeCount(u32),
     /// Changed these keys, in this order.
     ChangeOrder(Vec<Blob>),

@@ -115,7 +115,7 @@ impl Process {
         }
     }
 
-    /// Goes on with a call, on the state published by now.
+    /// Resumes a call on the latest published state.
     pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
         let ResumedCall { mut call, next } = resumed;
         let mut step = match next {
