@@ -429,7 +429,7 @@ impl Client {
         }
         let line = Object::new()
             .string("level", "warn")
-            .string("ts", &crate::log::timestamp())
+            .string("ts", &crate::logging::timestamp())
             .string("logger", "etcd-client")
             .string("msg", "retrying of unary invoker failed")
             .string("target", &format!("etcd-endpoints://{}", self.config.endpoints.join(",")))
@@ -439,7 +439,7 @@ impl Client {
     }
 
     fn debug(&self, error: &str) {
-        if crate::log::debug_enabled() {
+        if crate::logging::debug_enabled() {
             eprintln!("{}", Object::new().string("level", "debug").string("msg", error).build());
         }
     }

@@ -412,7 +412,7 @@ impl Context {
 /// Creates a client without connecting. On a terminal it does not log failed calls, because hints replace those logs.
 fn client_of(config: Config) -> Result<Client> {
     let client = Client::new(config).map_err(Failure::bad_connection)?;
-    let is_logged = !terminal::is_read_on(&std::io::stderr()) || crate::log::debug_enabled();
+    let is_logged = !terminal::is_read_on(&std::io::stderr()) || crate::logging::debug_enabled();
     Ok(if is_logged { client } else { client.silent() })
 }
 
@@ -424,18 +424,6 @@ fn authenticated(config: Config) -> Result<Client> {
         tokio::task::block_in_place(|| Handle::current().block_on(client.connect()))?;
     }
     Ok(client)
-}
-
-/// The range end that selects all keys with the prefix `key`. It is a zero byte if the range is unbounded.
-pub(crate) fn prefix_end(key: &[u8]) -> Vec<u8> {
-    let mut end = key.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
 }
 
 /// A failure, with an optional hint for the user.
@@ -492,7 +480,7 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         let group = command.name.split(' ').next().unwrap_or_default();
         environment(&mut args, help::group_flags(group), &vars)?;
         if args.bool("debug") {
-            crate::log::enable_debug();
+            crate::logging::enable_debug();
         }
         style.hex = args.bool("hex");
     }

@@ -14,7 +14,8 @@ pub mod download;
 mod escape;
 pub mod failure;
 pub mod json;
-pub mod log;
+mod key_range;
+pub mod logging;
 pub mod print;
 pub mod progress;
 pub mod prompt;
@@ -28,6 +29,10 @@ pub mod web;
 pub mod words;
 
 pub use quorate_etcd::{go, pflag as flags};
+
+// The released path of `logging`.
+#[doc(hidden)]
+pub use self::logging as log;
 
 /// The etcd version that this release is compatible with.
 pub const ETCD_VERSION: &str = "3.7.5";

@@ -148,7 +148,7 @@ impl Schedule {
             Ok(wait) => Ok(wait),
             Err(why) => {
                 let wait = self.every.min(RETRY);
-                let at = crate::log::timestamp();
+                let at = crate::logging::timestamp();
                 let wait_text = go::format_duration(Duration::from_secs(wait.as_secs()));
                 report!("{at} The backup failed: {why}. Older backups are kept. The next attempt is in {wait_text}.");
                 Ok(wait)
@@ -182,7 +182,7 @@ impl Schedule {
         let part = self.folder.join(format!("backup-{cluster:016x}.part"));
         save_to_file(&self.downloader, part, &path, Care::Unattended).await?;
         self.read.insert(path.clone(), (stamp(&path), true));
-        write_stdout(format!("{} Snapshot saved at {}\n", crate::log::timestamp(), path.display()).as_bytes())
+        write_stdout(format!("{} Snapshot saved at {}\n", crate::logging::timestamp(), path.display()).as_bytes())
             .map_err(BackupError::Stdout)?;
         self.remove_old(cluster, &path).await?;
         Ok(self.every.saturating_sub(now.elapsed().unwrap_or_default()))
@@ -209,7 +209,7 @@ impl Schedule {
         let verified = tokio::task::spawn_blocking(move || verify(&file)).await;
         let verified = verified.unwrap_or_else(|error| Err(error.to_string()));
         if let Err(why) = &verified {
-            let at = crate::log::timestamp();
+            let at = crate::logging::timestamp();
             report!("{at} {} is not a valid backup and is ignored: {why}.", path.display());
         }
         self.read.insert(path.to_owned(), (now, verified.is_ok()));

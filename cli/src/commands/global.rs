@@ -83,7 +83,7 @@ fn variable_of(flag: &Flag) -> String {
 }
 
 fn log(level: &str, text: &str, variable: &str) {
-    let object = Object::new().string("level", level).string("ts", &crate::log::timestamp());
+    let object = Object::new().string("level", level).string("ts", &crate::logging::timestamp());
     eprintln!("{}", object.string("msg", text).string("environment-variable", variable).build());
 }
 

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use crate::commands::{Context, prefix_end};
+use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::go;
+use crate::key_range::prefix_end;
 use crate::print::{Format, Printer};
 use crate::script::INPUT_MAX;
 use crate::terminal::is_read_on;

@@ -13,7 +13,7 @@ use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::Object;
-use crate::{go, log};
+use crate::{go, logging};
 
 /// How long to wait for a lock.
 pub(super) const TIMEOUT: Flag = Flag::duration(
@@ -83,7 +83,7 @@ pub(super) fn defrag(context: &Context) -> Result<()> {
     })?;
     if context.program.tool != Tool::Quoratectl {
         // Scripts wait for this line.
-        log::info("finished defragmenting directory", &Object::new().string("path", data_dir));
+        logging::info("finished defragmenting directory", &Object::new().string("path", data_dir));
     }
     Ok(())
 }

@@ -8,9 +8,10 @@ use quorate_api::etcdserverpb::{
     AuthRoleRevokePermissionRequest,
 };
 
-use crate::commands::{Context, prefix_end};
+use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Word};
+use crate::key_range::prefix_end;
 use crate::print::{Changed, Role};
 
 pub(super) const RANGE_FLAGS: &[Flag] = &[

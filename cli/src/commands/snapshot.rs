@@ -13,7 +13,7 @@ use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{Object, string};
-use crate::log;
+use crate::logging;
 use crate::progress::Progress;
 use crate::signals::{Noted, end_by};
 
@@ -80,7 +80,7 @@ pub(super) fn restore(context: &Context) -> Result<()> {
         .string("wal-dir", &wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal")).display().to_string())
         .string("data-dir", &data_dir.display().to_string());
     if is_logged {
-        log::info("restoring snapshot", &what);
+        logging::info("restoring snapshot", &what);
     }
     let members = initial_cluster.members.clone();
     let options = Restore { file, data_dir, wal_dir, skip_hash_check, bump, initial_cluster };
@@ -102,9 +102,9 @@ pub(super) fn restore(context: &Context) -> Result<()> {
             let member = Object::new()
                 .string("added-peer-id", &format!("{:x}", member.id.0))
                 .list("added-peer-peer-urls", member.peer_urls.iter().map(|url| string(&url.to_string())));
-            log::info("added member", &member);
+            logging::info("added member", &member);
         }
-        log::info("restored snapshot", &what);
+        logging::info("restored snapshot", &what);
     }
     if done.detached > 0 {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);

@@ -8,9 +8,9 @@ use quorate_api::etcdserverpb::{
     ResponseHeader,
 };
 
-use crate::commands::prefix_end;
 use crate::go;
 use crate::json::{self, Object};
+use crate::key_range::prefix_end;
 use crate::print::{Show, Style, Text, encode, header_json};
 
 /// The result of a change whose response contains only a header.
