@@ -1,7 +1,9 @@
 //! Parses X.509 certificates, and rejects those that Go's `crypto/x509` rejects.
 
 mod algorithm;
+pub(crate) mod constraints;
 mod extensions;
+pub(crate) mod policy;
 
 use rustls::pki_types::SignatureVerificationAlgorithm;
 use x509_parser::prelude::FromDer as _;

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use rustls::pki_types::CertificateDer;
 
-use crate::certificate::{Certificate, Purposes};
+use crate::certificate::{Certificate, Purposes, constraints, policy};
 use crate::refusal::{Refusal, Timestamp};
-use crate::{constraints, policy};
 
 #[cfg(test)]
 mod tests;

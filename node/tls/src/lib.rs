@@ -9,7 +9,6 @@ mod certificate;
 mod chain;
 mod cipher;
 mod client;
-mod constraints;
 mod der;
 #[cfg(test)]
 mod differential;
@@ -17,7 +16,6 @@ mod files;
 mod handshake;
 mod name;
 pub mod pem;
-mod policy;
 mod refusal;
 mod reload;
 mod revocation;

@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use crate::certificate::{Certificate, Names};
+use super::{Certificate, Names};
 use crate::der::{Der, SEQUENCE, constructed};
 use crate::refusal::Refusal;
 use crate::syntax::{self, DNS, EMAIL, IP, URI, is_domain, mailbox};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::constraints::Constraints;
+use super::constraints::Constraints;
+use super::policy::Policies;
 use crate::der::{Der, INTEGER, OCTET_STRING, OID, SEQUENCE, constructed, primitive};
-use crate::policy::Policies;
 use crate::refusal::Refusal::{self, Malformed};
 use crate::syntax::{self, DNS, EMAIL, IP, URI};
 

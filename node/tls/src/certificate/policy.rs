@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::certificate::Certificate;
+use super::Certificate;
 
 /// The policy that stands for all others.
 const ANY: &[u8] = &[0x55, 0x1d, 32, 0];
