@@ -41,6 +41,9 @@ use crate::telemetry::spans;
 /// Returns whether a data directory, or the optional `--wal-dir` that belongs to it, already contains a member's data.
 type HoldsMember = fn(&Path, Option<&Path>) -> bool;
 
+/// Returns the IPv4 address of this machine's default route, if there is one.
+type DefaultHost = fn() -> Option<Ipv4Addr>;
+
 /// Whether a member without data bootstraps a new cluster or joins an existing one. (etcd: `--initial-cluster-state`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {

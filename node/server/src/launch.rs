@@ -42,6 +42,7 @@ mod configure;
 mod leaderless;
 mod observer;
 mod recover;
+mod route;
 
 use observer::Reporter;
 use recover::recover;

@@ -2,7 +2,7 @@
 
 mod command_line;
 mod discovery;
-pub(crate) mod flags;
+pub(crate) mod flag_tables;
 mod grpc;
 mod tcp;
 

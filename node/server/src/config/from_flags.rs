@@ -13,7 +13,9 @@ use quorate_member::wire::Limits;
 use quorate_system::fd_limits::ConnectionLimit;
 
 use super::host::{self, Advertised};
-use super::{AuthToken, ClusterState, Config, HoldsMember, QUOTA_BYTES_DEFAULT, Tls, discovery, flags, gates};
+use super::{
+    AuthToken, ClusterState, Config, DefaultHost, HoldsMember, QUOTA_BYTES_DEFAULT, Tls, discovery, flags, gates,
+};
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
 use crate::listener::Tuning;
@@ -27,7 +29,11 @@ use crate::telemetry::spans;
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
 impl Config {
-    pub(super) fn from_flags(flags: &flags::Flags, holds_member: HoldsMember) -> Result<Self, ConfigError> {
+    pub(super) fn from_flags(
+        flags: &flags::Flags,
+        holds_member: HoldsMember,
+        default_host: DefaultHost,
+    ) -> Result<Self, ConfigError> {
         gates::check_dependencies(flags.text("feature-gates"))
             .map_err(|error| ConfigError::invalid(error.to_string()))?;
         let name = flags.text("name").to_owned();
@@ -58,7 +64,7 @@ impl Config {
             urls: &mut advertise_client_urls,
             default: "http://localhost:2379",
         };
-        let (default_host, warnings) = match host::advertise([peers, clients], host::default_host) {
+        let (default_host, warnings) = match host::advertise([peers, clients], default_host) {
             Ok(host) => (host, vec![]),
             Err(warning) => (None, vec![warning.to_string()]),
         };

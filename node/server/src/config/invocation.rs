@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_etcd::config_error::ConfigError;
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{Config, HoldsMember, file, flags, legacy, tls};
+use super::{Config, DefaultHost, HoldsMember, file, flags, legacy, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,14 +20,15 @@ pub enum Invocation {
 }
 
 impl Invocation {
-    /// Parses `args` (without the program's name) and the environment, without looking at the data directory.
+    /// Parses `args` (without the program's name) and the environment, without looking at the data directory or the routes.
     ///
     /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies
-    /// `holds_member`.
+    /// `holds_member`. `default_host` is called only if a `0.0.0.0` listener needs an address to advertise.
     pub(crate) fn parse_with(
         args: &[String],
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
+        default_host: DefaultHost,
     ) -> Result<Self, ConfigError> {
         let mut flags = flags::Flags::default();
         match flags.parse_args(args)? {
@@ -54,7 +55,7 @@ impl Invocation {
         warnings.extend(flags.without_effect());
         let config = legacy::apply(&mut flags).and_then(|deprecation| {
             warnings.extend(deprecation);
-            let config = Config::from_flags(&flags, holds_member)?;
+            let config = Config::from_flags(&flags, holds_member, default_host)?;
             legacy::check_discovery(&flags, holds_member(&config.data_dir, config.wal_dir.as_deref()))?;
             Ok(config)
         });

@@ -7,7 +7,7 @@ use crate::http::BrowserAccess;
 fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let env = env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Invocation::parse_with(&args, &env, |_, _| false)
+    Invocation::parse_with(&args, &env, |_, _| false, || None)
 }
 
 fn config(args: &[&str]) -> Config {
@@ -102,22 +102,28 @@ fn a_file_replaces_flags_and_variables() {
 
 #[test]
 fn this_machines_address_is_advertised_for_all() {
-    let config = config(&[
+    let args = [
         "--name=n",
         "--listen-peer-urls=http://0.0.0.0:7",
         "--listen-client-urls=http://0.0.0.0:8",
         "--advertise-client-urls=http://localhost:2379",
-    ]);
-    let (peer, client) = match host::default_host() {
-        Some(host) => (format!("http://{host}:7"), format!("http://{host}:8")),
-        None => ("http://localhost:2380".to_owned(), "http://localhost:2379".to_owned()),
-    };
-    assert_eq!(
-        (config.advertise_peer_urls[0].to_string(), config.advertise_client_urls[0].to_string()),
-        (peer, client)
-    );
-    assert_eq!(config.initial_cluster[0].peer_urls, config.advertise_peer_urls);
-    assert_eq!(config.default_host.is_none(), !config.warnings.is_empty(), "{:?}", config.warnings);
+    ]
+    .map(str::to_owned);
+    let lookups: [DefaultHost; 2] = [|| Some(Ipv4Addr::new(192, 0, 2, 7)), || None];
+    for default_host in lookups {
+        let invocation = Invocation::parse_with(&args, &std::collections::BTreeMap::new(), |_, _| false, default_host);
+        let Ok(Invocation::Serve(config)) = invocation else { panic!("refused") };
+        let (peer, client) = match default_host() {
+            Some(host) => (format!("http://{host}:7"), format!("http://{host}:8")),
+            None => ("http://localhost:2380".to_owned(), "http://localhost:2379".to_owned()),
+        };
+        assert_eq!(
+            (config.advertise_peer_urls[0].to_string(), config.advertise_client_urls[0].to_string()),
+            (peer, client)
+        );
+        assert_eq!(config.initial_cluster[0].peer_urls, config.advertise_peer_urls);
+        assert_eq!(config.default_host.is_none(), !config.warnings.is_empty(), "{:?}", config.warnings);
+    }
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Completes the configuration with facts that the flags do not contain: whether the member has data, and the result of discovery.
+//! Completes the configuration with facts that the flags do not contain: whether the member has data, this machine's
+//! address, and the result of discovery.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,6 +9,7 @@ use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_storage::datadir::{has_log, holds_log, is_etcd};
 use tracing::info;
 
+use super::route::default_host;
 use crate::config::{Config, Invocation};
 use crate::peer::discovery::{Discovery, srv};
 
@@ -18,7 +20,7 @@ impl Invocation {
     /// # Errors
     /// A [`ConfigError`] with etcd's text and exit code.
     pub fn parse(args: &[String], env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        Self::parse_with(args, env, holds_member)
+        Self::parse_with(args, env, holds_member, default_host)
     }
 }
 

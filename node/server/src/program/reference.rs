@@ -1,7 +1,7 @@
 //! Generates `docs/reference/server-flags.md` from the tables of flags, and tests that the page is up to date.
 
 use crate::config::table::GROUPS;
-use crate::proxy::flags::{GATEWAY, GRPC_PROXY, Group};
+use crate::proxy::flag_tables::{GATEWAY, GRPC_PROXY, Group};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-flags.md");
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
 
 use super::StartError;
-use super::flags::Group;
+use super::flag_tables::Group;
 
 /// A subcommand of the server binary, started by its own subcommand `start`.
 pub(super) struct Command {

@@ -36,7 +36,7 @@ use self::upstream::Upstream;
 use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
-use super::flags::GRPC_PROXY;
+use super::flag_tables::GRPC_PROXY;
 use super::{StartError, until_signal};
 use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::command_line::Command;
 use super::discovery::{Discovered, discover};
-use super::flags::GATEWAY;
+use super::flag_tables::GATEWAY;
 use super::{StartError, until_signal};
 use crate::task;
 use crate::telemetry::logging;

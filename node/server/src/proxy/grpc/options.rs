@@ -1,4 +1,4 @@
-//! Builds the gRPC proxy's configuration from its flags, which `proxy/flags.rs` defines.
+//! Builds the gRPC proxy's configuration from its flags, which `proxy/flag_tables.rs` defines.
 
 use std::path::PathBuf;
 use std::time::Duration;
