@@ -1,10 +1,11 @@
-//! Whose certificates are accepted: by the flags, and as etcd accepts them.
+//! Tests which certificates the flags allow, and that Quorate accepts the same certificates as etcd.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_core::rng::Rng;
+use quorate_launcher::Process;
 use quorate_tls::{Connector, Files, Options, TlsVersion, Trust};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
@@ -207,16 +208,6 @@ fn any_chain(rng: &mut Rng, case: usize, folder: &Path) -> (Files, String, Strin
     (Files { cert: path("pem"), key: path("key"), trusted_ca: None }, trusted, told.join(", "))
 }
 
-/// etcd, ended when this is dropped.
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_judged_as_by_etcd() {
     let Some(etcd) = real_etcd("etcd") else {
@@ -240,16 +231,15 @@ async fn certificates_are_judged_as_by_etcd() {
         "" => flag.to_owned(),
         value => format!("{flag}={value}"),
     });
-    let process = Command::new(etcd)
+    let mut command = Command::new(etcd);
+    command
         .args(words)
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer])
         .args(["--initial-advertise-peer-urls", &peer, "--initial-cluster", &format!("default={peer}")])
         .arg("--data-dir")
-        .arg(folder.path().join("etcd"))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let _etcd = Etcd(process.unwrap());
+        .arg(folder.path().join("etcd"));
+    let mut process = Process::new("etcd", folder.path().join("etcd.log"));
+    process.start(&mut command).unwrap();
     let until = Instant::now() + Duration::from_secs(60);
     while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
         assert!(Instant::now() < until, "etcd does not start");

@@ -1,15 +1,16 @@
-//! Real members as they start for the first time, stop, and go on alone; and what they tell systemd.
+//! Tests how real members start for the first time, stop and continue alone, and how they notify systemd.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_launcher::{Process, Signal};
 use tokio_stream::StreamExt as _;
 
 use crate::process::{Node, cluster, http_get, joiner};
@@ -52,17 +53,16 @@ fn the_service_manager_is_told_and_the_signal_ends_the_process() {
         // Others may come before.
         while socket.recv(&mut buffer).map(|length| &buffer[..length]).unwrap() != expected.as_bytes() {}
     };
-    let mut server = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command
         .args(cluster(folder.path(), 1)[0].flags())
         .env("NOTIFY_SOCKET", format!("@{name}"))
-        .env("WATCHDOG_USEC", "300000")
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+        .env("WATCHDOG_USEC", "300000");
+    let mut server = Process::new("quorate", folder.path().join("quorate.log"));
+    server.start(&mut command).unwrap();
     hears("READY=1");
     hears("WATCHDOG=1");
-    let pid = rustix::process::Pid::from_child(&server);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    server.signal(Signal::TERM).unwrap();
     hears("STOPPING=1");
     assert_eq!(server.wait().unwrap().signal(), Some(15));
 }

@@ -2,10 +2,9 @@
 
 mod guarantees;
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
@@ -16,6 +15,7 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::mvccpb::event::EventType;
+use quorate_launcher::Process;
 use quorate_tls::{CipherSuites, Connector, Files, Options, TlsVersion, Trust};
 use rcgen::SerialNumber;
 use tokio::sync::mpsc;
@@ -28,9 +28,8 @@ use crate::process::{self, Node, cluster, free_port, http_get, run};
 
 /// A running proxy.
 struct Proxy {
-    process: Child,
+    process: Process,
     port: u16,
-    log: PathBuf,
 }
 
 impl Proxy {
@@ -39,27 +38,16 @@ impl Proxy {
         let endpoints: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
         let port = free_port();
         let log = folder.join(format!("{command}-{port}.log"));
-        let process = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args([
-                command,
-                "start",
-                "--listen-addr",
-                &format!("127.0.0.1:{port}"),
-                "--endpoints",
-                &endpoints.join(","),
-            ])
-            .args(flags)
-            .stdout(Stdio::null())
-            .stderr(File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
-        let proxy = Self { process, port, log };
-        let until = Instant::now() + Duration::from_secs(60);
-        while !proxy.text().contains(ready) {
-            assert!(Instant::now() < until, "it does not start:\n{}", proxy.text());
-            std::thread::sleep(Duration::from_millis(10));
+        let address = format!("127.0.0.1:{port}");
+        let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        program.args([command, "start", "--listen-addr", &address, "--endpoints", &endpoints.join(",")]).args(flags);
+        let mut process = Process::new(command, log).without_stdout();
+        process.start(&mut program).unwrap();
+        let probe = |it: &Process| if it.log().contains(ready) { Ok(()) } else { Err("it is not ready") };
+        if let Err(error) = process.block_until_ready(Duration::from_secs(60), probe) {
+            panic!("{error}\n{}", process.log());
         }
-        proxy
+        Self { process, port }
     }
 
     fn grpc(folder: &Path, nodes: &[Node], flags: &[&str]) -> Self {
@@ -67,7 +55,7 @@ impl Proxy {
     }
 
     fn text(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        self.process.log()
     }
 
     async fn channel(&self) -> Channel {
@@ -79,12 +67,6 @@ impl Proxy {
         let metrics = http_get(self.port, "/proxy/metrics");
         let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{name} is missing in:\n{metrics}")).parse().unwrap()
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
     }
 }
 
