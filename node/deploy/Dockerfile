@@ -1,6 +1,6 @@
-# An image with the static binaries and nothing else. From the top of the repository:
+# An image that contains only the static binaries. Build it from the repository root:
 #   docker build -f node/deploy/Dockerfile -t quorate .
-# The names of etcd's programs are there, too: a manifest that runs `etcd` needs another image, and nothing more.
+# The image also has `etcd` and `etcdctl` links, so a manifest that runs `etcd` only needs a new image name.
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev make
 WORKDIR /source
@@ -17,11 +17,11 @@ FROM scratch
 COPY --from=build /image /
 ENV PATH=/usr/local/bin
 # The user is root, as in etcd's image, because kubeadm's manifest names no user and its keys are readable by root only.
-# To run without root, choose the user 65532, who owns /data.
+# To run without root, use user 65532, which owns /data.
 USER 0:0
 WORKDIR /data
 VOLUME /data
 EXPOSE 2379 2380
-# Without TLS. Elsewhere the flags of quoratectl come as variables, as ETCDCTL_CACERT.
+# This check does not use TLS. If the member does, configure quoratectl with variables such as ETCDCTL_CACERT.
 HEALTHCHECK --start-period=60s CMD ["quoratectl", "endpoint", "health"]
 ENTRYPOINT ["/usr/local/bin/quorate"]

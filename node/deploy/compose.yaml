@@ -1,5 +1,6 @@
-# Three members on one machine, with TLS between all. For trying things: they share the machine's disk and its fate.
-#   docker build -f node/deploy/Dockerfile -t quorate .      from the top of the repository
+# Three members on one machine, with TLS on all connections. Use this only for experiments, because the members share
+# one disk and fail together if the machine fails.
+#   docker build -f node/deploy/Dockerfile -t quorate .      (from the repository root)
 #   node/deploy/certs.sh node/deploy/certs a b c
 #   docker compose -f node/deploy/compose.yaml up --detach
 #   docker compose -f node/deploy/compose.yaml exec a quoratectl member list

@@ -1,5 +1,6 @@
-# Three members in a Kubernetes cluster, for the applications in it. In the namespace `quorate`; elsewhere change its name
-# wherever it stands. Clients reach them at https://quorate.quorate.svc:2379, with the certificate of the secret.
+# A three-member cluster for applications that run in Kubernetes. It uses the namespace `quorate`. To use another
+# namespace, replace its name throughout this file. Clients connect to https://quorate.quorate.svc:2379 with the
+# certificate from the secret.
 #   node/deploy/certs.sh certs quorate.quorate.svc quorate-{0,1,2}.quorate.quorate.svc
 #   kubectl create namespace quorate
 #   kubectl --namespace quorate create secret generic quorate-tls --from-file certs/ca.crt --from-file certs/tls.crt \

@@ -1,5 +1,6 @@
-# What kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Quorate's image: the same flags, paths and probes. Replace
-# the name and the address by the machine's. How to change a cluster: docs/guides/kubernetes.md.
+# The manifest that kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Quorate's image and the same flags,
+# paths and probes. Replace the name and the address with those of your machine. To migrate a cluster, see
+# docs/guides/kubernetes.md.
 apiVersion: v1
 kind: Pod
 metadata:

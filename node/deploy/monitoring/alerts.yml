@@ -1,5 +1,5 @@
-# Alerts for a Quorate or etcd cluster that is scraped as one job whose name contains quorate or etcd.
-# docs/operations/monitoring.md says what to do about each. alerts_test.yml tests them: promtool test rules alerts_test.yml
+# Alerts for a Quorate or etcd cluster. Scrape each cluster as one job whose name contains quorate or etcd.
+# docs/operations/monitoring.md explains how to respond to each alert. To test them: promtool test rules alerts_test.yml
 groups:
   - name: quorate
     rules:
@@ -15,55 +15,55 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value }} members up and no quorum"
+          summary: "{{ $labels.job }} has {{ $value }} members up, too few for a quorum"
 
       - alert: QuorateNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} knows no leader"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has no leader"
 
       - alert: QuorateLeaderUnstable
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} has seen several leaders within 15 minutes"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has seen more than 3 leader changes in 15 minutes"
 
       - alert: QuorateHeartbeatsLate
         expr: increase(etcd_server_heartbeat_send_failures_total[5m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} leads and sends heartbeats late"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is the leader and is sending heartbeats late"
 
-      # Every member reports the alarms of all: one alert each.
+      # Every member reports the alarms of all members, so aggregate them into one alert per alarm.
       - alert: QuorateAlarm
         expr: max by (job, server_id, alarm_type) (etcd_debugging_server_alarms) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.alarm_type }} is raised in {{ $labels.job }} for member {{ $labels.server_id }}"
+          summary: "{{ $labels.alarm_type }} alarm is active in {{ $labels.job }} for member {{ $labels.server_id }}"
 
-      # A quota below 0 is none.
+      # A negative quota means that there is no limit.
       - alert: QuorateQuotaNearlyUsed
         expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its quota"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
 
       - alert: QuorateSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.instance }} of {{ $labels.job }} takes long to sync the log"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has a p99 WAL fsync latency above 500 ms"
 
       - alert: QuorateApplySlow
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket[5m])) > 0.25
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} takes long to commit to its backend"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has a p99 backend commit latency above 250 ms"
 
       - alert: QuorateMemberBehind
         expr: max by (job) (etcd_server_proposals_applied_total) - on (job) group_right etcd_server_proposals_applied_total > 5000
@@ -77,7 +77,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.To }} takes long to answer {{ $labels.instance }} of {{ $labels.job }}"
+          summary: "{{ $labels.To }} has a p99 round-trip time above 150 ms from {{ $labels.instance }} of {{ $labels.job }}"
 
       - alert: QuorateRequestsFail
         expr: |
@@ -86,18 +86,18 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} fails {{ $value | humanizePercentage }} of its calls"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is failing {{ $value | humanizePercentage }} of its gRPC calls"
 
       - alert: QuorateRequestsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_server_request_duration_seconds_bucket[5m]))) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} answers slowly"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has a p99 request latency above 1 s"
 
       - alert: QuorateFilesNearlyUsed
         expr: os_fd_used / os_fd_limit > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} has nearly as many files open as it may"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is using more than 80% of its file descriptor limit"

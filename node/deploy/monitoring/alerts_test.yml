@@ -1,4 +1,4 @@
-# Each alert fires for the member that is ill, not before its time, and not for a healthy one.
+# Checks that each alert fires for the faulty member, only after its delay, and never for a healthy member.
 # promtool test rules alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -41,7 +41,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, severity: critical}
             exp_annotations:
-              summary: "quorate has 1 members up and no quorum"
+              summary: "quorate has 1 members up, too few for a quorum"
 
   # QuorateNoLeader
   - interval: 1m
@@ -59,7 +59,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
-              summary: "a of quorate knows no leader"
+              summary: "a of quorate has no leader"
 
   # QuorateLeaderUnstable
   - interval: 1m
@@ -77,7 +77,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate has seen several leaders within 15 minutes"
+              summary: "a of quorate has seen more than 3 leader changes in 15 minutes"
 
   # QuorateHeartbeatsLate
   - interval: 1m
@@ -93,7 +93,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate leads and sends heartbeats late"
+              summary: "a of quorate is the leader and is sending heartbeats late"
 
   # QuorateAlarm
   - interval: 1m
@@ -111,7 +111,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, server_id: 8e9e05c52164694d, alarm_type: NOSPACE, severity: critical}
             exp_annotations:
-              summary: "NOSPACE is raised in quorate for member 8e9e05c52164694d"
+              summary: "NOSPACE alarm is active in quorate for member 8e9e05c52164694d"
 
   # QuorateQuotaNearlyUsed
   - interval: 1m
@@ -133,7 +133,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate has used 90% of its quota"
+              summary: "a of quorate has used 90% of its storage quota"
 
   # QuorateSyncSlow
   - interval: 1m
@@ -163,7 +163,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "the disk of a of quorate takes long to sync the log"
+              summary: "a of quorate has a p99 WAL fsync latency above 500 ms"
 
   # QuorateApplySlow
   - interval: 1m
@@ -189,7 +189,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate takes long to commit to its backend"
+              summary: "a of quorate has a p99 backend commit latency above 250 ms"
 
   # QuorateMemberBehind
   - interval: 1m
@@ -233,7 +233,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, To: c, severity: warning}
             exp_annotations:
-              summary: "c takes long to answer a of quorate"
+              summary: "c has a p99 round-trip time above 150 ms from a of quorate"
 
   # QuorateRequestsFail
   - interval: 1m
@@ -255,7 +255,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
-              summary: "a of quorate fails 10% of its calls"
+              summary: "a of quorate is failing 10% of its gRPC calls"
 
   # QuorateRequestsSlow
   - interval: 1m
@@ -281,7 +281,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate answers slowly"
+              summary: "a of quorate has a p99 request latency above 1 s"
 
   # QuorateFilesNearlyUsed
   - interval: 1m
@@ -299,4 +299,4 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate has nearly as many files open as it may"
+              summary: "a of quorate is using more than 80% of its file descriptor limit"
