@@ -1,6 +1,6 @@
-//! How fast the checkers are: `cargo run --release -p quorate-jepsen --example speed`.
+//! Benchmarks the checkers: `cargo run --release -p quorate-jepsen --example speed`.
 //!
-//! With a number behind that, a history of so many operations is checked while it grows.
+//! Pass a number to check a history of that many operations incrementally, as it grows.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +24,7 @@ fn main() {
         let began = Instant::now();
         let verdict = witness::check(&clients.history).map(|witness| witness.kv.revision());
         let took = began.elapsed();
-        println!("witness: 1,000,000 operations, {unknown} % of unknown outcome: {took:?}, {verdict:?}");
+        println!("witness: 1,000,000 operations, {unknown}% with an unknown outcome: {took:?}, {verdict:?}");
     }
     let testdata = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut logs: Vec<_> =
@@ -46,7 +46,7 @@ fn main() {
     }
 }
 
-/// Checks and truncates a history again and again, and prints the most memory that it took.
+/// Repeatedly checks and truncates a growing history, and prints the peak memory use.
 fn long_history(operations: u64) {
     const BETWEEN_CHECKS: u64 = 10_000;
     let (mut clients, mut checker, began) = (Clients::new(0), witness::Checker::default(), Instant::now());
@@ -60,12 +60,12 @@ fn long_history(operations: u64) {
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let memory = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or("unknown").trim();
-    println!("witness: {operations} operations made and checked: {:?}, memory: {memory}", began.elapsed());
+    println!("witness: {operations} operations generated and checked: {:?}, peak memory: {memory}", began.elapsed());
 }
 
 const CLIENTS: u64 = 16;
 
-/// Half puts, half reads, of 1,000 keys.
+/// Simulated clients that make 50% puts and 50% reads on 1,000 keys.
 struct Clients {
     rng: Rng,
     model: Model,
@@ -79,7 +79,7 @@ impl Clients {
         Self { rng: Rng::new(1), model: Model::new(Ttl(0)), history: History::new(), now: 0, unknown_percent }
     }
 
-    /// All make a call at the same time.
+    /// Makes one call per client. The calls are concurrent.
     fn round(&mut self) {
         let Self { rng, model, history, now, unknown_percent } = self;
         let started: Vec<_> = (0..CLIENTS)

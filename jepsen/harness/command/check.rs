@@ -85,7 +85,7 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
         }
     }
     if verdict.too_old > 0 {
-        eprintln!("{}: reads and watchers too old to judge: {}", file.display(), verdict.too_old);
+        eprintln!("{}: reads and watchers too old to check: {}", file.display(), verdict.too_old);
     }
     Ok(verdict.finish())
 }
@@ -113,8 +113,11 @@ impl Log<'_> {
             Span { from: invoked, to: returned, text, is_offending: *index == found.stuck }
         };
         let last = |count: usize| needed[needed.len().saturating_sub(count)..].iter().map(span);
-        let mut text =
-            format!("not linearizable: {} of {} calls show it, the last fits nowhere", needed.len(), calls.len());
+        let mut text = format!(
+            "not linearizable: {} of {} calls form a counterexample, and the last has no valid position",
+            needed.len(),
+            calls.len()
+        );
         if needed.len() > CALLS_PRINTED {
             text += "\n  ...";
         }

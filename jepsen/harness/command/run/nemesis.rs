@@ -184,7 +184,10 @@ impl Fault {
                 cut(cluster, |from, to| if hears { from == victim } else { to == victim })?;
                 sleep(a_while).await;
                 cluster.network.set(Links::new())?;
-                Ok(format!("m{victim} {}", if hears { "is not heard" } else { "hears nobody" }))
+                Ok(format!(
+                    "m{victim} {}",
+                    if hears { "could not send messages" } else { "could not receive messages" }
+                ))
             }
             Self::Flapping => {
                 for _ in 0..10 {
@@ -201,7 +204,7 @@ impl Fault {
                 cluster.network.set(members.iter().map(|&to| ((victim, to), late)).collect())?;
                 sleep(a_while).await;
                 cluster.network.set(Links::new())?;
-                Ok(format!("m{victim} heard {} ms late", delay.as_millis()))
+                Ok(format!("messages from m{victim} delayed by {} ms", delay.as_millis()))
             }
             Self::RollingRestart => {
                 for &number in &members {
@@ -216,7 +219,7 @@ impl Fault {
                     transfer(cluster, rng).await;
                     sleep(Duration::from_millis(rng.below(500))).await;
                 }
-                Ok("leadership handed over five times".to_owned())
+                Ok("leadership transferred five times".to_owned())
             }
             Self::Compact => {
                 let compact = async {
@@ -282,7 +285,7 @@ impl Fault {
                 cluster.kill(victim);
                 cluster.disk(victim)?.cut_power(rng);
                 cluster.spawn(victim)?;
-                Ok(format!("m{victim} whose disk failed to sync"))
+                Ok(format!("m{victim} with a failing fsync"))
             }
             Self::Replace => {
                 let program = cluster.program(victim);

@@ -33,7 +33,12 @@ pub(crate) struct Report {
 impl fmt::Display for Episode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (from, to) = (self.from.as_secs_f64(), self.to.as_secs_f64());
-        write!(f, "{from:7.1} .. {to:7.1} s  {}, all serve after {:.1} s", self.text, self.recovery.as_secs_f64())
+        write!(
+            f,
+            "{from:7.1} .. {to:7.1} s  {}, all members served again after {:.1} s",
+            self.text,
+            self.recovery.as_secs_f64()
+        )
     }
 }
 
@@ -74,7 +79,7 @@ impl Report {
         body += &page::heading("Calls per second");
         body += &self.plot(&[("answered", &|it| Some(it.answered.into())), ("failed", &|it| Some(it.failed.into()))]);
         body += &page::heading("Latency in ms");
-        body += &self.plot(&[("median", &|it| it.latency(0.5)), ("99 %", &|it| it.latency(0.99))]);
+        body += &self.plot(&[("median", &|it| it.latency(0.5)), ("p99", &|it| it.latency(0.99))]);
         body += &page::heading("Faults");
         let span = |episode: &Episode| Span {
             from: episode.from.as_millis() as u64,
@@ -90,7 +95,7 @@ impl Report {
         let Judgement { operations, events, too_old, .. } = self.judgement;
         let (faults, workloads) = (self.episodes.len(), self.workloads.join(", "));
         let summary = format!("{operations} operations, {events} watch events, {faults} faults; {workloads}");
-        if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to judge: {too_old}") }
+        if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to check: {too_old}") }
     }
 
     /// Plots curves over time as SVG, with the faults as shaded bands.
