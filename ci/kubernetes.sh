@@ -77,7 +77,7 @@ for n in 1 2 3; do
   metrics=$(curl -s --cacert ca.crt --cert tls.crt --key tls.key "https://127.0.0.1:${n}0/metrics")
   [[ $metrics != *$'\netcd_server_is_leader 1'* ]] || leader=$n
 done
-kill -9 "${pids[${leader:?nobody leads}]}"
+kill -9 "${pids[${leader:?no member is the leader}]}"
 create 201 500
 names=(- a b c)
 member "${names[leader]}" "$leader"

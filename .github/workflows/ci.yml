@@ -1,4 +1,4 @@
-# Every push: all that must be green before a merge. Every night: seeds that nobody has seen yet.
+# Runs the checks required for a merge on every push, and simulates new seeds every night.
 name: ci
 on:
   push:
@@ -41,14 +41,14 @@ jobs:
         shard: [0, 1, 2, 3, 4, 5, 6, 7]
     steps:
       - uses: actions/checkout@v4
-      # A shard that was stopped goes on where it ended: the ledger knows what is done, by commit.
+      # An interrupted shard resumes where it stopped, because the ledger records the finished seeds of each commit.
       - uses: actions/cache/restore@v4
         with:
           path: ledger
           key: ledger-${{ github.sha }}-${{ matrix.shard }}-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: ledger-${{ github.sha }}-${{ matrix.shard }}-
       - name: Simulate
-        # With pipefail: a seed that fails is not hidden by tee.
+        # Naming the shell enables pipefail, so that tee does not hide a failing seed.
         shell: bash
         env:
           SEEDS: ${{ inputs.seeds }}
@@ -56,7 +56,7 @@ jobs:
           day=$(($(date +%s) / 86400))
           ci/sim.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" \
             --shard ${{ matrix.shard }}/${{ strategy.job-total }} --minutes 300 --ledger ledger --require-marks | tee sim.txt
-      # However it ended: actions/cache would save nothing of a shard that failed, or whose time was up.
+      # Always save the ledger. Plain actions/cache would not save it if the shard failed or timed out.
       - uses: actions/cache/save@v4
         if: always()
         with:

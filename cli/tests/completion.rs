@@ -1,5 +1,4 @@
-//! Completion as real shells do it with the scripts that `completion` writes. Only bash must be there, unless this runs for a
-//! merge, with `QUORATE_CI`.
+//! Runs the scripts that `completion` generates in real shells. Only bash is required, unless `QUORATE_CI` is set.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Several endpoints of which one does not answer: it costs no call, and watches and locks go on at another.
+//! If one of several endpoints does not respond, no call fails, and watches and locks continue on another endpoint.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;

@@ -1,8 +1,8 @@
-//! The same commands by etcdctl and by quoratectl, each against an etcd of its own in the same state: what they print
-//! must agree byte for byte.
+//! Runs the same commands with etcdctl and with quoratectl, each against its own etcd in the same state. Their output
+//! must match byte for byte.
 //!
-//! `QUORATE_ETCD` names the folder with `etcd` and `etcdctl` 3.5, else they are looked for in `PATH`. Without them
-//! nothing is compared; with `QUORATE_CI=1` that is a failure.
+//! `QUORATE_ETCD` names the directory with `etcd` and `etcdctl` 3.5. If it is not set, `PATH` is searched. Without
+//! these programs, the tests are skipped, or fail if `QUORATE_CI=1`.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};

@@ -1,6 +1,7 @@
-//! quoratectl's output, and what shells, scripts and etcdctl's users rely on.
+//! Tests quoratectl's output, and the behaviour that shells, scripts and etcdctl users rely on.
 //!
-//! One program, since compiling and linking takes longer than most tests. `--test all scripts::` runs those of one file.
+//! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
+//! pass its module name, for example `--test all scripts::`.
 
 mod completion;
 mod endpoints;

@@ -1,4 +1,5 @@
-//! quoratectl called `etcdutl` or `etcdctl`, on files that are none of etcd's: what it says, how it ends, what it leaves.
+//! Runs quoratectl as `etcdutl` or `etcdctl` on files that are not etcd's, and checks its output, its exit code and the
+//! files that it leaves behind.
 
 use std::fs;
 use std::os::unix::fs::symlink;

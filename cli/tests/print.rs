@@ -1,4 +1,5 @@
-//! Golden outputs: each kind of response in each format. `UPDATE=1 cargo test` rewrites them; review that as code.
+//! Golden outputs for each kind of response in each format. `UPDATE=1 cargo test` rewrites them. Review the changes
+//! like code.
 
 use std::fmt::Write;
 use std::path::Path;

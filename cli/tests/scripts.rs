@@ -1,4 +1,4 @@
-//! What scripts rely on: stdin, exit statuses and signals are etcdctl's.
+//! Checks that quoratectl handles stdin, exit codes and signals as etcdctl does, because scripts rely on them.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::symlink;

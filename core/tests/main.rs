@@ -1,6 +1,7 @@
-//! The machines from outside: scenarios, models, and clusters under faults.
+//! Black-box tests of the state machines: scenarios, models, and clusters under faults.
 //!
-//! One program, since compiling and linking takes longer than most tests. `--test all replica::` runs those of one file.
+//! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
+//! pass its module name, for example `--test all replica::`.
 
 mod raft_bootstrap;
 mod raft_chaos;

@@ -1,4 +1,4 @@
-//! Bootstrap of a new cluster, and how a member with an empty disk tells it from a lost disk.
+//! Bootstrap of a new cluster, and how a member with an empty disk distinguishes a bootstrap from a lost disk.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

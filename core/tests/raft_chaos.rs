@@ -1,9 +1,9 @@
-//! Consensus under every fault at once, watched from outside: members see only inputs, the oracles only outputs and
+//! Black-box tests of consensus under all faults at once. Members see only inputs, and the oracles see only outputs and
 //! disks.
 //!
-//! This test is independent of `raft_cluster.rs`. It shares no code with it, applies the log's records by itself, and
-//! compares what each message says with the sender's disk when the message is sent. `CHAOS_SEEDS=a..b` chooses other
-//! seeds, `CHAOS_TRACE=1` prints what happens.
+//! This test shares no code with `raft_cluster.rs`. It applies the log's records itself, and compares each message with
+//! the sender's disk at the time of sending. `CHAOS_SEEDS=a..b` selects other seeds, and `CHAOS_TRACE=1` prints a
+//! trace.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,6 +1,8 @@
-//! Consensus under random faults, by itself: a few members, a hostile network, disks that forget what was not synced
-//! and disks that are wiped. After every step Raft's promises are checked from outside; then all faults end and
-//! progress is demanded. `RAFT_SEEDS=100..20000 cargo test -p quorate-core --test all raft_cluster::` runs other seeds.
+//! Tests the consensus layer alone under random faults: an unreliable network, disks that lose unsynced writes, and
+//! wiped disks. Raft's invariants are checked after every step. Then all faults end, and the cluster must make
+//! progress.
+//!
+//! To run other seeds: `RAFT_SEEDS=100..20000 cargo test -p quorate-core --test all raft_cluster::`
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

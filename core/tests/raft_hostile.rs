@@ -1,5 +1,5 @@
-//! No message of a peer makes a member panic or break its own invariants, however senseless it is. The tests send
-//! sequences of arbitrary messages, mixed with everything that a driver does.
+//! No peer message, however invalid, makes a member panic or violate its own invariants. The tests send sequences of
+//! arbitrary messages, mixed with all of the driver's other inputs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,23 +1,29 @@
-//! Runs `testdata/raft/*.txt`: commands, `----`, what happened. `UPDATE=1` rewrites what happened.
+//! Runs the scenarios in `testdata/raft/*.txt`. Each step is a command, `----`, and the expected output. `UPDATE=1`
+//! rewrites the expected output.
 //!
-//! Commands, one a line; nothing happens by itself, and every member has a clock of its own:
-//! - `members N [empty] [setting=number]...`: N voters, all in state Normal, or with empty disks. The `k`th incarnation
-//!   of member `m` is `imk`.
-//! - `campaign M`, `tick M`: M's clock jumps to its deadline. `wait M [MS]`: M's clock advances, but not to its deadline.
-//!   Without MS it stops just before that: if M has heard no leader meanwhile, it grants votes again.
-//! - `pass M n`: n times, `tick M` and `stabilize`; messages and writes are not shown.
-//! - `target M v1,2 l3 r4`: M gets a target membership: voters, learners, removed. `join M`: M starts without
-//!   a log, in state Recovering.
-//! - `propose M text...`, `read M number`, `transfer M [to]`, `applied M index [durable]`.
-//! - `persisted M [write]`: all of M's writes, or up to one, are durable.
-//! - `deliver FROM TO [n]`: all messages under way on that link, or the first n. `drop FROM TO` loses them.
-//! - `keep FROM TO NAME`: sets them aside; `release NAME`: delivers them now.
-//! - `crash M`, `start M [applied]`, `wipe M`: writes that are not durable are lost; the applied state may end earlier
-//!   than it did; the disk is replaced by an empty one.
-//! - `copy M`, `rollback M`: M's disk is copied; it is replaced by that copy. `rollbacks M`: the last one that M detected.
-//! - `install M index term`, `sent M TO [index]`: a snapshot arrives at M; sending one to TO has ended.
-//! - `stabilize [M...]`: delivers and persists everything between these members until nothing is left; messages and
-//!   writes are not shown. (etcd's raft has the same command.) `status M`.
+//! Each line has one command. Nothing happens without a command, and each member has its own clock.
+//! - `members N [empty] [setting=number]...`: creates N voters, all in state Normal or all with empty disks. The `k`th
+//!   incarnation of member `m` is named `imk`.
+//! - `campaign M`, `tick M`: advances M's clock to its deadline.
+//! - `wait M [MS]`: advances M's clock, but not to its deadline. Without MS, the clock stops just before the deadline,
+//!   so M grants votes again unless it has heard from a leader in the meantime.
+//! - `pass M n`: runs `tick M` and `stabilize` n times, without showing messages and writes.
+//! - `target M v1,2 l3 r4`: gives M a target membership of voters, learners and removed members.
+//! - `join M`: starts M without a log, in state Recovering.
+//! - `propose M text...`, `read M number`, `transfer M [to]`, `applied M index [durable]`: passes that input to M.
+//! - `persisted M [write]`: makes M's writes durable, either all of them or up to the given write.
+//! - `deliver FROM TO [n]`: delivers all messages in flight on that link, or the first n. `drop FROM TO` drops them.
+//! - `keep FROM TO NAME`: holds the messages on that link back. `release NAME` delivers them.
+//! - `crash M`: discards M's writes that are not durable.
+//! - `start M [applied]`: starts M, optionally with an earlier applied state than before.
+//! - `wipe M`: replaces M's disk with an empty disk.
+//! - `copy M`: copies M's disk. `rollback M` replaces the disk with that copy.
+//! - `rollbacks M`: shows the last rollback that M detected.
+//! - `install M index term`: delivers a snapshot to M. `sent M TO [index]` reports that sending a snapshot to TO has
+//!   ended.
+//! - `stabilize [M...]`: delivers and persists everything among these members until they are idle, without showing
+//!   messages and writes. etcd's raft has the same command.
+//! - `status M`: shows M's status.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Whole replicas with real stores, over a network and disks that the test controls: forwarding, waiting, timeouts.
+//! Tests forwarding, waiting and timeouts on replicas with real stores, and a simulated network and disks.
 
 use std::sync::Arc;
 use std::time::Duration;

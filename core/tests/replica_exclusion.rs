@@ -1,4 +1,4 @@
-//! Whole replicas with real stores, one of which diverges or is damaged: it is excluded, and comes back rebuilt.
+//! A replica whose store has diverged or is damaged is excluded, and rejoins after it is rebuilt.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Whole replicas of different builds: how far the leader raises the cluster's feature level.
+//! Tests how far the leader raises the cluster's feature level when the replicas run different builds.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Whole replicas with real stores whose membership changes: which changes are refused, and who learns of the others.
+//! Tests membership changes on replicas with real stores: which changes are rejected, and which members learn of the
+//! accepted changes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Whole replicas: the order of proposals in the log, how they are batched, and how much memory those that wait take.
+//! Tests the order of proposals in the log, their batching, and the memory use of pending proposals.
 
 use std::sync::Arc;
 use std::time::Duration;

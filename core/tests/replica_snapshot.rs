@@ -1,4 +1,4 @@
-//! Whole replicas of which one lags behind the log, and gets a snapshot.
+//! A replica that lags behind the log receives a snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;

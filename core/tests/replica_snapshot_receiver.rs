@@ -1,4 +1,4 @@
-//! A snapshot that is being received: however that ends, the applier is told whether to delete the rows.
+//! However a snapshot transfer ends, the receiver tells the applier whether to delete the received rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

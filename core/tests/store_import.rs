@@ -1,4 +1,4 @@
-//! An exported store answers the same after it is imported again, and an inconsistent history is refused.
+//! An exported store returns the same responses after it is imported, and an inconsistent history is rejected.
 
 use proptest::prelude::*;
 use quorate_core::auth::{Allows, AuthRevision, Author, Permission};

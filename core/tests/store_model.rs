@@ -1,4 +1,5 @@
-//! The store against a model too simple to be wrong, and against itself: batched, restarted and compacted differently.
+//! Compares the store with a simple reference model, and with copies of itself that batch, restart and compact
+//! differently.
 
 pub(crate) mod any;
 mod members;

@@ -1,5 +1,5 @@
-//! Only the process that was asked builds the reply to a write. Other members, and the same member when it replays its
-//! log, reach the same state without reading the values that the reply would contain.
+//! Only the process that received a write builds its reply. Other members, and the same member when it replays its log,
+//! reach the same state without reading the values that the reply would contain.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! How the store uses its rows: scans for lists, keys that are too long for a row, damaged rows.
+//! Tests how the store uses its rows: scans for lists, keys that are too long for a row, and damaged rows.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
-//! Runs `testdata/{kv,lease,alarm,hash,auth}/*.txt`: a command, `----`, what happened. `UPDATE=1` rewrites what
-//! happened.
+//! Runs the scenarios in `testdata/{kv,lease,alarm,hash,auth}/*.txt`. Each step is a command, `----`, and the expected
+//! output. `UPDATE=1` rewrites the expected output.
 
 pub(crate) mod language;
 

@@ -1,6 +1,7 @@
-//! The write-ahead log's bytes stay what they are: `testdata/wal/small.txt` holds two segments, byte for byte.
+//! Checks that the write-ahead log's bytes do not change. `testdata/wal/small.txt` contains two segments, byte for
+//! byte.
 //!
-//! `UPDATE=1 cargo test` rewrites the file; a change of it is a change of the format.
+//! `UPDATE=1 cargo test` rewrites the file. Any change to that file is a format change.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

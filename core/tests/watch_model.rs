@@ -1,5 +1,6 @@
-//! The watch hub against a model that keeps all history: whatever clients, slow streams, compactions, restores and late
-//! history reads do, each watcher gets every event it wants once, in order, in whole revisions, or is told it cannot.
+//! Compares the watch hub with a model that keeps all history, under slow streams, compactions, restores, late history
+//! reads and arbitrary clients. Each watcher must receive every matching event once, in order and in whole revisions,
+//! or be notified that it cannot.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Runs `testdata/watch/*.txt`: a command, `----`, what happened. `UPDATE=1` rewrites what happened.
+//! Runs the scenarios in `testdata/watch/*.txt`. Each step is a command, `----`, and the expected output. `UPDATE=1`
+//! rewrites the expected output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,6 +1,6 @@
 #![no_main]
 
-// Not in the library: core's tests include that, and know nothing of `tls`.
+// This module is outside the library because core's tests include the library and do not depend on `quorate-tls`.
 #[path = "../src/certificate.rs"]
 mod certificate;
 

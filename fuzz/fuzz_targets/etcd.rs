@@ -1,6 +1,6 @@
 #![no_main]
 
-// Not in the library: core's tests include that, and know nothing of `node`.
+// This module is outside the library because core's tests include the library and do not depend on `node`.
 #[path = "../src/etcd.rs"]
 mod etcd;
 

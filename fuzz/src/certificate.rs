@@ -1,11 +1,11 @@
-//! The body of target `certificate`. `node/tls/tests/fuzz_corpus.rs` includes this file, as core's test does with `lib.rs`.
+//! The `certificate` fuzz target. `node/tls/tests/fuzz_corpus.rs` includes this file.
 
-/// `bytes` are certificates, one behind the other: a client shows all but the last, which is trusted. Whatever they are,
-/// the client is accepted or refused; and never if nothing is trusted.
+/// Treats `bytes` as concatenated certificates. The last is trusted, and a client presents the others. Verification
+/// must not panic, and must reject the client if no certificate is trusted.
 pub fn certificate(bytes: &[u8]) {
     let mut certificates = Vec::new();
     let mut rest = bytes;
-    // As in DER: a byte for the kind, one that says that two follow, and two for the length.
+    // A DER header has a tag byte, a byte that announces a two-byte length, and the length.
     while let [_, 0x82, high, low, ..] = rest {
         let end = rest.len().min(4 + (usize::from(*high) << 8 | usize::from(*low)));
         let (certificate, more) = rest.split_at(end);

@@ -1,12 +1,12 @@
-//! The body of target `etcd`. `node/tests/fuzz_corpus.rs` includes this file, as core's test does with `lib.rs`.
+//! The `etcd` fuzz target. `node/tests/fuzz_corpus.rs` includes this file.
 
 use bytes::Bytes;
 use quorate_core::store::Members;
 use quorate_core::{LogIndex, Term};
 use quorate_etcd::etcd_dir::{DatabaseInfo, LogReader, snapshot_contents, takeover};
 
-/// `bytes` are a file of etcd's write-ahead log, behind the last applied entry, and a snapshot file: whatever they are,
-/// they become a log of Quorate without gaps, or they are refused.
+/// Treats `bytes` as a file of etcd's write-ahead log that follows the last applied entry, and as a snapshot file. The
+/// input must be rejected, or converted to a Quorate log without gaps.
 pub fn etcd(bytes: &[u8]) {
     let Some((applied, bytes)) = bytes.split_first() else { return };
     let bytes = Bytes::copy_from_slice(bytes);

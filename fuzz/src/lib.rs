@@ -1,7 +1,7 @@
-//! The fuzz targets' bodies: plain functions from bytes to nothing, or a panic.
+//! The fuzz targets, as plain functions that take bytes and panic on a failure.
 //!
-//! `core/tests/fuzz_corpus.rs` includes this file and runs every body on its committed corpus (`corpus/<target>/`) and
-//! on small changes of it, so that ordinary tests keep what fuzzing found.
+//! `core/tests/fuzz_corpus.rs` includes this file. It runs each function on its committed corpus (`corpus/<target>/`)
+//! and on small mutations of it, so that the fuzzer's findings become regression tests.
 
 use core::time::Duration;
 
@@ -15,7 +15,7 @@ use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, Salva
 use quorate_core::replica::{self, Input, Output, PeerMessage, Replica};
 use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 
-/// `bytes` are a segment file. Whatever they are, it is read or reported as damaged.
+/// Treats `bytes` as a segment file, which must be read or reported as damaged.
 pub fn wal(bytes: &[u8]) {
     let mut recovery = Recovery::new();
     if recovery.segment(1, bytes, true).is_ok() {
@@ -28,8 +28,8 @@ pub fn wal(bytes: &[u8]) {
     let _ = SalvagedLog::of([(1, bytes.to_vec())]);
 }
 
-/// The first six bytes say how to damage a segment; the others are an encoded list of records that is written to it.
-/// Without damage the log reads back as written. With damage it reads back as a prefix of that, or is reported as damaged.
+/// Writes records to a segment and damages it. The first six bytes choose the damage, and the rest encode the records.
+/// An undamaged log must read back as written. A damaged log must read back as a prefix, or be reported as damaged.
 pub fn records(bytes: &[u8]) {
     let (damage, records) = bytes.split_at(bytes.len().min(6));
     let Ok(records) = codec::decode_copying::<Vec<Record>>(records) else { return };
@@ -83,22 +83,22 @@ fn read(file: &[u8]) -> Result<LogContents, Damage> {
     recovery.finish()
 }
 
-/// `bytes` are a frame from a peer: refused, or a message that encodes and decodes to itself.
+/// Treats `bytes` as a frame from a peer. It must be rejected, or decode to a message that survives a round trip.
 pub fn peer(bytes: &[u8]) {
     if let Ok(message) = codec::decode::<PeerMessage>(Bytes::copy_from_slice(bytes)) {
         assert_eq!(codec::decode_copying::<PeerMessage>(&codec::encode(&message)).as_ref(), Ok(&message));
     }
 }
 
-/// `bytes` are a command from the log: refused, or a command that encodes and decodes to itself.
+/// Treats `bytes` as a command from the log. It must be rejected, or decode to a command that survives a round trip.
 pub fn command(bytes: &[u8]) {
     if let Ok(command) = codec::decode::<Envelope>(Bytes::copy_from_slice(bytes)) {
         assert_eq!(codec::decode_copying::<Envelope>(&codec::encode(&command)).as_ref(), Ok(&command));
     }
 }
 
-/// `bytes` are messages from peers to one member, and the moments at which its clock moves on. It may accept or ignore
-/// the messages, but must not panic.
+/// Treats `bytes` as peer messages and clock ticks for one member. The member may accept or ignore the messages, but
+/// must not panic.
 pub fn member(bytes: &[u8]) {
     let Ok(events) = codec::decode_copying::<Vec<(u8, PeerMessage)>>(bytes) else { return };
     let mut member = a_member();

@@ -1,4 +1,4 @@
-//! The body of target `snapshot`. `node/tests/fuzz_corpus.rs` includes this file, as core's test does with `lib.rs`.
+//! The `snapshot` fuzz target. `node/tests/fuzz_corpus.rs` includes this file.
 
 use bytes::Bytes;
 use quorate_core::rows::{MemRows, RowWrite};
@@ -8,8 +8,8 @@ use quorate_etcd::snapshot::{EtcdFile, SnapshotError, status};
 
 const PAGE_BYTES: usize = 4096;
 
-/// `bytes` are the pages of a snapshot file behind its first three, the root's last: whatever they are, the file becomes
-/// a store that is whole, or it is refused.
+/// Treats `bytes` as the pages of a snapshot file after the first three, with the root page last. The file must be
+/// rejected, or converted to a consistent store.
 pub fn snapshot(bytes: &[u8]) {
     let file = file(bytes);
     let _ = status(file.clone());
@@ -30,7 +30,7 @@ fn restored(file: Bytes) -> Result<(Store, MemRows), SnapshotError> {
     Ok((store, rows))
 }
 
-/// Puts what a fuzzer would hardly guess around and into `body`: a meta page with its checksum, and the pages' ids.
+/// Adds the parts that a fuzzer is unlikely to guess to `body`: a meta page with its checksum, and the page IDs.
 fn file(body: &[u8]) -> Bytes {
     let pages = 3 + body.len().div_ceil(PAGE_BYTES);
     let mut file = vec![0; 3 * PAGE_BYTES];

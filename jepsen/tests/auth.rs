@@ -1,4 +1,4 @@
-//! The store decides who may do what as the reference monitor does, which was written apart from it.
+//! The store makes the same authorization decisions as the independently written reference monitor.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! A history that is checked and truncated piece by piece gets the same verdict as the whole of it.
+//! Checking and truncating a history incrementally gives the same verdict as checking it all at once.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Checkers that must accept correct histories and refuse wrong ones.
+//! The checkers must accept correct histories and reject incorrect histories.
 //!
-//! One program, since compiling and linking takes longer than most tests. `--test all witness::` runs those of one file.
+//! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
+//! pass its module name, for example `--test all witness::`.
 
 mod auth;
 mod checkpoint;

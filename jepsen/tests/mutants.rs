@@ -1,7 +1,7 @@
-//! The checkers are checked as well: each mutant that is planted in one makes some of their tests fail.
+//! Each mutant in a checker must make at least one of the checkers' tests fail.
 //!
-//! This program also contains the tests of the other files. It runs itself once for each mutant, which an environment
-//! variable names. Tests then run in the order of their names, and the first one plants the mutant.
+//! This binary also contains the tests of the other files. It runs itself once per mutant, and passes the mutant's name
+//! in an environment variable. The tests then run in name order, and the first test enables the mutant.
 
 mod auth;
 mod recorded;

@@ -1,4 +1,4 @@
-//! Histories recorded elsewhere, with verdicts known before this project. (testdata/LICENSE.md)
+//! Checks histories from other projects, whose verdicts were already known. See testdata/LICENSE.md.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The store of `quorate-core` and the model of this crate, written apart from each other, say the same of everything.
+//! The store in `quorate-core` and the independently written model in this crate return the same results.
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;

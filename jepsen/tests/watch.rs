@@ -1,4 +1,4 @@
-//! The watch check accepts what a correct watcher receives and notices each kind of corruption.
+//! The watch checker accepts the events of a correct watcher and detects each kind of corruption.
 
 use quorate_core::request::KeyRange;
 use quorate_core::{Blob, Revision};

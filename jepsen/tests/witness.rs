@@ -1,4 +1,4 @@
-//! The witness check accepts every correct history and notices each kind of corruption.
+//! The witness checker accepts every correct history and detects each kind of corruption.
 
 use proptest::prelude::*;
 use quorate_core::error::Error;

@@ -1,4 +1,4 @@
-//! The applier over real files: when it makes its state durable, and what it leaves of an abandoned snapshot.
+//! Tests the applier on real files: when it makes its state durable, and what remains of an abandoned snapshot.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

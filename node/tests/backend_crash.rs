@@ -1,9 +1,10 @@
-//! fjall keeps the backend's crash contract: a child process commits batches, is killed at a random moment, and every
-//! file that was not synced by then is dropped, cut, torn, zeroed or filled with garbage, as a power cut may do.
+//! Checks that fjall meets the backend's crash contract. A child process commits batches and is killed at a random
+//! time. Every unsynced file is then dropped, truncated, torn, zeroed or filled with garbage, as in a power cut.
 //!
-//! What is synced was read from fjall's source and checked with strace: tables and manifests (`keyspaces/*/tables/*`,
-//! `v*`, `current`) before anything refers to them. So the unsynced files are the journal and whatever the manifest
-//! does not list. Then it goes on: write, flush, compact, reopen, against a model; old rows must never come back.
+//! According to fjall's source and to strace, fjall syncs tables and manifests (`keyspaces/*/tables/*`, `v*`,
+//! `current`) before anything refers to them. The unsynced files are therefore the journal and the files that the
+//! manifest does not list. After the crash, the test writes, flushes, compacts and reopens the backend, and compares it
+//! with a model. Old rows must never reappear.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

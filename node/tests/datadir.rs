@@ -1,7 +1,7 @@
-//! What operators do to a data directory, on real processes.
+//! Tests how real members react when an operator changes their data directory.
 //!
-//! The rule: a member serves everything that it acknowledged, or recovers it from the others, or refuses to start with a
-//! message that names the conflict and the way out. A refused start destroys nothing.
+//! A member must serve everything that it acknowledged, recover that data from the other members, or refuse to start
+//! with a message that names the conflict and the remedy. A refused start must not destroy data.
 
 mod files;
 mod runbooks;

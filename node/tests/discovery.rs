@@ -1,4 +1,4 @@
-//! Founding members that are not told of each other.
+//! Tests initial members that find each other through discovery.
 
 use quorate_api::etcdserverpb as pb;
 

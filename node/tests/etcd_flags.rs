@@ -1,6 +1,7 @@
 //! Every flag, variable and configuration key of etcd 3.4 to 3.7 is accepted.
 //!
-//! `etcd/flags.txt` lists them from etcd's sources. The help texts of real etcds add their default values.
+//! The list in `etcd/flags.txt` comes from etcd's sources. The default values come from the help texts of real etcd
+//! binaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

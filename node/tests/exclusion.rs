@@ -1,4 +1,4 @@
-//! A member whose applied state is wrong or damaged: the running cluster notices it, excludes its incarnation and
+//! A running cluster detects a member whose applied state has diverged or is damaged, excludes its incarnation and
 //! rebuilds it.
 
 use std::fs;

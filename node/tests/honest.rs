@@ -1,4 +1,5 @@
-//! Honest clients that h2 and hyper reject by default. Each test runs against Quorate and, if there is one, against real etcd.
+//! Tests legitimate clients that h2 and hyper reject by default. Each test runs against Quorate and, if available,
+//! against etcd.
 //!
 //! `QUORATE_HEADER_SEEDS=n` sets the number of connections with random header blocks.
 

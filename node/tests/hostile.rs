@@ -1,5 +1,4 @@
-//! Invalid, excessive and malicious input of clients: it gets a clear error, takes bounded memory and never stops the
-//! member.
+//! Invalid, oversized or malicious client input gets a clear error, uses bounded memory and never stops the member.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

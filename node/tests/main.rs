@@ -1,6 +1,7 @@
-//! Everything that needs the server: members as processes, and their parts on real disks.
+//! Tests that need the server: members as processes, and their components on real disks.
 //!
-//! One program, since compiling and linking takes longer than most tests. `--test all members::` runs those of one file.
+//! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
+//! pass its module name, for example `--test all members::`.
 #![cfg(feature = "server")]
 
 mod applier;

@@ -1,4 +1,5 @@
-//! Real members coming and going: growing under load, replacing the dead, learners, and what is refused.
+//! Tests membership changes on real members: growing under load, replacing failed members, learners, and rejected
+//! changes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! What operators see of a member: log lines about what is slow, and metrics of what it does with others.
+//! Tests a member's log lines about slow operations, and its metrics about communication with other members.
 
 use std::time::{Duration, Instant};
 

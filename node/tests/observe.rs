@@ -1,4 +1,5 @@
-//! `Observe` against a model: it reports every leader of an election and every proclaimed value, however fast they change.
+//! Compares `Observe` with a model. It must report every leader of an election and every proclaimed value, however fast
+//! they change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tools on data directories whose members do not run: those of released versions and of real etcd servers.
+//! Tests the offline tools on data directories of released Quorate versions and of real etcd servers.
 
 use std::fs::{self, File};
 use std::ops::ControlFlow;

@@ -1,9 +1,9 @@
-//! Data directories that released versions left behind open in this one, whole.
+//! This version opens the data directories of released versions without losing data.
 //!
-//! `released/format-<n>` has what the first release of a format wrote, and `released/format-<n>-<commit>` what a later
-//! one did: 40 keys under `/a/` of which half were overwritten, a
-//! compaction at revision 25, 700 keys under `/b/`, a lease, users and a role; once stopped cleanly, once killed, and of
-//! three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
+//! `released/format-<n>` was written by the first release of a format, and `released/format-<n>-<commit>` by a later
+//! release. The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
+//! under `/b/`, a lease, users and a role. There are directories of a member that stopped cleanly, of a member that was
+//! killed, and of three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;

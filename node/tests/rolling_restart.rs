@@ -1,6 +1,6 @@
-//! A rolling restart of real members under load fails no call and loses no event of a watch.
+//! During a rolling restart of real members under load, no call fails and no watch loses an event.
 //!
-//! `QUORATE_ROLLING_ROUNDS` sets how often every member is restarted. The default is 1.
+//! `QUORATE_ROLLING_ROUNDS` sets how many times each member is restarted. The default is 1.
 
 use std::collections::BTreeSet;
 use std::io;

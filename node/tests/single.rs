@@ -1,4 +1,4 @@
-//! One real member and real clients: every call of the slice over the wire, and what an operator sees around it.
+//! Tests one real member with real clients: the API calls over the network, and the behaviour that an operator sees.
 
 use std::time::Duration;
 

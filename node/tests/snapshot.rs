@@ -1,7 +1,8 @@
-//! Snapshot files end to end: taken of a running member, made a cluster of, and exchanged with a real etcd.
+//! Tests snapshot files end to end: saving them from a running member, restoring a cluster, and exchanging them with
+//! etcd.
 //!
-//! `QUORATE_ETCD` names the folder with `etcd`, `etcdctl` and `etcdutl` 3.5. Without it nothing is exchanged; with
-//! `QUORATE_CI=1` that is a failure.
+//! `QUORATE_ETCD` names the directory with `etcd`, `etcdctl` and `etcdutl` 3.5. Without it, the tests that need etcd
+//! are skipped, or fail if `QUORATE_CI=1`.
 
 use std::fs;
 use std::ops::ControlFlow;

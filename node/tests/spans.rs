@@ -1,4 +1,4 @@
-//! Spans of calls, as a collector gets them.
+//! Tests the tracing spans that a collector receives.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What clients see of a real member while it starts and while it stops.
+//! Tests how a real member responds to clients while it starts and stops.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,8 +1,9 @@
-//! Data directories of etcd are taken over whole, once, or left as they are.
+//! An etcd data directory is either taken over completely, exactly once, or left unchanged.
 //!
-//! `etcd/*.tar.xz` has what real servers left when they were killed: puts, a txn, deletes, compactions, leases, users and
-//! roles, of which the last ones are in the write-ahead log alone. (The zeros that were allocated for the log are cut to
-//! 1 MiB.) What is expected here is what etcd itself answers after it was started on the same files.
+//! `etcd/*.tar.xz` contains the directories of real servers that were killed after puts, a transaction, deletes,
+//! compactions, and changes to leases, users and roles. The last changes are only in the write-ahead log, whose
+//! preallocated zeros are truncated to 1 MiB. The expected results are etcd's own responses after it was started on the
+//! same files.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Three real members: what a cluster promises when one of them is killed or loses its disk.
+//! Tests the guarantees of a three-member cluster when one member is killed or loses its disk.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A mutant in an oracle makes it miss a bug that it notices without the mutant, and that no other oracle notices.
+//! A mutant in an oracle makes the oracle miss a bug that it otherwise detects, and that no other oracle detects.
 
 use quorate_core::mutant::{Mutant, plant, plant_in_checker};
 use quorate_sim::run::run;

@@ -1,4 +1,4 @@
-//! A member that loses power again and again, while it starts or soon after. In a seed that happens a few times only.
+//! A member repeatedly loses power during or soon after startup. In an ordinary run, this happens only a few times.
 
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
 use quorate_core::rng::Rng;

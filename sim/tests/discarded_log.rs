@@ -1,4 +1,4 @@
-//! The power fails while a member discards its log. Whatever is left, the member does not mistake itself for a new one.
+//! The power fails while a member discards its log. Whichever files remain, the member must not start as a new member.
 
 use quorate_core::entry::{Configuration, Entry, HardState, Payload, Record, RecoveryState};
 use quorate_core::format::wal::Damage;

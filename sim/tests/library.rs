@@ -1,4 +1,4 @@
-//! The simulator as a library: the example's service beside a simulated cluster.
+//! Uses the simulator as a library, to run the example's service against a simulated cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

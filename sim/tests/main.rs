@@ -1,6 +1,7 @@
-//! Whole runs, and the simulator as a command and as a library.
+//! Tests complete runs, and the simulator as a command and as a library.
 //!
-//! One program, since compiling and linking takes longer than most tests. `--test all seeds::` runs those of one file.
+//! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
+//! pass its module name, for example `--test all seeds::`.
 
 mod cli;
 mod crash_loop;

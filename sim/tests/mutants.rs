@@ -1,4 +1,5 @@
-//! A mutant is planted, noticed and removed. It affects the whole process, so no other test may run at the same time.
+//! Enables a mutant, checks that it is detected, and disables it. A mutant affects the whole process, so no other test
+//! may run at the same time.
 
 use quorate_core::mutant::{self, Mutant};
 use quorate_sim::mutants::{Effort, Ledger, matrix};

@@ -1,6 +1,7 @@
-//! The page of a run in a real browser: what it shows, and what its controls do.
+//! Tests the content and the controls of a run's HTML page in a real browser.
 //!
-//! Without chromium this says so and passes; with `QUORATE_CI=1` it is installed, or the test fails.
+//! Without chromium, the test prints a notice and passes. With `QUORATE_CI=1`, chromium is installed, or the test
+//! fails.
 
 use std::fs;
 use std::path::Path;

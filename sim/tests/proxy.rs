@@ -1,4 +1,4 @@
-//! Clusters behind a gRPC proxy keep every promise. A fifth of the seeds of `quorate-sim --seeds` have a proxy, too.
+//! Clusters behind a gRPC proxy satisfy all invariants. One in five seeds of `quorate-sim --seeds` also has a proxy.
 
 use quorate_sim::report::Totals;
 use quorate_sim::run::run;

@@ -1,4 +1,5 @@
-//! Starts and graceful stops, in the runs that have most of them. Every campaign of `quorate-sim` has the same oracles.
+//! Tests starts and graceful stops, in the runs that have the most of them. Every `quorate-sim` campaign uses the same
+//! oracles.
 
 use quorate_sim::run::run;
 use quorate_sim::schedule;

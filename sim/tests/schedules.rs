@@ -1,4 +1,4 @@
-//! Healing ends every fault that a schedule file may contain: none of them alone is reported as a violation.
+//! Healing ends every fault that a schedule file can contain, so no single fault is reported as a violation.
 
 use quorate_sim::run::run;
 use quorate_sim::schedule;

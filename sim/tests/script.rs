@@ -1,4 +1,4 @@
-//! What clients do in a run can be recorded as a script, printed, parsed and repeated.
+//! The clients' operations in a run can be recorded as a script, printed, parsed and replayed.
 
 use quorate_sim::report::Recording;
 use quorate_sim::run::{run, run_recorded};

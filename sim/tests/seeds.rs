@@ -1,4 +1,4 @@
-//! A few seeds keep every promise. Many more are run by `quorate-sim --seeds`.
+//! Runs a few seeds and checks all invariants. `quorate-sim --seeds` runs many more.
 
 use quorate_sim::report::Totals;
 use quorate_sim::run::run;

@@ -1,4 +1,4 @@
-//! A failing run is shrunk to a few events, and the file with them breaks the same promise again.
+//! A failing run is shrunk to a few events, and replaying their file violates the same invariant.
 
 use std::fs;
 use std::process::Command;

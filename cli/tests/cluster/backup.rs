@@ -1,4 +1,4 @@
-//! `snapshot save` as a process: one backup, and one after the other.
+//! Tests `snapshot save` as a process, with single and repeated backups.
 
 use std::path::Path;
 

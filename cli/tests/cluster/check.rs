@@ -1,4 +1,4 @@
-//! `check`.
+//! Tests the `check` command.
 
 use rustix::process::Signal;
 

@@ -1,4 +1,4 @@
-//! Completion with a cluster behind it: keys, names and IDs, in real shells on a terminal.
+//! Tests the completion of keys, names and IDs from a running cluster, in real shells on a terminal.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

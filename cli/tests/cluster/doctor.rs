@@ -1,4 +1,4 @@
-//! `doctor`, and what it reads: the pages beside the API.
+//! Tests the `doctor` command and the HTTP pages that it reads.
 
 use std::path::Path;
 

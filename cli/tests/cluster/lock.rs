@@ -1,4 +1,4 @@
-//! `lock`.
+//! Tests the `lock` command.
 
 use std::fs::File;
 

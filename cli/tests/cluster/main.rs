@@ -1,4 +1,4 @@
-//! quoratectl as a process beside members that run in the test.
+//! Runs quoratectl as a process against members that run inside the test.
 
 mod backup;
 mod check;

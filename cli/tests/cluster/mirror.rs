@@ -1,4 +1,4 @@
-//! `make-mirror`.
+//! Tests the `make-mirror` command.
 
 use rustix::process::Signal;
 

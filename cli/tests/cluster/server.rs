@@ -1,4 +1,5 @@
-//! A Quorate member in the test's process. It listens on unix sockets in a folder of its own: no ports to run out of.
+//! A Quorate member in the test's process. It listens on unix sockets in its own directory, so tests cannot run out of
+//! ports.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What is different on a terminal.
+//! Tests the behaviour that differs on a terminal.
 
 use rustix::process::Signal;
 

@@ -1,4 +1,4 @@
-//! Random commands and reads over few keys, leases and revisions, so that they meet.
+//! Generates random commands and reads. They use few keys, leases and revisions, so that they often interact.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! The membership's rules, spelled out: every count by walking a list.
+//! A reference model of the membership rules. It computes every count by walking a list.
 
 use quorate_core::NodeId;
 use quorate_core::error::Error;

@@ -1,4 +1,4 @@
-//! The store as too simple to be wrong: one whole map per revision, and every rule spelled out where it applies.
+//! A simple reference model of the store. It keeps a full map per revision, and writes out each rule where it applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
-//! Requests and answers as short text.
+//! A compact text syntax for requests and responses.
 //!
-//! `put a 1 [prev] [lease=7] [keep-value] [keep-lease]`, `del a..c [prev]`, `get a [rev=2 limit=1 desc mod keys ...]`,
-//! `txn version(a)=1 value(b..c)>x ? put a 2; get a : del b`; a nested txn stands in braces. Ranges: `a`, `a..c`, `a..`
-//! and `*`. A state prints as `key=value c(reate) m(od) v(ersion) [l(ease)]`.
+//! The requests are `put a 1 [prev] [lease=7] [keep-value] [keep-lease]`, `del a..c [prev]`,
+//! `get a [rev=2 limit=1 desc mod keys ...]` and `txn version(a)=1 value(b..c)>x ? put a 2; get a : del b`. A nested
+//! transaction is enclosed in braces. A range is `a`, `a..c`, `a..` or `*`. A key's state prints as
+//! `key=value c(reate) m(od) v(ersion) [l(ease)]`.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! A key-value store too simple to be wrong: it keeps one whole map per revision.
+//! A simple reference key-value store that keeps a full map per revision.
 #![allow(missing_docs, unreachable_pub)] // A test's module: its users are beside it.
 
 use std::collections::BTreeMap;

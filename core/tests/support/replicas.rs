@@ -1,4 +1,4 @@
-//! Whole replicas with real stores, over a network and disks that the test controls.
+//! A cluster of replicas with real stores. The test controls the network and the disks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Scenario files: text in, what really happened out; they must agree.
+//! Runs scenario files, and compares the actual output with the expected output.
 
 use std::{env, fs};
 

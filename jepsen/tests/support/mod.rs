@@ -1,4 +1,4 @@
-//! Correct histories: random clients of the model, interleaved at random. Some answers are lost.
+//! Generates correct histories by randomly interleaving clients of the model. Some responses are lost.
 #![allow(dead_code, missing_docs, unreachable_pub)]
 
 use quorate_core::command::Command;

@@ -1,5 +1,5 @@
-//! The code in `src/generated` is what the .proto files give. After a change of those, write it anew:
-//! `QUORATE_GENERATE=1 cargo test -p quorate-api`
+//! Checks that the code in `src/generated` matches the .proto files. After you change them, regenerate it with
+//! `QUORATE_GENERATE=1 cargo test -p quorate-api`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

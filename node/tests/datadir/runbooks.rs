@@ -1,4 +1,4 @@
-//! Procedures of several steps: moving the log, restoring backups, and putting a machine back to an old image.
+//! Tests multi-step procedures: moving the log, restoring backups, and rolling a machine back to an old image.
 
 use std::fs;
 use std::path::Path;

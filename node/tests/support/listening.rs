@@ -1,4 +1,5 @@
-//! Members and gRPC proxies of Quorate and of real etcd, started with the same flags, for tests that expect the same of both.
+//! Starts members and gRPC proxies of Quorate and of etcd with the same flags, for tests that expect the same behaviour
+//! from both.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Handshakes with large and joined files of certificate authorities (CAs).
+//! Tests handshakes with large and concatenated certificate authority (CA) bundles.
 
 use quorate_tls::{Acceptor, Connector, Files, TlsVersion, Trust};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};

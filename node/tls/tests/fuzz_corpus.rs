@@ -1,6 +1,6 @@
-//! Fuzz target `certificate` as an ordinary test: every committed input, and each of them with small changes.
+//! Runs the `certificate` fuzz target on every committed input, and on small mutations of each input.
 //!
-//! `UPDATE=1 cargo test` writes the inputs that are made here (`made-*`); those that fuzzing found stay.
+//! `UPDATE=1 cargo test` rewrites the generated inputs (`made-*`), and keeps the inputs that fuzzing found.
 
 #[allow(unreachable_pub)] // a program's module over there
 #[path = "../../../fuzz/src/certificate.rs"]
