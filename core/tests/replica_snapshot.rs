@@ -155,3 +155,31 @@ fn a_diverged_member_serves_again_once_a_snapshot_has_replaced_its_state() {
     cluster.run(1000 * MILLI);
     assert_eq!(cluster.answer(diverged, id), Some(&Ok(Response::Readable)));
 }
+
+#[test]
+fn a_repeated_acknowledgement_of_an_earlier_chunk_is_ignored() {
+    let (mut cluster, leader, lagging) = left_behind();
+    let mut acknowledgement = None;
+    while acknowledgement.is_none() {
+        cluster.now = cluster.members[&leader].replica.deadline();
+        cluster.step(leader, Input::Wake);
+        cluster.deliver_unless(|_, message| {
+            let is_acknowledgement = matches!(message, PeerMessage::SnapshotAck { .. });
+            if is_acknowledgement {
+                acknowledgement = Some(message.clone());
+            }
+            is_acknowledgement
+        });
+    }
+    let message = acknowledgement.expect("the loop has ended");
+    for _ in 0..2 {
+        cluster.step(leader, Input::Receive { from: lagging, message: message.clone() });
+    }
+    let chunks = cluster.messages.iter().filter_map(|(_, _, message)| match message {
+        PeerMessage::Snapshot(chunk) => Some(chunk.sequence),
+        _ => None,
+    });
+    assert_eq!(chunks.collect::<Vec<_>>(), [1], "chunk 2 must wait until chunk 1 is acknowledged");
+    cluster.run(2000 * MILLI);
+    assert_eq!(cluster.members[&lagging].restored, 1);
+}

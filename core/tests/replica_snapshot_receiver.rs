@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::entry::{Configuration, RecoveryState};
+use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
 use quorate_core::replica::{Input, Output, PeerMessage, Replica, SnapshotChunk, SnapshotId};
 use quorate_core::store::Members;
 use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
@@ -106,4 +106,37 @@ fn a_snapshot_that_is_being_installed_is_kept() {
     let out = one.chunk(0, true, &config);
     assert!(out.iter().any(|output| matches!(output, Output::Persist { .. })) && abandons(&out) == 0, "{out:?}");
     assert_eq!(one.pass(Duration::from_secs(100)), [], "it waits for the disk as long as that takes");
+}
+
+fn only_chunk() -> PeerMessage {
+    PeerMessage::Snapshot(SnapshotChunk {
+        snapshot: id(),
+        term: Term(1),
+        sequence: 0,
+        index: LogIndex(1),
+        index_term: Term(1),
+        config: Configuration { voters: voters(), ..Configuration::default() },
+        rows: vec![("key".into(), "value".into())],
+        last: true,
+    })
+}
+
+#[test]
+fn a_snapshot_of_an_earlier_term_or_from_a_member_other_than_the_leader_is_ignored() {
+    let PeerMessage::Snapshot(chunk) = only_chunk() else { unreachable!() };
+    let stale = PeerMessage::Snapshot(SnapshotChunk { term: Term(0), ..chunk });
+    assert_eq!(One::new().step(Input::Receive { from: SENDER, message: stale }), []);
+    assert_eq!(One::new().step(Input::Receive { from: NodeId(3), message: only_chunk() }), []);
+}
+
+#[test]
+fn a_snapshot_is_abandoned_if_the_log_overtakes_it_while_its_last_chunk_is_written() {
+    let mut one = One::new();
+    one.step(Input::Receive { from: SENDER, message: only_chunk() });
+    let entries = vec![Entry { term: Term(1), index: LogIndex(1), payload: Payload::Empty }];
+    let body = raft::Body::Append { prev_index: LogIndex(0), prev_term: Term(0), entries, commit: LogIndex(1) };
+    let append = raft::Message { term: Term(1), incarnation: voters()[&SENDER], is_normal: true, body };
+    one.step(Input::Receive { from: SENDER, message: PeerMessage::Raft(append) });
+    let out = one.step(Input::SnapshotWritten { snapshot: id(), sequence: 0, generation: Generation(1) });
+    assert_eq!(abandons(&out), 1, "{out:?}");
 }

@@ -103,3 +103,37 @@ fn a_batch_writes_a_role_once_however_often_it_changes() {
     member.check();
     assert!(member.store.view().auth().roles().eq(["r"]));
 }
+
+#[test]
+fn a_name_that_does_not_fit_in_a_row_key_is_refused() {
+    let name = "r".repeat(quorate_core::rows::ROW_KEY_BYTES_MAX);
+    assert_eq!(Member::new().apply(AuthCommand::RoleAdd(name)), Err(Error::RequestTooLarge));
+}
+
+#[test]
+fn entries_from_etcd_give_the_same_state_hash_although_each_member_salted_the_password() {
+    let replay = |password_hash: &str| {
+        let mut member = Member::new();
+        let password = Some(quorate_core::auth::local_hash::mark(password_hash));
+        let changes = [
+            AuthCommand::UserAdd { name: "u".into(), password, no_password: false },
+            AuthCommand::RoleAdd("r".into()),
+            AuthCommand::UserGrantRole { name: "u".into(), role: "r".into() },
+            grant(b"k".to_vec()),
+            AuthCommand::UserChangePassword { name: "u".into(), password: None },
+        ];
+        let txn = quorate_core::request::TxnRequest { compare: vec![], success: vec![], failure: vec![] };
+        for command in changes.map(Command::Auth).into_iter().chain([Command::Txn(txn)]) {
+            let index = member.store.applied().0.next();
+            let envelope = Envelope { origin: Origin::in_etcd(index), command, author: Author::Member };
+            let entry = Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&envelope)) };
+            let batch = member.store.apply(&[entry], &member.rows);
+            member.rows.write(&batch.writes);
+        }
+        member.check();
+        let state = member.store.view().auth().state();
+        assert_eq!((&state.users["u"].password, state.users["u"].roles.len(), state.roles["r"].len()), (&None, 1, 1));
+        member.store.hash()
+    };
+    assert_eq!(replay("$2a$10$one"), replay("$2a$10$two"));
+}

@@ -305,3 +305,39 @@ fn a_key_whose_lease_does_not_exist_is_imported_without_it() {
     assert_eq!(leases(2), [Some(7)], "history stays as it was");
     assert_eq!(leases(4), [None, Some(8)]);
 }
+
+#[test]
+fn a_long_history_is_exported_in_pieces() {
+    let history = Changes((2..1502).map(|main| put(&format!("k{main}"), main, main, 1, None)).collect());
+    let (_, store, rows) = imported(&history, &plan(Vec::new(), -1)).unwrap();
+    let view = store.view();
+    assert_eq!(view.keys(), 1500);
+    let (piece, next) = view.changes(&rows, (Revision(0), 0), true);
+    assert_eq!((piece.len(), next), (1000, Some((Revision(1002), 0))));
+    assert_eq!(view.changes(&rows, (view.revision().next(), 0), true), (Vec::new(), None));
+    assert_eq!(exported(&store, &rows).0, history.0);
+}
+
+#[test]
+fn roles_with_an_overlong_name_or_without_an_auth_revision_are_refused() {
+    let import = |name: String, revision| {
+        let roles = [(name, Vec::new())].into();
+        let auth = AuthState { revision: AuthRevision(revision), roles, ..AuthState::default() };
+        imported(&Changes(Vec::new()), &Import { auth, ..plan(Vec::new(), -1) }).map(drop)
+    };
+    assert!(import("r".into(), 1).is_ok());
+    assert!(import("r".into(), 0).is_err());
+    assert!(import("r".repeat(quorate_core::rows::ROW_KEY_BYTES_MAX), 1).is_err());
+}
+
+#[test]
+fn removed_members_stay_removed_after_an_import() {
+    let members = quorate_core::store::Members::new([], [NodeId(7)]);
+    let mut rows = MemRows::default();
+    let done = import_member(&Changes(Vec::new()), &plan(Vec::new(), -1), &members, &mut |key, value| {
+        rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+        Ok::<_, ImportError>(())
+    });
+    done.unwrap();
+    assert!(Store::load(NodeId(1), &rows).unwrap().members().is_removed(NodeId(7)));
+}

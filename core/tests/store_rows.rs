@@ -419,3 +419,110 @@ fn a_put_reads_no_rows_and_writes_two() {
     let kinds: Vec<u8> = batch.writes.iter().map(|write| write.key[0]).collect();
     assert_eq!(kinds, [0x20, 0x10, 0x05, 0x01], "value and record; once a batch what was applied, and for whom");
 }
+
+#[test]
+fn overlong_numbers_unknown_alarms_and_records_of_impossible_revisions_are_damage() {
+    let mut member = Member::new();
+    member.put(b"k", "v");
+    let (key, record) = member.rows.iter().find(|(key, _)| key[0] == 0x10).unwrap();
+    let with_number = |last: u8| Blob::from([&record[..1], &[0x80; 9], &[last], &record[2..]].concat());
+    let mut revision_1 = key.to_vec();
+    revision_1[8] = 1;
+    for (key, value) in [
+        (key.clone(), with_number(0x7f)),
+        (key.clone(), with_number(0x81)),
+        (Blob::from(revision_1), record.clone()),
+        (Blob::copy(&[0x0a, 9, 0, 0, 0, 0, 0, 0, 0, 1]), Blob::EMPTY),
+    ] {
+        let mut rows = member.rows.clone();
+        rows.write(&[RowWrite { key: key.clone(), value: Some(value) }]);
+        assert!(matches!(Store::load(NodeId(1), &rows), Err(LoadError::Damaged(_))), "{key:?}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "missing")]
+fn a_list_panics_instead_of_returning_another_keys_value_if_a_row_is_missing() {
+    let mut member = Member::new();
+    (0..100).for_each(|n| member.put(&[b'k', n], "v"));
+    let (key, _) = member.rows.iter().filter(|(key, _)| key[0] == 0x20).nth(50).unwrap();
+    member.rows.write(&[RowWrite { key, value: None }]);
+    member.list(&member.rows, SortTarget::Key, None);
+}
+
+#[test]
+fn a_txn_reads_an_old_revision_that_its_own_batch_wrote() {
+    let (key, value) = (Blob::from("k"), Blob::from("v"));
+    let range = KeyRange::Key(key.clone());
+    let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+    let read = RangeRequest { revision: Some(Revision(3)), ..RangeRequest::new(range.clone()) };
+    let commands = [
+        Command::Put(put.clone()),
+        Command::Put(put.clone()),
+        Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }),
+        Command::Put(put),
+        Command::Txn(TxnRequest { compare: vec![], success: vec![RequestOp::Range(read)], failure: vec![] }),
+    ];
+    let entries = (1..).zip(commands).map(|(sequence, command)| {
+        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence };
+        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+        Entry { term: Term(1), index: LogIndex(sequence), payload }
+    });
+    let mut member = Member::new();
+    let batch = member.store.apply(&entries.collect::<Vec<_>>(), &member.rows);
+    let Ok(quorate_core::command::Outcome::Txn(txn)) = &batch.applied.results[4].1 else { panic!("the txn failed") };
+    let ResponseOp::Range(range) = &txn.responses[0] else { panic!("{txn:?}") };
+    assert_eq!((range.kvs[0].create_revision, range.kvs[0].version), (Revision(2), 2));
+}
+
+/// Rows that use the default of [`Rows::divide`].
+struct Undivided(MemRows);
+
+impl Rows for Undivided {
+    fn get(&self, key: &[u8]) -> Option<Blob> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+        self.0.scan(from, to, visit);
+    }
+}
+
+#[test]
+fn a_store_is_loaded_through_a_reference_to_rows_that_cannot_be_divided() {
+    let mut member = Member::new();
+    member.put(b"k", "v");
+    let rows = &Undivided(member.rows.clone());
+    let loaded = Store::load_as(NodeId(1), quorate_core::entry::FEATURE_LEVEL, &rows, &Sequential).unwrap();
+    assert_eq!(loaded.hash(), member.store.hash());
+    assert_eq!(Rows::divide(&rows, &[0], &[0xff]), Vec::<Blob>::new());
+}
+
+/// Rows that [`Rows::divide`] splits in the middle, so that a load merges two runs of interleaved keys.
+struct Halved(MemRows);
+
+impl Rows for Halved {
+    fn get(&self, key: &[u8]) -> Option<Blob> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+        self.0.scan(from, to, visit);
+    }
+
+    fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
+        let keys: Vec<Blob> = self.0.iter().map(|(key, _)| key).filter(|key| (from..to).contains(&&key[..])).collect();
+        vec![keys[keys.len() / 2].clone()]
+    }
+}
+
+#[test]
+fn interleaved_keys_from_two_ranges_of_records_are_loaded_in_order() {
+    let mut member = Member::new();
+    for n in 0..20_000_u32 {
+        member.put(&n.wrapping_mul(0x9E37_79B1).to_be_bytes(), "v");
+    }
+    let store = Store::load(NodeId(1), &Halved(member.rows.clone())).unwrap();
+    store.check_deep(&member.rows);
+    assert_eq!(store.view().keys(), 20_000);
+}

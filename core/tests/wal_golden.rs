@@ -104,3 +104,17 @@ fn every_flipped_bit_of_a_marked_log_is_found() {
         assert!(result.is_err() || result == Ok(whole.clone()), "bit {bit}");
     }
 }
+
+#[test]
+fn a_segment_with_another_number_or_impossible_indexes_is_damaged() {
+    let (first, _) = small_log();
+    assert!(Recovery::new().segment(2, &first, true).is_err());
+
+    let mut recovery = Recovery::new();
+    recovery.segment(1, &first, true).unwrap();
+    let mut checkpoint = recovery.finish().unwrap().checkpoint;
+    let (index, generation) = (LogIndex(u64::MAX), Generation(1));
+    assert!(checkpoint.apply(&Record::Snapshot { index, term: Term(2), config: config(), generation }).is_err());
+    checkpoint.start_index = checkpoint.last_index.next();
+    assert!(Recovery::new().segment(1, &Segment::begin(1, 0, &checkpoint).1, true).is_err());
+}
