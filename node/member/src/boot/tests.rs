@@ -140,3 +140,294 @@ fn entries_missing_between_log_and_state_are_noticed() {
     assert_eq!(plan(7), missing(8, 10));
     assert_eq!(plan(15), missing(12, 15));
 }
+
+#[test]
+fn only_damage_may_be_restored_from_other_members() {
+    use crate::applier::OpenError;
+    use crate::backend::BackendError;
+    use quorate_core::rows::{MemRows, RowWrite};
+
+    let mut rows = MemRows::default();
+    rows.write(&[RowWrite { key: "\x01".into(), value: Some("".into()) }]);
+    let damaged = quorate_core::store::Store::load(NodeId(1), &rows).map(drop).unwrap_err();
+    let damaged = BootError::from(OpenError::from(damaged));
+    assert!(damaged.may_be_restored() && damaged.conflict().is_none());
+    assert!(!BootError::from(BackendError::Failed("too many open files".into())).may_be_restored());
+}
+
+#[test]
+fn a_log_of_a_newer_format_is_not_discarded() {
+    let mut disk = open_log(|| Ok(CrashDisk::default()), OPTIONS, &options(3, 1)).unwrap().wal.into_disk();
+    disk.write_at("0000000000000001.wal", 8, &[2]).unwrap();
+    let error = open_log(|| Ok(disk.clone()), OPTIONS, &options(3, 2)).map(drop).unwrap_err();
+    assert!(matches!(error, BootError::Damage(Damage::Newer { .. })) && !error.may_be_restored(), "{error}");
+}
+
+#[test]
+fn a_log_from_etcd_replaces_an_unused_log_or_its_own_copy_but_not_later_writes() {
+    let mut disk = open_log(|| Ok(CrashDisk::default()), OPTIONS, &options(3, 1)).unwrap().wal.into_disk();
+    let mut log = Recovered { start_index: LogIndex(5), start_term: Term(1), ..new_log(3) };
+    log.identity.recovery_state = RecoveryState::Normal;
+    let entry = |payload| Entry { term: Term(1), index: LogIndex(6), payload };
+    for later in [Payload::Empty, Payload::Command("a client's write".into())] {
+        create_log_of(&mut disk, OPTIONS, &log).unwrap();
+        assert_eq!(wal::read(&mut disk).unwrap(), log);
+        let (mut wal, _) = wal::Wal::open(&mut disk, OPTIONS).unwrap();
+        wal.append(&[quorate_core::entry::Record::Entry(entry(later))]).unwrap();
+        wal.sync().unwrap();
+    }
+    assert!(create_log_of(&mut disk, OPTIONS, &log).is_err());
+    assert_eq!(wal::read(&mut disk).unwrap().entries.len(), 1);
+
+    // A log that is unreadable or damaged may contain such writes too.
+    for reads in 0..10 {
+        let mut failing = disk.clone();
+        failing.reads_left = Some(reads);
+        assert!(create_log_of(failing, OPTIONS, &log).is_err(), "after {reads} reads");
+    }
+    let oldest = disk.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")).min().unwrap();
+    disk.write_at(&oldest, 0, b"damage").unwrap();
+    assert!(create_log_of(&mut disk, OPTIONS, &log).is_err());
+}
+
+/// Tests of [`start`] on a log and a state that the test has prepared.
+mod prepared {
+    use std::time::Duration;
+
+    use quorate_core::auth::Author;
+    use quorate_core::command::{Command, Envelope, Origin};
+    use quorate_core::entry::{FEATURE_LEVEL, Record};
+    use quorate_core::format::codec;
+    use quorate_core::request::{Member, MemberChange};
+    use quorate_core::rows::{MemRows, RowWrite, Rows};
+    use quorate_core::store::Store;
+    use quorate_core::{raft, replica, watch};
+
+    use super::*;
+    use crate::backend::{Backend, Defragmentation, Filling, Verification};
+
+    /// An applied state that can only be opened and read.
+    #[derive(Clone, Default)]
+    struct State(MemRows);
+
+    impl Backend for State {
+        type Snapshot = MemRows;
+        fn snapshot(&self) -> MemRows {
+            self.0.clone()
+        }
+        fn durable(&self) -> LogIndex {
+            quorate_core::store::applied_index(&self.0)
+        }
+        fn commit(&mut self, _: LogIndex, _: &[RowWrite]) -> Result<(), BackendError> {
+            unreachable!()
+        }
+        fn flush(&mut self) -> Result<(), BackendError> {
+            unreachable!()
+        }
+        fn disk_bytes(&self) -> u64 {
+            0
+        }
+        fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
+            unreachable!()
+        }
+        fn verify(&self) -> Verification {
+            unreachable!()
+        }
+    }
+
+    impl Filling for State {
+        fn row(&mut self, _: &[u8], _: &[u8]) -> Result<(), BackendError> {
+            unreachable!()
+        }
+        fn finish(self) -> Result<(), BackendError> {
+            unreachable!()
+        }
+    }
+
+    impl Backends for State {
+        type Backend = Self;
+        type Filling = Self;
+        fn open(&mut self, _: Generation, _: &dyn Fn(&dyn Rows) -> LogIndex) -> Result<Self, BackendError> {
+            Ok(self.clone())
+        }
+        fn fill(&mut self, _: Generation) -> Result<Self, BackendError> {
+            unreachable!()
+        }
+        fn retain(&mut self, _: Generation) -> Result<(), BackendError> {
+            Ok(())
+        }
+    }
+
+    struct Prepared {
+        disk: CrashDisk,
+        state: State,
+    }
+
+    impl Storage for Prepared {
+        type Disk = CrashDisk;
+        type Backends = State;
+        fn log(&mut self) -> io::Result<CrashDisk> {
+            Ok(self.disk.clone())
+        }
+        fn state(&mut self, _: NodeId, generation: Generation) -> Result<State, BackendError> {
+            let is_first = generation == Generation::first(Incarnation(6));
+            Ok(if is_first { self.state.clone() } else { State::default() })
+        }
+        fn put_state_aside(&mut self) -> Result<(), BackendError> {
+            unreachable!()
+        }
+    }
+
+    fn member(id: u64) -> Member {
+        let (name, peer_urls) = (format!("m{id}"), vec![format!("http://m{id}:2380")]);
+        Member { id: NodeId(id), name, peer_urls, client_urls: vec![], is_learner: false }
+    }
+
+    fn change(sequence: u64, change: MemberChange) -> Payload {
+        let origin = Origin { member: NodeId(2), incarnation: Incarnation(1), sequence };
+        Payload::Command(codec::encode(&Envelope { origin, command: Command::Members(change), author: Author::Member }))
+    }
+
+    fn bootstrap() -> Payload {
+        change(1, MemberChange::Bootstrap((1..=3).map(member).collect()))
+    }
+
+    impl Prepared {
+        /// Member 1 of three voters, which has logged the first `logged` payloads and applied the first `applied`.
+        fn new(payloads: Vec<Payload>, logged: usize, applied: usize) -> Self {
+            let entry = |(index, payload)| Entry { term: Term(1), index: LogIndex(index), payload };
+            let entries: Vec<Entry> = (1..).zip(payloads).map(entry).collect();
+            let mut wal = open_log(|| Ok(CrashDisk::default()), OPTIONS, &options(3, 6)).unwrap().wal;
+            let hard_state = quorate_core::entry::HardState { term: Term(1), ..Default::default() };
+            let records = entries[..logged].iter().cloned().map(Record::Entry);
+            wal.append(&[Record::HardState(hard_state)].into_iter().chain(records).collect::<Vec<_>>()).unwrap();
+            wal.sync().unwrap();
+            let mut rows = MemRows::default();
+            let mut store = Store::load(NodeId(1), &rows).unwrap();
+            for entry in entries[..applied].chunks(1) {
+                let writes = store.apply(entry, &rows).writes;
+                rows.write(&writes);
+            }
+            Self { disk: wal.into_disk(), state: State(rows) }
+        }
+
+        /// Starts the member, and returns what became of its log and the members that a forced start removed.
+        fn start(&mut self, forces_new_cluster: bool) -> Result<(BootResult, Vec<NodeId>), BootError> {
+            let mut removed = Vec::new();
+            let started = start(self, start_options(forces_new_cluster), &mut |event| {
+                if let StartEvent::Forced(others) = event {
+                    removed = others;
+                }
+            })?;
+            self.disk = started.wal.into_disk();
+            Ok((started.result, removed))
+        }
+    }
+
+    fn start_options(forces_new_cluster: bool) -> StartOptions {
+        const SECOND: Duration = Duration::from_secs(1);
+        const MIB: u64 = 1 << 20;
+        StartOptions {
+            boot: options(3, 1 << 40),
+            is_excluded: false,
+            begins_with_majority: false,
+            forces_new_cluster,
+            wal: OPTIONS,
+            applier: applier::Config {
+                member: NodeId(1),
+                watch: watch::Config {
+                    progress_interval: 600 * SECOND,
+                    stream_bytes_max: MIB,
+                    ring_bytes_max: MIB,
+                    history_bytes_max: MIB,
+                    seed: 1,
+                },
+                flush_entries: 1000,
+                session_ttl: 300 * SECOND,
+                sessions_since: LogIndex(0),
+                slices: applier::Slices::default(),
+                feature_level_max: FEATURE_LEVEL,
+            },
+            replica: replica::Config {
+                raft: raft::Config {
+                    heartbeat: SECOND / 10,
+                    election_timeout: SECOND,
+                    seed: 1,
+                    append_bytes_max: MIB,
+                    inflight_messages_max: 8,
+                    inflight_bytes_max: MIB,
+                    catchup_entries: 100,
+                    catchup_bytes: MIB,
+                    feature_level_max: FEATURE_LEVEL,
+                },
+                boot_id: Incarnation(2),
+                request_timeout: 7 * SECOND,
+                read_retry: SECOND / 2,
+                apply_lag_max: 100,
+                held_max: 100,
+                lease_checkpoint: 300 * SECOND,
+                auto_compaction: None,
+                initial_members: vec![],
+                publish: Some(member(1)),
+            },
+            now: quorate_core::Instant(0),
+        }
+    }
+
+    #[test]
+    fn a_log_that_ends_before_the_state_is_discarded_unless_the_start_is_forced() {
+        let prepared = || Prepared::new(vec![bootstrap(), Payload::Empty], 1, 2);
+        assert!(matches!(prepared().start(false), Ok((BootResult::Discarded { .. }, _))));
+        assert!(matches!(prepared().start(true), Err(BootError::AskOthers(_))));
+    }
+
+    #[test]
+    fn a_member_without_its_state_keeps_its_log_but_cannot_be_forced_to_continue_alone() {
+        let mut prepared = Prepared::new(vec![], 0, 0);
+        let (mut wal, log) = wal::Wal::open(&mut prepared.disk, OPTIONS).unwrap();
+        let identity = quorate_core::entry::Identity { recovery_state: RecoveryState::Normal, ..log.identity };
+        let (index, term, config) = (LogIndex(10), Term(1), voters(1..=3));
+        let snapshot = Record::Snapshot { index, term, config, generation: log.generation };
+        wal.append(&[Record::Identity(identity), snapshot]).unwrap();
+        wal.sync().unwrap();
+        let error = prepared.start(true).unwrap_err();
+        assert!(matches!(error.conflict(), Some(Conflict::StateOutdated { .. })), "{error}");
+        assert_eq!(prepared.start(false).unwrap().0, BootResult::Opened);
+    }
+
+    #[test]
+    fn a_removed_member_does_not_start() {
+        let removal = change(2, MemberChange::Remove { id: NodeId(1), strict: false });
+        let mut prepared = Prepared::new(vec![bootstrap(), removal, Payload::Config(voters(2..=3))], 3, 3);
+        assert!(matches!(prepared.start(false), Err(BootError::Removed)));
+    }
+
+    #[test]
+    fn a_forced_start_also_removes_members_that_only_unapplied_entries_add() {
+        let add = MemberChange::Add { member: member(4), learners_max: 1, strict: false };
+        let promote = MemberChange::Promote { id: NodeId(4), strict: false };
+        let payloads = vec![Payload::Config(voters(1..=2)), bootstrap(), change(2, add), change(3, promote)];
+        let mut prepared = Prepared::new(payloads, 4, 0);
+        assert_eq!(prepared.start(true).unwrap().1, [2, 3, 4].map(NodeId));
+
+        // Once the changes are applied, forcing the start again appends nothing.
+        let log = wal::read(&mut prepared.disk).unwrap();
+        let writes = Store::load(NodeId(1), &prepared.state.0).unwrap().apply(&log.entries, &prepared.state.0).writes;
+        prepared.state.0.write(&writes);
+        assert_eq!(prepared.start(true).unwrap().1, []);
+        assert_eq!(wal::read(&mut prepared.disk).unwrap().entries, log.entries);
+    }
+}
+
+#[test]
+fn a_log_that_is_older_than_the_stamp_is_discarded_if_the_others_can_restore_it() {
+    let disk = open_log(|| Ok(CrashDisk::default()), OPTIONS, &options(3, 1)).unwrap().wal.into_disk();
+    let own = Generation::first(Incarnation(1));
+    let stamp = Stamp { incarnation: Incarnation(1), segment: 9, commit: LogIndex(5) };
+    let inventory = Inventory { generations: vec![own], stamp: Some(stamp), has_leftovers: false };
+    assert_eq!(inventory.own_generation(), Some(own));
+    let asked = BootOptions { active_configs: Some(vec![(1..=3).map(NodeId).collect()]), ..options(3, 2) };
+    let opened = open_checked_log(|| Ok(disk.clone()), OPTIONS, &asked, &inventory).unwrap();
+    let missing = Damage::Missing { first: LogIndex(1), last: LogIndex(5) };
+    assert_eq!(opened.result, BootResult::Discarded { damage: missing, aside: 1 });
+}

@@ -258,3 +258,89 @@ fn changing_the_alarm_none_is_answered_as_of_now() {
         assert!(matches!(pb::AlarmRequest::access(&task), Access::State(Need::Root)), "{action:?}");
     }
 }
+
+#[test]
+fn an_unknown_downgrade_action_is_refused_without_a_proposal() {
+    let member = TestMember::new();
+    let request = pb::DowngradeRequest { action: 99, version: DOWNGRADE_VERSION.into() };
+    let mut call = MethodCall::new(request, true);
+    assert_eq!(member.step(&mut call, Event::Received), Ok(Step::Reply));
+    assert_eq!(member.reply(call).err(), Some(Status::new(crate::status::Code::Unknown, "etcdserver: unknown method")));
+}
+
+#[test]
+fn a_call_that_lacks_the_command_it_announces_requires_the_root_role() {
+    use super::authorization::{Authorization, Authorizer, Next};
+
+    let mut member = TestMember::new();
+    member.secure();
+    let reader = member.reader();
+    let (root, view) = (member.author("root"), member.store.view());
+    let authorize = |author: &Author| {
+        let authorizer = Authorizer { access: Access::Command, view: &view, author: || Ok(author.clone()) };
+        let mut authorization = Authorization::of_stream_request();
+        match authorization.start(&authorizer) {
+            Next::Request(Request::ReadIndex) => authorization.answered(Ok(Response::Readable), &authorizer),
+            next => Ok(next),
+        }
+    };
+    assert!(matches!(authorize(&root), Ok(Next::Done(None))));
+    assert_eq!(authorize(&reader).err(), Some(Error::PermissionDenied.into()));
+}
+
+#[test]
+fn the_subject_of_a_slow_request_is_its_first_key() {
+    use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
+
+    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let put = pb::PutRequest { key: "k".into(), value: "abc".into(), ..Default::default() };
+    let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
+    assert!([range.subject(), put.subject(), delete.subject()].iter().all(|subject| subject.key == "k"));
+    assert_eq!(put.subject().value_bytes, Some(3));
+    assert!(pb::StatusRequest {}.subject().key.is_empty());
+    let nested = RequestTxn(pb::TxnRequest::default());
+    for (operation, key) in [(RequestRange(range), "k"), (RequestPut(put), "k"), (RequestDeleteRange(delete), "k")]
+        .into_iter()
+        .chain([(nested, "")])
+    {
+        let txn = pb::TxnRequest { failure: vec![pb::RequestOp { request: Some(operation) }], ..Default::default() };
+        assert_eq!((txn.subject().key, txn.subject().txn), (key.into(), Some([0, 0, 1])));
+    }
+}
+
+#[test]
+fn lists_and_hashes_are_long_calls() {
+    fn is_long<M: Method>(request: M) -> bool {
+        let mut call = MethodCall::new(request, true);
+        TestMember::new().step(&mut call, Event::Received).unwrap();
+        call.is_long()
+    }
+    assert!(is_long(all(true)) && is_long(pb::HashRequest {}) && is_long(pb::HashKvRequest::default()));
+    assert!(!is_long(pb::StatusRequest {}));
+    assert!(!AuthenticateCall::new(pb::AuthenticateRequest::default()).is_long());
+}
+
+#[test]
+fn status_lists_all_alarms_but_the_exclusion_of_another_member_is_not_an_own_alarm() {
+    let mut member = TestMember::new();
+    member.apply(Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member: NodeId(0) }));
+    member.apply(Command::RaiseAlarm(Alarm { kind: AlarmKind::Excluded(Incarnation(1)), member: NodeId(2) }));
+    let own: Vec<_> = member.with_state(|state| maintenance::own_alarms(state).collect());
+    assert_eq!(own, [pb::AlarmType::Nospace]);
+    let mut call = MethodCall::new(pb::StatusRequest {}, true);
+    assert_eq!(member.step(&mut call, Event::Received), Ok(Step::Reply));
+    let mut errors = member.reply(call).unwrap().errors;
+    errors.sort();
+    assert_eq!(errors, ["alarm:NOSPACE", "memberID:2 alarm:CORRUPT"]);
+}
+
+#[test]
+fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
+    let mut member = TestMember::new();
+    member.settings.limits.request_bytes_max = 1;
+    let mut stream = range_stream(&member);
+    assert!(matches!(stream.access(), Access::State(Need::Read(_))));
+    let chunks = std::iter::from_fn(|| member.with_state(|state| stream.next(&Author::Nobody, state)).unwrap());
+    let sizes: Vec<usize> = chunks.map(|chunk| chunk.range_response.unwrap().kvs.len()).collect();
+    assert_eq!((&sizes[..4], sizes.iter().sum::<usize>()), (&[10, 5, 2, 1][..], 30));
+}

@@ -24,6 +24,8 @@ pub(crate) struct CrashDisk {
     fuse: u64,
     /// Nothing can be reserved, though some bytes would fit.
     is_nearly_full: bool,
+    /// If set, reading fails after this many more reads.
+    pub(crate) reads_left: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -107,6 +109,9 @@ impl Disk for CrashDisk {
         Ok(self.names.keys().cloned().collect())
     }
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
+        if let Some(left) = &mut self.reads_left {
+            *left = left.checked_sub(1).ok_or_else(|| io::Error::other("the read fails"))?;
+        }
         Ok(self.file(name)?.bytes.clone())
     }
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
@@ -544,4 +549,21 @@ fn a_segment_of_another_log_does_not_continue_this_one() {
     ours.file(second).unwrap().bytes.clone_from(&theirs.file(second).unwrap().bytes);
     let error = Wal::open(ours, options).unwrap_err();
     assert!(matches!(error, WalError::Damage(Damage::Discontinuous { segment: 2 })), "{error}");
+}
+
+#[test]
+fn creating_a_log_does_not_overwrite_an_existing_one() {
+    let (mut disk, _) = two_entries(1);
+    let created = Wal::create(&mut disk, SMALL, &identity(RecoveryState::Normal), &HardState::default(), &config(2));
+    let error = created.map(drop).unwrap_err();
+    assert!(matches!(&error, WalError::Io(error) if error.kind() == io::ErrorKind::AlreadyExists), "{error}");
+    assert_eq!(Wal::open(disk, SMALL).unwrap().1.entries.len(), 2);
+}
+
+#[test]
+fn reserving_space_tolerates_a_full_disk_but_no_other_error() {
+    let mut full = CrashDisk { is_nearly_full: true, ..CrashDisk::default() };
+    assert!(!reserve(&mut full, 100).unwrap());
+    let mut failing = CrashDisk { fuse: 2, ..CrashDisk::default() };
+    assert_eq!(reserve(&mut failing, 100).unwrap_err().kind(), io::ErrorKind::Other);
 }

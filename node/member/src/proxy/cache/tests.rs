@@ -122,3 +122,17 @@ fn there_is_a_limit() {
     }
     assert!((ENTRIES_MAX / 4..=ENTRIES_MAX).contains(&cache.replies()));
 }
+
+#[test]
+fn a_late_reply_does_not_replace_a_newer_one_and_a_huge_reply_is_not_cached() {
+    let mut cache = Cache::new(false);
+    let late = cache.miss(0, request("a", ""));
+    cache.fill(0, request("a", ""), 9);
+    assert!(cache.finish(late, &reply(8)).is_none());
+    assert_eq!(cache.hit(0, request("a", "")), Some(9));
+
+    let kv = quorate_api::mvccpb::KeyValue { value: vec![0; BYTES_MAX / 16].into(), ..Default::default() };
+    let huge = pb::RangeResponse { kvs: vec![kv], ..reply(9) };
+    assert!(cache.finish(cache.miss(0, request("b", "")), &huge).is_none());
+    assert_eq!(cache.hit(0, request("b", "")), None);
+}

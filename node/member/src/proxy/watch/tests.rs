@@ -306,3 +306,45 @@ fn a_watcher_whose_filter_drops_all_events_still_gets_progress_notifications() {
     }
     it.expect(&["2/0 created 5", "2/0 progress 10"]);
 }
+
+#[test]
+fn a_probe_or_feed_is_retried_if_the_member_could_not_check_the_permissions() {
+    let cancel_reason = Status::new(Code::Unavailable, "no leader").to_go_string();
+    let undecided = pb::WatchResponse { canceled: true, cancel_reason, ..created(5) };
+    let mut it = Scenario::new();
+    it.ask_to_create(2, "a", 0);
+    let probe = it.last().0;
+    it.send(probe, undecided.clone());
+    it.wait(1000);
+    it.expect(&[]);
+    assert!(it.last().0 > probe);
+
+    let mut it = Scenario::new();
+    let feed = it.create(2, "a", 0, 5);
+    it.send(feed, undecided);
+    it.wait(1000);
+    it.expect(&[]);
+    assert!(it.last().0 > feed);
+}
+
+#[test]
+fn a_client_is_ended_after_its_feed_was_refused_three_times() {
+    let mut it = Scenario::new();
+    it.create(2, "a", 0, 5);
+    for _ in 0..3 {
+        it.expect(&[]);
+        it.end(it.last().0, Error::PermissionDenied);
+        it.wait(1000);
+    }
+    it.expect(&["2 ends: etcdserver: permission denied"]);
+}
+
+#[test]
+fn unknown_watchers_and_upstreams_are_ignored() {
+    let mut it = Scenario::new();
+    let feed = it.create(2, "a", 0, 5);
+    it.request(2, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 99 }));
+    it.end(UpstreamId(999), Error::NoLeader);
+    it.send(feed, events(&[6]));
+    it.expect(&["2/0 [6]"]);
+}
