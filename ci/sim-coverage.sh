@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the line coverage of a simulator campaign over `core` and over `node` without the feature `server`.
+# Measures the line coverage of a simulator campaign over the simulated code: core/src and node/member/src.
 #   ci/sim-coverage.sh [A..B]
 #     A..B   seeds, B excluded (default: 0..1000)
 #   JOBS: seeds that run at once (default: one per core)
@@ -40,6 +40,9 @@ while read -r file function kind detail || [ -n "$file" ]; do
       echo "$list:$line: there is no test $detail"
       failed=1
     fi
+  elif [ "$kind" = rare ] && ! grep -q "^ *$detail \"" core/src/reach.rs; then
+    echo "$list:$line: there is no mark $detail in core/src/reach.rs"
+    failed=1
   fi
   files+=("$file") functions+=("$function") kinds+=("$kind")
 done <"$list"
@@ -62,7 +65,7 @@ done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -n 1 \
   "$sim" "$piece" "$out/runs" || stop 1 "a seed failed"
 
 "$tools/llvm-profdata" merge -sparse "$out"/runs/*.profraw -o "$out/profile"
-measured=(-instr-profile "$out/profile" "$sim" "$root/core/src" "$root/node/src")
+measured=(-instr-profile "$out/profile" "$sim" "$root/core/src" "$root/node/member/src")
 "$tools/llvm-cov" show -show-instantiations=false "${measured[@]}" >"$out/lines.txt"
 "$tools/llvm-cov" export -format=lcov -skip-functions "${measured[@]}" |
   awk -v root="$root" -f ci/sim-coverage/functions.awk >"$out/functions.txt"
@@ -86,7 +89,7 @@ while read -r file function lines missed first; do
     failed=1
   fi
 done <"$out/functions.txt"
-[ "$total" -gt 0 ] || stop 3 "the profile has no line of core or node"
+[ "$total" -gt 0 ] || stop 3 "the profile has no line of core/src or node/member/src"
 
 # Other seeds may miss these functions again, so this is no failure.
 for entry in "${!files[@]}"; do

@@ -1,13 +1,10 @@
 # Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST" for each function of the source files that it names:
 # the number of its lines, how many of them never ran, and the first of those. A method is named TYPE::METHOD.
 #
-# It finds functions by their indentation, so the sources must be formatted by rustfmt. These lines do not count, because a
-# correct run never reaches them: planted mistakes, panics and assertions. Neither do derived implementations, or lines that
-# only close a block.
+# It finds functions by their indentation, so the sources must be formatted by rustfmt. Panics and assertions do not count,
+# because a correct run never reaches them. Derived implementations and lines that only close a block do not count either.
 
 function is_exempt(text) {
-  # A condition that holds without the planted mistake, too, guards real code.
-  if (text ~ /mutant::is_on\(/) return text !~ /!mutant::is_on\(|\|\| /
   return text ~ /(^|[^a-z_])((panic|unreachable|assert|assert_eq|assert_ne)!|mismatch)\(/
 }
 
