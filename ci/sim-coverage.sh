@@ -33,7 +33,7 @@ line=0 failed=0
 while read -r file function kind detail || [ -n "$file" ]; do
   line=$((line + 1))
   [[ -n $file && $file != \#* ]] || continue
-  [[ $kind =~ ^(test|rare|untested)$ && -n $detail ]] || stop 1 "$list:$line: write FILE FUNCTION test|rare|untested DETAIL"
+  [[ $kind =~ ^(test|rare|unreachable)$ && -n $detail ]] || stop 1 "$list:$line: write FILE FUNCTION test|rare|unreachable DETAIL"
   if [ "$kind" = test ]; then
     path=${detail%%::*}
     if [ ! -e "$path" ] || { [ "$path" != "$detail" ] && ! grep -q "fn ${detail#*::}(" "$path"; }; then
@@ -70,7 +70,7 @@ measured=(-instr-profile "$out/profile" "$sim" "$root/core/src" "$root/node/memb
 "$tools/llvm-cov" export -format=lcov -skip-functions "${measured[@]}" |
   awk -v root="$root" -f ci/sim-coverage/functions.awk >"$out/functions.txt"
 
-declare -A missed_by_kind=([test]=0 [rare]=0 [untested]=0 [unlisted]=0) is_used=()
+declare -A missed_by_kind=([test]=0 [rare]=0 [unreachable]=0 [unlisted]=0) is_used=()
 total=0 missed_total=0
 while read -r file function lines missed first; do
   total=$((total + lines)) missed_total=$((missed_total + missed))
@@ -98,7 +98,7 @@ for entry in "${!files[@]}"; do
   fi
 done
 echo "seeds $seeds ran $((total - missed_total)) of $total lines ($(((total - missed_total) * 100 / total))%); the others are:"
-for kind in test rare untested unlisted; do
-  printf '  %-10s %6d\n' "$kind" "${missed_by_kind[$kind]}"
+for kind in test rare unreachable unlisted; do
+  printf '  %-12s %6d\n' "$kind" "${missed_by_kind[$kind]}"
 done
 [ "$failed" -eq 0 ] || stop 1 "make the simulator reach that code, or correct $list; see $out/lines.txt"
