@@ -196,7 +196,8 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     };
     let text = |code, text: &str| (code, format!("etcdserver: {text}"));
     let mut learner = joiner(folder.path(), 3);
-    let added = add(&nodes[0], &mut learner, true).await;
+    // A member refuses additions for five seconds after its own start, so all requests go to the member that accepts this one.
+    let added = add(&nodes[1], &mut learner, true).await;
     assert!(added.members.iter().any(|member| member.is_learner && member.peer_ur_ls == [learner.peer_url()]));
     let id = added.member.unwrap().id;
     let promote = pb::MemberPromoteRequest { id };
