@@ -88,7 +88,7 @@ async fn mutual_tls_rejects_clients_and_peers_without_a_valid_certificate() {
     // The client's own check of the server.
     let misled = Files { trusted_ca: Some(theirs.folder.join("ca.pem")), ..client.clone() };
     let error = put(&nodes[0], connector(&misled)).await.unwrap_err();
-    assert!(error.contains("certificate signed by unknown authority"), "{error}");
+    assert!(error.contains("UnknownAuthority"), "{error}");
     let careless = Connector::new(&client, Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls12).unwrap();
     put(&nodes[0], careless).await.unwrap();
 
