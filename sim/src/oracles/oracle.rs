@@ -155,7 +155,7 @@ oracles! {
     /// a restart.
     Idle = "idle" in ["final_phase/idle_reads.rs"],
     /// No part of the cluster is busy forever.
-    Livelock = "livelock" in ["world.rs"],
+    Livelock = "livelock" in ["simulation.rs"],
     /// No assertion fails, including the expensive ones in `check_deep` that a server skips.
     Assertion = "assertion" in ["run.rs"],
     /// A member that reports ready is a voter, unless it is a learner or has waited several seconds for its vote.
