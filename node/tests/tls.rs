@@ -19,7 +19,7 @@ use rcgen::{DistinguishedName, date_time_ymd};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port, http_get, joiner_of, real_etcd, run};
+use crate::process::{Node, cluster_of, free_port, http_get, joiner_of, real_etcd, run, wait_for};
 
 fn endpoint(scheme: &str, port: u16) -> Endpoint {
     let endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).unwrap();
@@ -225,7 +225,11 @@ async fn under_load_certificates_are_renewed_and_members_restarted_and_no_reques
         }
         KvClient::new(lasting.clone()).range(range()).await.unwrap();
     }
-    put(&nodes[0], old_client).await.unwrap_err();
+    // The puts above do not prove that the last change was read, because files are checked at most every 250 ms.
+    wait_for("the old CA is still trusted, or the new one is not", &nodes[0], async || {
+        put(&nodes[0], old_client.clone()).await.is_err() && put(&nodes[0], following.clone()).await.is_ok()
+    })
+    .await;
     // A member that comes back needs the others to accept its new certificate.
     for node in &mut nodes {
         node.terminate();
