@@ -282,6 +282,7 @@ async fn directories_that_etcdutl_restored_begin_with_a_majority() {
     nodes[0].start();
     nodes[0].wait_ready(1);
     for node in &nodes {
+        node.catch_up().await; // HashKV reads the local state, which may not have the put yet.
         assert_eq!(hash(node, revision).await, hash(&nodes[1], revision).await);
     }
 }
