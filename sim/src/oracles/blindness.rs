@@ -28,7 +28,7 @@ const NOTICED_BY: [(&str, &[Mutant]); 8] = [
         &[Mutant::AcceptWrongMembers, Mutant::AcceptLearnerCampaign, Mutant::AcceptDirectVoterChange],
     ),
     ("oracles::watch::", &[Mutant::IgnoreWatchEvents, Mutant::AcceptUnfinishedWatch]),
-    ("world::actions::", &[Mutant::AcceptMalformedFrames]),
+    ("simulation::tests::", &[Mutant::AcceptMalformedFrames]),
 ];
 
 #[test]
