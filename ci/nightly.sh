@@ -29,8 +29,8 @@ part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
 part ci/sim-coverage.sh 0..1000
 # Tests shrinking and the kill matrix, which both need mutants.
 part cargo test --release --locked -p quorate-sim --features mutants
-# Every mutant must still be detected once, using the rest of the day's seeds. The slowest need about 200 CPU seconds,
-# so the default limit of 600 would fail by chance every few nights. The limit of 1800 allows about 5,000 seeds.
+# Every mutant must still be detected once, using the rest of the day's seeds. The slowest need hundreds of seeds or more,
+# so the default limit of 600 CPU seconds would often fail by chance. The limit of 1800 allows about 2,000 seeds.
 part cargo run --release --locked -p quorate-sim --features mutants -- mutants --tries 1 --cpu 1800 --from "$((day * 10000 + 4000))"
 part documented_example
 part env CHECK_PERF=1 QUORATE_CI=1 ci/etcdctl.sh
