@@ -7,8 +7,10 @@ use quorate_core::mutant::{self, Mutant};
 use crate::plan::swarm::Setup;
 use crate::run::{cpu_seconds, run};
 
+mod first_seeds;
 mod ledger;
 
+pub use first_seeds::{FirstSeeds, FirstSeedsError};
 pub use ledger::{Ledger, Try};
 
 /// How long to try.
@@ -105,9 +107,24 @@ const STRIDE: u64 = 100_000;
 /// # Errors
 /// The ledger cannot be written, or `out`.
 pub fn matrix(mutants: &[Mutant], effort: Effort, ledger: &mut Ledger, out: &mut impl Write) -> io::Result<bool> {
+    matrix_from(mutants, &FirstSeeds::default(), effort, ledger, out)
+}
+
+/// Like [`matrix`], but the search for a mutant that is listed in `first_seeds` starts at its listed seed.
+///
+/// # Errors
+/// See [`matrix`].
+pub fn matrix_from(
+    mutants: &[Mutant],
+    first_seeds: &FirstSeeds,
+    effort: Effort,
+    ledger: &mut Ledger,
+    out: &mut impl Write,
+) -> io::Result<bool> {
     writeln!(out, "{:<7}{:<14}{:>8}{:>8}{:>11}  mistake", "mutant", "killed by", "seeds", "CPU s", "seed")?;
     let (mut alive, mut all_kills) = (0, Vec::new());
     for &mutant in mutants {
+        let effort = Effort { from: first_seeds.of(mutant).unwrap_or(effort.from), ..effort };
         let tries = row(mutant, effort, ledger)?;
         let mut kills: Vec<&Try> = tries.iter().filter(|made| made.oracle.is_some()).collect();
         kills.sort_by(|one, two| one.cpu_seconds.total_cmp(&two.cpu_seconds));

@@ -157,6 +157,9 @@ pub(crate) struct MutantsArguments {
     /// Start at this seed
     #[arg(long, value_name = "SEED", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=FROM_MAX))]
     pub(crate) from: u64,
+    /// Start at the seed that this file lists for the mutant, if any. Each line has a mutant and a seed
+    #[arg(long, value_name = "FILE")]
+    pub(crate) first_seeds: Option<PathBuf>,
     /// Detect each mutant this many times, each time with new seeds, and show the median
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub(crate) tries: u64,

@@ -7,14 +7,23 @@ pub(crate) use enabled::{plant, run};
 
 #[cfg(feature = "mutants")]
 mod enabled {
+    use std::fs::File;
     use std::io::Write;
     use std::path::Path;
 
     use anyhow::Context as _;
     use quorate_core::mutant::Mutant;
-    use quorate_sim::mutants::{Effort, Ledger, matrix};
+    use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix_from};
+    use quorate_sim::text_file;
 
     use crate::arguments::MutantsArguments;
+
+    /// The maximum size of a table of first seeds.
+    const FIRST_SEEDS_BYTES_MAX: u64 = 1 << 20;
+
+    fn read_first_seeds(path: &Path) -> anyhow::Result<FirstSeeds> {
+        Ok(text_file::read(File::open(path)?, FIRST_SEEDS_BYTES_MAX)?.parse()?)
+    }
 
     fn find(name: &str) -> anyhow::Result<Mutant> {
         let found = Mutant::ALL.iter().find(|mutant| mutant.id().eq_ignore_ascii_case(name));
@@ -29,7 +38,7 @@ mod enabled {
 
     /// Prints the kill matrix, and returns whether every mutant was detected.
     pub(crate) fn run(arguments: &MutantsArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-        let MutantsArguments { names, from, tries, cpu, ledger } = arguments;
+        let MutantsArguments { names, from, first_seeds, tries, cpu, ledger } = arguments;
         let mut chosen = names.iter().map(|name| find(name)).collect::<anyhow::Result<Vec<Mutant>>>()?;
         if let Some(mutant) = chosen.iter().find(|mutant| mutant.is_in_checker()) {
             anyhow::bail!(
@@ -41,10 +50,15 @@ mod enabled {
         if chosen.is_empty() {
             chosen = Mutant::ALL.iter().copied().filter(|mutant| !mutant.is_in_checker()).collect();
         }
+        let first_seeds = match first_seeds {
+            Some(path) => read_first_seeds(path).with_context(|| format!("reading {}", path.display()))?,
+            None => FirstSeeds::default(),
+        };
         let path = ledger.as_deref();
         let context = || format!("opening the ledger {}", path.unwrap_or(Path::new("")).display());
         let mut ledger = Ledger::open(path).with_context(context)?;
-        Ok(matrix(&chosen, Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu }, &mut ledger, out)?)
+        let effort = Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu };
+        Ok(matrix_from(&chosen, &first_seeds, effort, &mut ledger, out)?)
     }
 }
 
