@@ -9,7 +9,7 @@ use crate::commands::{Command, GLOBAL_FLAGS, Program, Section, help};
 use crate::flags::{Flag, help_lines};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";
-const REGENERATE: &str = "QUORATE_UPDATE_DOCS=1 cargo test -p quorate-cli --lib reference";
+const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-cli --lib reference";
 
 fn page() -> String {
     let program = Program::named("quoratectl");
@@ -47,7 +47,7 @@ fn entry(command: &Command) -> String {
 #[test]
 fn the_page_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
-    if std::env::var_os("QUORATE_UPDATE_DOCS").is_some() {
+    if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     assert!(std::fs::read_to_string(&path).unwrap() == page(), "{PAGE} is out of date: run `{REGENERATE}`");
