@@ -44,7 +44,7 @@ finish() {
   for job in "${jobs[@]}"; do wait "$job" || status=1; done
   grep -hv '^ *[0-9.]* \.\. \|served again' "${logs[@]}"
   printf '\n| fault | clusters | times | all members serve again within |\n|---|---|---|---|\n'
-  awk '/served again/ { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
+  awk '/served again/ && $2 != ".." { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
     END { for (fault in runs) printf "| %s | %d | %d | %.1f s |\n", fault, runs[fault], times[fault], slowest[fault] }' "${logs[@]}" | sort
   return "$status"
 }
