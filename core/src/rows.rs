@@ -13,6 +13,12 @@ pub trait Rows {
     /// Returns the value that is stored under `key`.
     fn get(&self, key: &[u8]) -> Option<Blob>;
 
+    /// Returns the value that is stored under `key`, if that needs neither the disk nor a lock that a disk operation
+    /// may hold. `None` does not mean that the row is absent: call [`get`](Self::get) on a thread that may block.
+    fn get_resident(&self, _key: &[u8]) -> Option<Blob> {
+        None
+    }
+
     /// Calls `visit` for each row in `from..to`, in ascending byte order of the keys, until `visit` returns `Break`.
     /// Requires `from <= to`.
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>);
@@ -27,6 +33,9 @@ pub trait Rows {
 impl<R: Rows + ?Sized> Rows for &R {
     fn get(&self, key: &[u8]) -> Option<Blob> {
         (**self).get(key)
+    }
+    fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+        (**self).get_resident(key)
     }
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
         (**self).scan(from, to, visit);
@@ -78,6 +87,10 @@ impl MemRows {
 impl Rows for MemRows {
     fn get(&self, key: &[u8]) -> Option<Blob> {
         self.rows.get(key).cloned()
+    }
+
+    fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+        self.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
