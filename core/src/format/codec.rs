@@ -55,12 +55,17 @@ const LAYOUT: Configuration<LittleEndian, Varint> = config::standard();
 /// Panics if the result is longer than [`MESSAGE_BYTES_MAX`]. The size limits on requests, entries and snapshot chunks
 /// prevent that.
 pub fn encode<T: Encode>(value: &T) -> Blob {
-    let mut size = EncoderImpl::new(SizeWriter::default(), LAYOUT);
-    value.encode(&mut size).expect("encoding to memory cannot fail");
     // Allocate the exact size, because the buffer may stay in memory for a long time.
-    let mut bytes = Vec::with_capacity(1 + size.into_writer().bytes_written);
+    let mut bytes = Vec::with_capacity(encoded_len(value));
     encode_into(value, &mut bytes);
     Blob::from(bytes)
+}
+
+/// Returns the length of the encoding of `value`, without copying its blobs.
+pub fn encoded_len<T: Encode>(value: &T) -> usize {
+    let mut size = EncoderImpl::new(SizeWriter::default(), LAYOUT);
+    value.encode(&mut size).expect("encoding to memory cannot fail");
+    1 + size.into_writer().bytes_written
 }
 
 /// Appends the encoding of `value` to `buffer`.

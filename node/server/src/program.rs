@@ -131,7 +131,7 @@ fn serve(config: &Config) -> ExitCode {
             warn!(error = error.to_string(), "--memory-mlock failed: raise the locked-memory limit (ulimit -l)");
         }
     }
-    // Use at least two workers, because one may be blocked on the disk (see `runtime`).
+    // Use at least two workers, so that the kernel can interleave a large request or a TLS handshake with heartbeats.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     // Let idle threads exit soon, because a thread that has read a large range keeps that memory until it exits.

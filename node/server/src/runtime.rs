@@ -11,13 +11,12 @@
 //! | `quorate-log` | writes and syncs the log, and reports durable writes to the driver |
 //! | `quorate-apply` | applies committed entries, publishes the new state, and notifies the driver and the watchers |
 //! | `quorate-history` | reads old revisions for watchers that catch up, and snapshots for followers |
-//! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due |
+//! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due, or when other threads leave items to it |
 //! | `quorate-verify`, `quorate-defrag` | run one verification or defragmentation on request, and then exit |
 //!
 //! The driver has no thread of its own. The thread that submits an item runs the driver's turn (`Combiner`). The driver
-//! never waits for I/O, so it does not block its callers on I/O either. If the log is idle, a client's handler also
-//! writes and applies the entries itself, instead of waking two threads and waiting for them
-//! (`WorkerThread::try_turn`).
+//! never waits for I/O, so it does not block its callers on I/O either. Only the dedicated threads write the log and
+//! apply entries, because a tokio worker that waits can keep all sockets from being polled.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -28,6 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::error::Error;
+use quorate_core::format::codec;
 use quorate_core::replica::{self, Replica, Request, Response};
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
@@ -137,8 +137,6 @@ struct Shared<S> {
     is_excluded: tokio::sync::watch::Receiver<bool>,
     gate: tokio::sync::watch::Receiver<Gate>,
     next_stream: AtomicU64,
-    /// Held by the handler that is doing the work of the log or apply thread. Only one handler may do so at a time.
-    stand_in: Mutex<()>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -146,6 +144,9 @@ struct Shared<S> {
 /// wakes the applier. A full stream resumes when half of [`watch::Config::stream_bytes_max`] remains, so that limit
 /// must be at least twice this size.
 pub(crate) const TAKEN_BYTES_MIN: u64 = 256 << 10;
+
+/// The driver's work for a command, apart from copying it, expressed in bytes that could be copied in the same time.
+const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// A client's watch stream. Dropping it closes the stream.
 pub struct WatchStream<S: Send + Sync + 'static> {
@@ -197,8 +198,12 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             effects: applier::Effects::default(),
             resume: epoch,
         };
+        let driver = Combiner::new(driver, {
+            let (log, applier) = (to_log.clone(), to_applier.clone());
+            move |wakeups: Wakeups| wakeups.carry_out(&log, &applier)
+        });
         let shared = Arc::new(Shared {
-            driver: Combiner::new(driver),
+            driver,
             log: WorkerThread::new(to_log, LogWorker::new(wal, observer)),
             applier: WorkerThread::new(to_applier, apply_worker),
             read_side,
@@ -208,21 +213,20 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             is_excluded,
             gate,
             next_stream: AtomicU64::new(1),
-            stand_in: Mutex::new(()),
             threads: Mutex::new(Vec::new()),
         });
         let threads = [
             spawn("quorate-timer", {
                 let shared = Arc::clone(&shared);
-                move || shared.driver.run_timer(|wakeups| shared.wake_threads(wakeups))
+                move || shared.driver.run_timer()
             }),
             spawn("quorate-log", {
                 let shared = Arc::clone(&shared);
-                move || shared.log.run(|items| shared.send(items.drain(..)))
+                move || shared.log.run(|items| shared.driver.send(items.drain(..)))
             }),
             spawn("quorate-apply", {
                 let shared = Arc::clone(&shared);
-                move || shared.applier.run(|items| shared.send(items.drain(..)))
+                move || shared.applier.run(|items| shared.driver.send(items.drain(..)))
             }),
             spawn("quorate-history", {
                 let shared = Arc::clone(&shared);
@@ -240,32 +244,36 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// unknown.
     pub async fn request(&self, request: Request) -> Result<Response, Error> {
         let (answer, answered) = oneshot::channel();
-        let is_deferrable = matches!(request, Request::Command(_) | Request::CommandBy(..));
-        self.shared.driver.add(DriverItem::Request(request, answer), !is_deferrable);
+        if let Request::Command(command) | Request::CommandBy(_, command) = &request {
+            let bytes = COMMAND_OVERHEAD_BYTES + codec::encoded_len(command);
+            self.shared.driver.add_deferrable(DriverItem::Request(request, answer), bytes);
+        } else {
+            self.shared.driver.add(DriverItem::Request(request, answer));
+        }
         if has_neighbours() {
             // Calls that arrived together share one turn, and therefore one proposal or read index.
             after_neighbours(&Arc::clone(&self.shared).into());
         } else {
-            self.shared.do_or_wake(self.shared.driver.flush());
+            self.shared.driver.flush();
         }
         answered.await.unwrap_or(Err(Error::Stopped))
     }
 
     /// Reports that a peer has opened a stream to this member.
     pub fn peer_connected(&self, from: NodeId) {
-        self.shared.send([DriverItem::Event(Event::Input(replica::Input::PeerConnected { from }))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::PeerConnected { from }))]);
     }
 
     /// Reports that this member has opened its stream to a peer.
     pub(crate) fn stream_opened(&self, to: NodeId) {
         self.shared.driver.with(|worker| worker.driver.stream_opened(to));
-        self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
-    /// Processes frames from a peer. If the log thread is idle, this call may write to the disk itself and block.
+    /// Processes frames from a peer.
     pub fn receive(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) {
         let items = frames.into_iter().map(|frame| DriverItem::Event(Event::Frame(from, frame)));
-        self.shared.do_or_wake(self.shared.driver.send(items));
+        self.shared.driver.send(items);
     }
 
     /// Returns the latest state published to readers.
@@ -294,16 +302,12 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Returns this member's active configurations, for a peer that has lost its log or its state.
     #[must_use]
     pub fn quorum_info(&self) -> QuorumInfo {
-        let quorum_info = self.shared.driver.with(|worker| QuorumInfo::of(worker.driver.replica().raft()));
-        self.shared.send([]); // Process the items that other callers queued while the driver was locked.
-        quorum_info
+        self.with_raft(QuorumInfo::of)
     }
 
     /// Calls `read` with the Raft state, between two turns of the driver.
     pub fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
-        let result = self.shared.driver.with(|worker| read(worker.driver.replica().raft()));
-        self.shared.send([]); // Process the items queued while the driver was locked.
-        result
+        self.shared.driver.with(|worker| read(worker.driver.replica().raft()))
     }
 
     /// Returns whether the driver is meeting its deadlines. Waits for the current turn, so it blocks forever if that is
@@ -313,7 +317,6 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         /// The delay that is tolerated on a busy machine.
         const DELAY_MAX: Duration = Duration::from_secs(1);
         let deadline = self.shared.driver.with(|worker| worker.deadline());
-        self.shared.send([]); // Process the items queued while the driver was locked.
         deadline.is_none_or(|deadline| deadline.elapsed() < DELAY_MAX)
     }
 
@@ -348,7 +351,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Reports that the applied state on disk is damaged. The cluster excludes this incarnation once the other members
     /// form a quorum without it. See [`Member::excluded`].
     pub fn report_damage(&self) {
-        self.shared.send([DriverItem::Event(Event::Input(replica::Input::Damaged))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Damaged))]);
     }
 
     /// Returns the current time on the member's clock.
@@ -407,7 +410,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// [`Member::stop`] has to follow.
     pub(crate) fn begin_stop(&self, handover_timeout: Duration) {
         self.shared.driver.with(|worker| worker.driver.stop(handover_timeout));
-        self.shared.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
     }
 
     /// Transfers leadership, waiting at most `handover_timeout`, and stops the threads once all writes are synced. Does
@@ -470,55 +473,7 @@ impl<S: Send + Sync + 'static> Drop for WatchStream<S> {
 /// Waking runs the driver's turn for the queued requests.
 impl<S> std::task::Wake for Shared<S> {
     fn wake(self: Arc<Self>) {
-        self.wake_threads(self.driver.flush());
-    }
-}
-
-impl<S> Shared<S> {
-    /// Submits items to the driver, and wakes the threads for any resulting work.
-    fn send(&self, items: impl IntoIterator<Item = DriverItem>) {
-        self.wake_threads(self.driver.send(items));
-    }
-
-    fn wake_threads(&self, wakeups: Wakeups) {
-        if wakeups.log {
-            self.log.wake();
-        }
-        if wakeups.applier {
-            self.applier.wake();
-        }
-    }
-
-    /// Runs the pending log and apply work on the caller's thread if those workers are idle, and wakes their threads
-    /// otherwise. This saves the caller or its peer from waiting while three threads wake each other in sequence. Under
-    /// load the threads do the work, in increasingly large batches.
-    ///
-    /// This blocks one of tokio's worker threads, but never more than one, so the others keep running tasks and network
-    /// I/O. Do not use it in a call that shares its task with other calls. `block_in_place` is the usual solution, but
-    /// it was measured to cost more than the wake-ups that it saves.
-    fn do_or_wake(&self, mut wakeups: Wakeups) {
-        let has_other_workers =
-            || tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
-        if wakeups == Wakeups::default() {
-            return;
-        }
-        let Ok(_only) = self.stand_in.try_lock() else { return self.wake_threads(wakeups) };
-        if !has_other_workers() {
-            return self.wake_threads(wakeups);
-        }
-        if wakeups.log {
-            self.wake_threads(Wakeups { log: false, ..wakeups });
-            match self.log.try_turn(|items| self.driver.send(items.drain(..))) {
-                Some(next) => wakeups = next,
-                None => return self.log.wake(),
-            }
-        }
-        self.wake_threads(Wakeups { applier: false, ..wakeups });
-        if wakeups.applier {
-            wakeups.log = false;
-            wakeups = self.applier.try_turn(|items| self.driver.send(items.drain(..))).unwrap_or(wakeups);
-            self.wake_threads(wakeups);
-        }
+        self.driver.flush();
     }
 }
 

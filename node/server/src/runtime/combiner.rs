@@ -3,18 +3,28 @@
 //!
 //! Passing a request to another thread and getting the answer back costs two wake-ups. Here the caller steps the driver
 //! itself, and handles items that arrive in the meantime in an additional turn.
+//!
+//! Callers include network threads, so their work is bounded. A turn takes a limited amount of deferrable work, and a
+//! caller that has run turns for too long leaves the remaining items to the timer thread.
 
-use std::mem;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::worker::Worker;
 
+/// A turn takes no further deferrable item once it has taken this many bytes of them. Urgent items therefore never wait
+/// for a long turn.
+const TURN_BYTES: usize = 2 << 20;
+/// A caller starts no further turn once it has run turns for this long.
+const CALLER_TIME: Duration = Duration::from_millis(1);
+
 /// A worker with its queue.
-#[derive(Debug)]
 pub(super) struct Combiner<W: Worker> {
     worker: Mutex<W>,
+    /// Receives the output of each turn, after the worker is unlocked.
+    deliver: Box<dyn Fn(W::Output) + Send + Sync>,
     queue: Mutex<Waiting<W::Item>>,
     /// The result of [`Worker::is_busy`] after the last turn.
     is_busy: AtomicBool,
@@ -22,155 +32,178 @@ pub(super) struct Combiner<W: Worker> {
     changed: Condvar,
 }
 
-#[derive(Debug)]
 struct Waiting<T> {
-    items: Vec<T>,
-    /// One of `items` is not deferrable.
-    is_urgent: bool,
+    urgent: Vec<T>,
+    /// The items that wait while the worker is busy, each with its size in bytes.
+    deferrable: VecDeque<(T, usize)>,
+    /// Whether the last turn left deferrable items because of [`TURN_BYTES`]. They do not wait for the worker, because
+    /// the queue has no size limit and only the worker can reject an item.
+    is_overfull: bool,
 }
 
-#[derive(Debug)]
+impl<T> Waiting<T> {
+    /// Removes and returns the items for one turn.
+    fn take(&mut self) -> Vec<T> {
+        let (mut items, mut bytes) = (std::mem::take(&mut self.urgent), 0);
+        items.reserve(self.deferrable.len());
+        while bytes < TURN_BYTES
+            && let Some((item, size)) = self.deferrable.pop_front()
+        {
+            items.push(item);
+            bytes += size;
+        }
+        self.is_overfull = !self.deferrable.is_empty();
+        items
+    }
+}
+
 struct Timer {
+    /// The worker's deadline after its last turn.
     deadline: Option<Instant>,
+    /// When the timer thread wakes by itself, or `None` if it is awake.
+    sleeps_until: Option<Instant>,
     is_closed: bool,
 }
 
 impl<W: Worker> Combiner<W> {
-    pub(super) fn new(worker: W) -> Self {
-        let timer = Timer { deadline: worker.deadline(), is_closed: false };
+    pub(super) fn new(worker: W, deliver: impl Fn(W::Output) + Send + Sync + 'static) -> Self {
+        let timer = Timer { deadline: worker.deadline(), sleeps_until: None, is_closed: false };
         Self {
             worker: Mutex::new(worker),
-            queue: Mutex::new(Waiting { items: Vec::new(), is_urgent: false }),
+            deliver: Box::new(deliver),
+            queue: Mutex::new(Waiting { urgent: Vec::new(), deferrable: VecDeque::new(), is_overfull: false }),
             is_busy: AtomicBool::new(false),
             timer: Mutex::new(timer),
             changed: Condvar::new(),
         }
     }
 
-    /// Submits urgent items, and returns the output of the turns that this call ran. If another caller is already
-    /// running turns, that caller gets the output.
-    pub(super) fn send(&self, items: impl IntoIterator<Item = W::Item>) -> W::Output {
-        let mut queue = self.queue.lock().expect("no holder of this lock panics");
-        queue.items.extend(items);
-        queue.is_urgent = true;
-        drop(queue);
-        self.run()
+    /// Submits urgent items, and runs a turn unless another caller is running one.
+    pub(super) fn send(&self, items: impl IntoIterator<Item = W::Item>) {
+        lock(&self.queue).urgent.extend(items);
+        self.run();
     }
 
-    /// Queues an item without running a turn, so [`Combiner::flush`] must follow. While the worker is busy, an item
-    /// that is not urgent waits for the next urgent item.
-    pub(super) fn add(&self, item: W::Item, is_urgent: bool) {
-        let mut queue = self.queue.lock().expect("no holder of this lock panics");
-        queue.items.push(item);
-        queue.is_urgent |= is_urgent;
+    /// Queues an urgent item without running a turn, so [`Combiner::flush`] must follow.
+    pub(super) fn add(&self, item: W::Item) {
+        lock(&self.queue).urgent.push(item);
     }
 
-    /// Runs turns for the queued items if they are due, and returns the output.
-    pub(super) fn flush(&self) -> W::Output {
-        if self.is_due() { self.run() } else { W::Output::default() }
+    /// Queues an item of `bytes` bytes without running a turn, so [`Combiner::flush`] must follow. While the worker is
+    /// busy, the item waits for the next turn that something else causes. Urgent items may overtake it.
+    pub(super) fn add_deferrable(&self, item: W::Item, bytes: usize) {
+        lock(&self.queue).deferrable.push_back((item, bytes));
+    }
+
+    /// Runs turns for the queued items if they are due.
+    pub(super) fn flush(&self) {
+        if self.is_due() {
+            self.run();
+        }
     }
 
     /// Returns whether queued items need a turn. `run` updates `is_busy` before its last call of this function.
     fn is_due(&self) -> bool {
-        let queue = self.queue.lock().expect("no holder of this lock panics");
-        !queue.items.is_empty() && (queue.is_urgent || !self.is_busy.load(Ordering::SeqCst))
+        let queue = lock(&self.queue);
+        let is_deferred = self.is_busy.load(Ordering::SeqCst) && !queue.is_overfull;
+        !queue.urgent.is_empty() || !(queue.deferrable.is_empty() || is_deferred)
     }
 
-    /// Runs turns until no urgent item remains. If another caller is running a turn, that caller rechecks the queue
-    /// afterwards.
-    fn run(&self) -> W::Output {
-        let mut items = Vec::new();
-        let mut output = W::Output::default();
+    /// Runs turns until no item is due, or for [`CALLER_TIME`]. If another caller is running a turn, that caller
+    /// rechecks the queue afterwards.
+    fn run(&self) {
+        let mut began = None;
         while let Ok(mut worker) = self.worker.try_lock() {
-            let mut queue = self.queue.lock().expect("no holder of this lock panics");
-            mem::swap(&mut queue.items, &mut items);
-            queue.is_urgent = false;
-            drop(queue);
-            worker.turn(Instant::now(), &mut items, &mut output);
-            items.clear();
+            let mut items = lock(&self.queue).take();
+            let (now, mut output) = (Instant::now(), W::Output::default());
+            let began = *began.get_or_insert(now);
+            worker.turn(now, &mut items, &mut output);
             self.is_busy.store(worker.is_busy(), Ordering::SeqCst);
             self.set_timer(worker.deadline());
             drop(worker);
+            (self.deliver)(output);
             if !self.is_due() {
-                break;
+                return;
+            }
+            if began.elapsed() >= CALLER_TIME {
+                // If another turn replaces this deadline, its caller rechecks the queue.
+                return self.set_timer(Some(now));
             }
         }
-        output
     }
 
+    /// Wakes the timer thread only if it would oversleep `deadline`. Otherwise it sees the deadline when it wakes.
     fn set_timer(&self, deadline: Option<Instant>) {
-        let mut timer = self.timer.lock().expect("no holder of this lock panics");
-        let is_earlier = match (deadline, timer.deadline) {
-            (Some(new), Some(old)) => new < old,
-            (Some(_), None) => true,
-            (None, _) => false,
-        };
+        let mut timer = lock(&self.timer);
         timer.deadline = deadline;
+        let wakes = timer.sleeps_until.take_if(|until| deadline.is_some_and(|deadline| deadline < *until)).is_some();
         drop(timer);
-        if is_earlier {
-            self.changed.notify_one(); // A later deadline needs no wake-up: the timer sees it when it fires.
+        if wakes {
+            self.changed.notify_one();
         }
     }
 
-    /// Runs a turn whenever the worker's deadline expires, until [`Combiner::close`] is called. Passes each turn's
-    /// output to `deliver`. This is the timer thread's loop.
-    pub(super) fn run_timer(&self, deliver: impl Fn(W::Output)) {
-        let mut timer = self.timer.lock().expect("no holder of this lock panics");
+    /// Runs a turn whenever the worker's deadline expires or a caller leaves items, until [`Combiner::close`] is
+    /// called. This is the timer thread's loop.
+    pub(super) fn run_timer(&self) {
+        let mut timer = lock(&self.timer);
         while !timer.is_closed {
-            let left = timer.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            if left.is_some_and(|left| left.is_zero()) {
+            let now = Instant::now();
+            // Without a deadline, sleep for a day and loop again.
+            let until = timer.deadline.unwrap_or(now + Duration::from_secs(86_400));
+            if until <= now {
                 timer.deadline = None;
                 drop(timer);
-                deliver(self.wait_and_run());
-                timer = self.timer.lock().expect("no holder of this lock panics");
-                continue;
+                self.with(|_| ()); // The current turn may have begun before the deadline.
+                timer = lock(&self.timer);
+            } else {
+                timer.sleeps_until = Some(until);
+                timer = self.changed.wait_timeout(timer, until - now).expect("no holder of this lock panics").0;
+                timer.sleeps_until = None;
             }
-            // Without a deadline, sleep for a day and loop again.
-            let left = left.unwrap_or(Duration::from_secs(86_400));
-            timer = self.changed.wait_timeout(timer, left).expect("no holder of this lock panics").0;
         }
-    }
-
-    /// Waits for the current turn, and then runs another even if the queue is empty.
-    fn wait_and_run(&self) -> W::Output {
-        drop(self.worker.lock().expect("no holder of this lock panics"));
-        self.run()
     }
 
     /// Ends [`Combiner::run_timer`].
     pub(super) fn close(&self) {
-        self.timer.lock().expect("no holder of this lock panics").is_closed = true;
+        lock(&self.timer).is_closed = true;
         self.changed.notify_one();
     }
 
-    /// Calls `body` with the worker, between two turns.
+    /// Waits for the current turn, and calls `body` with the worker. Another turn follows, because other callers may
+    /// have queued items meanwhile.
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut W) -> R) -> R {
-        body(&mut self.worker.lock().expect("no holder of this lock panics"))
+        let result = body(&mut lock(&self.worker));
+        self.run();
+        result
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder of this lock panics")
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::{Arc, OnceLock, Weak, mpsc};
+    use std::thread;
 
     use super::*;
 
-    /// Its output is what it has added.
-    struct Sum {
-        total: u64,
-        turns: u64,
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Outputs the items of each turn. An odd item makes it busy until the next turn.
+    #[derive(Default)]
+    struct Echo {
         is_busy: bool,
     }
 
-    impl Worker for Sum {
+    impl Worker for Echo {
         type Item = u64;
-        type Output = u64;
-        fn turn(&mut self, _: Instant, items: &mut Vec<u64>, output: &mut u64) {
-            self.turns += 1;
+        type Output = Vec<u64>;
+        fn turn(&mut self, _: Instant, items: &mut Vec<u64>, output: &mut Vec<u64>) {
             self.is_busy = items.iter().any(|item| item % 2 == 1);
-            let sum = items.drain(..).sum::<u64>();
-            self.total += sum;
-            *output += sum;
+            output.append(items);
         }
         fn deadline(&self) -> Option<Instant> {
             None
@@ -180,39 +213,81 @@ mod tests {
         }
     }
 
+    /// Calls `test` with a combiner whose timer thread is running, and with the receiver of each turn's items.
+    fn with_combiner(test: impl FnOnce(&Combiner<Echo>, &mpsc::Receiver<Vec<u64>>)) {
+        let (sender, turns) = mpsc::channel();
+        let combiner = Arc::new(Combiner::new(Echo::default(), move |items| drop(sender.send(items))));
+        let timer = Arc::clone(&combiner);
+        thread::spawn(move || timer.run_timer());
+        test(&combiner, &turns);
+        combiner.close();
+    }
+
     #[test]
     fn every_item_is_done_whoever_gives_the_turns() {
-        let combiner = Arc::new(Combiner::new(Sum { total: 0, turns: 0, is_busy: false }));
-        let threads: Vec<_> = (0..4)
-            .map(|_| {
-                let combiner = Arc::clone(&combiner);
-                std::thread::spawn(move || {
-                    for item in 0..10_000 {
-                        if item % 3 == 0 {
-                            combiner.send([item]);
-                        } else {
-                            combiner.add(item, item % 5 == 0);
-                            combiner.flush();
-                        }
+        with_combiner(|combiner, turns| {
+            let submit = || {
+                for item in 0..10_000 {
+                    match item % 3 {
+                        0 => combiner.send([item]),
+                        1 => combiner.add(item),
+                        _ => combiner.add_deferrable(item, TURN_BYTES / 2),
                     }
-                })
-            })
-            .collect();
-        for thread in threads {
-            thread.join().expect("no thread panics");
-        }
-        combiner.send([0]);
-        assert_eq!(combiner.with(|sum| sum.total), 4 * (0..10_000).sum::<u64>());
+                    combiner.flush();
+                }
+            };
+            thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(submit))));
+            combiner.send([0]);
+            let mut total = 0;
+            while total < 4 * (0..10_000).sum::<u64>() {
+                total += turns.recv_timeout(TIMEOUT).expect("no item is left behind").iter().sum::<u64>();
+            }
+        });
     }
 
     #[test]
     fn deferrable_items_wait_while_the_worker_is_busy() {
-        let combiner = Combiner::new(Sum { total: 0, turns: 0, is_busy: false });
-        assert_eq!(combiner.send([1]), 1);
-        combiner.add(10, false);
-        assert_eq!(combiner.flush(), 0, "nothing was done");
-        assert_eq!(combiner.with(|sum| (sum.total, sum.turns)), (1, 1));
-        assert_eq!(combiner.send([2]), 12);
-        assert_eq!(combiner.with(|sum| (sum.total, sum.turns)), (13, 2));
+        with_combiner(|combiner, turns| {
+            combiner.send([1]);
+            combiner.add_deferrable(10, 1);
+            combiner.flush();
+            assert_eq!(turns.try_iter().collect::<Vec<_>>(), [[1]]);
+            combiner.send([2]);
+            assert_eq!(turns.try_iter().collect::<Vec<_>>(), [[2, 10]]);
+        });
+    }
+
+    #[test]
+    fn large_items_are_spread_over_turns_and_urgent_items_go_first() {
+        with_combiner(|combiner, turns| {
+            [1, 3, 5, 7, 9].into_iter().for_each(|item| combiner.add_deferrable(item, TURN_BYTES / 2));
+            combiner.send([2]);
+            for expected in [&[2, 1, 3][..], &[5, 7], &[9]] {
+                assert_eq!(turns.recv_timeout(TIMEOUT).unwrap(), expected);
+            }
+        });
+    }
+
+    #[test]
+    fn a_caller_returns_although_items_keep_arriving() {
+        let this = Arc::new(OnceLock::<Weak<Combiner<Echo>>>::new());
+        let (sender, threads) = mpsc::channel();
+        let combiner = Arc::new(Combiner::new(Echo::default(), {
+            let this = Arc::clone(&this);
+            move |_| {
+                let _ = sender.send(thread::current().id());
+                this.get().and_then(Weak::upgrade).expect("a turn is running").add(0);
+            }
+        }));
+        this.get_or_init(|| Arc::downgrade(&combiner));
+        let (timer, caller) = (Arc::clone(&combiner), Arc::clone(&combiner));
+        let timer = thread::spawn(move || timer.run_timer()).thread().id();
+        let caller = thread::spawn(move || caller.send([0]));
+        let began = Instant::now();
+        while threads.recv_timeout(TIMEOUT).expect("turns continue") != timer {
+            assert!(began.elapsed() < TIMEOUT, "the timer thread takes over");
+        }
+        caller.join().unwrap();
+        combiner.close();
     }
 }

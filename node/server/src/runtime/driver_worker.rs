@@ -5,16 +5,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::error::Error;
-use quorate_core::replica::{self, Response};
-use quorate_core::{Instant, RequestId, WriteId, raft};
+use quorate_core::{Instant, RequestId, WriteId, raft, replica};
 use quorate_member::applier;
 use quorate_member::driver::{Driver, Effects, Event};
 use quorate_member::lifecycle::Gate;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::queue::Queue;
-use super::worker::{DriverItem, LogItem, Wakeups, Worker};
+use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
 use super::{Observer, Peers, deadline, since};
 
 /// The channels on which the member publishes its status.
@@ -38,7 +36,7 @@ pub(super) struct DriverWorker {
     applier: Queue<applier::Input>,
     status: StatusSenders,
     /// The requests that are not answered yet.
-    answers: HashMap<RequestId, oneshot::Sender<Result<Response, Error>>>,
+    answers: HashMap<RequestId, Answer>,
     last_request: RequestId,
     /// When the next turn is due at the latest.
     due: Instant,
@@ -159,12 +157,12 @@ impl DriverWorker {
         }
         let is_diverged = effects.diverged.is_some() || effects.is_excluded;
         if is_diverged || effects.is_repaired {
-            self.status.is_diverged.send_replace(is_diverged); // Publish this before sending any response.
+            self.status.is_diverged.send_replace(is_diverged);
         }
         for (id, result) in effects.responses.drain(..) {
             self.observer.answered(result.is_err());
             if let Some(answer) = self.answers.remove(&id) {
-                let _ = answer.send(result); // The client may have gone.
+                wakeups.answers.push((answer, result));
             }
         }
         for status in effects.status_changes.drain(..) {

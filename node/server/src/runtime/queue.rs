@@ -21,8 +21,6 @@ struct State<T> {
     items: Vec<T>,
     /// Whether the receiver is sleeping. Senders skip the wake-up system call otherwise.
     is_asleep: bool,
-    /// When the receiver must wake even if no item arrives. This is also recorded while it is awake.
-    wake_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -34,7 +32,7 @@ impl<T> Clone for Queue<T> {
 
 impl<T> Queue<T> {
     pub(super) fn new() -> Self {
-        let state = State { items: Vec::new(), is_asleep: false, wake_at: None, is_closed: false };
+        let state = State { items: Vec::new(), is_asleep: false, is_closed: false };
         Self { shared: Arc::new(Shared { state: Mutex::new(state), arrived: Condvar::new() }) }
     }
 
@@ -47,32 +45,21 @@ impl<T> Queue<T> {
     pub(super) fn send_all(&self, items: impl IntoIterator<Item = T>) {
         let mut state = self.lock();
         state.items.extend(items);
-        self.wake_if(state, |_| true);
+        self.wake_with(state);
     }
 
-    /// Adds items without waking the receiver: the caller takes them itself, or calls [`Queue::wake`].
+    /// Adds items without waking the receiver, so [`Queue::wake`] must follow.
     pub(super) fn add(&self, items: impl IntoIterator<Item = T>) {
         self.lock().items.extend(items);
     }
 
     /// Wakes the receiver if there is an item.
     pub(super) fn wake(&self) {
-        self.wake_if(self.lock(), |state| !state.items.is_empty());
+        self.wake_with(self.lock());
     }
 
-    /// Makes the receiver's current or next wait end by `deadline`, even if no item arrives.
-    pub(super) fn wake_by(&self, deadline: Option<Instant>) {
-        let Some(deadline) = deadline else { return };
-        let mut state = self.lock();
-        let is_earlier = state.wake_at.is_none_or(|at| deadline < at);
-        if is_earlier {
-            state.wake_at = Some(deadline);
-        }
-        self.wake_if(state, |_| is_earlier);
-    }
-
-    fn wake_if(&self, mut state: MutexGuard<'_, State<T>>, condition: impl FnOnce(&State<T>) -> bool) {
-        let wake = condition(&state) && mem::take(&mut state.is_asleep);
+    fn wake_with(&self, mut state: MutexGuard<'_, State<T>>) {
+        let wake = !state.items.is_empty() && mem::take(&mut state.is_asleep);
         drop(state);
         if wake {
             self.shared.arrived.notify_one();
@@ -89,26 +76,14 @@ impl<T> Queue<T> {
         self.shared.arrived.notify_one();
     }
 
-    /// Waits like [`Queue::wait`], and moves all queued items to `into`, which must be empty.
+    /// Waits for an item or until `deadline`, and moves all queued items to `into`, which must be empty. Returns false
+    /// once the queue is closed and empty.
     pub(super) fn receive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        let is_open = self.wait(deadline);
-        self.take(into);
-        is_open
-    }
-
-    /// Moves all queued items to `into`, which must be empty.
-    pub(super) fn take(&self, into: &mut Vec<T>) {
-        mem::swap(&mut self.lock().items, into);
-    }
-
-    /// Waits for an item or until `deadline`, if there is one. Returns false once the queue is closed and empty.
-    pub(super) fn wait(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.lock();
-        state.wake_at = [state.wake_at, deadline].into_iter().flatten().min();
         loop {
-            let left = state.wake_at.map(|at| at.saturating_duration_since(Instant::now()));
+            let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
             if !state.items.is_empty() || left.is_some_and(|left| left.is_zero()) {
-                state.wake_at = None;
+                mem::swap(&mut state.items, into);
                 return true;
             }
             if state.is_closed {
@@ -137,27 +112,6 @@ mod tests {
         assert_eq!(items, [1, 2]);
         items.clear();
         assert!(!queue.receive(&mut items, None));
-    }
-
-    /// A caller that takes a turn in the receiver's place may be done before that sleeps, or twice before it is awake.
-    #[test]
-    fn a_deadline_set_by_another_thread_is_kept() {
-        let queue = Queue::<u8>::new();
-        let mut items = Vec::new();
-        queue.wake_by(Some(Instant::now()));
-        queue.wake_by(Some(Instant::now() + Duration::from_secs(3600)));
-        assert!(queue.receive(&mut items, None), "the earlier one counts, although nobody slept");
-
-        let sleeper = std::thread::spawn({
-            let queue = queue.clone();
-            move || queue.wait(None)
-        });
-        while !queue.lock().is_asleep {
-            std::thread::yield_now();
-        }
-        queue.wake_by(Some(Instant::now()));
-        queue.wake_by(Some(Instant::now() + Duration::from_secs(3600)));
-        assert!(sleeper.join().unwrap());
     }
 
     #[test]

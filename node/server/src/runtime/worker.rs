@@ -6,8 +6,11 @@ use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
+use quorate_member::applier;
 use quorate_member::driver::Event;
 use tokio::sync::oneshot;
+
+use super::queue::Queue;
 
 /// Owns one of the member's state machines and processes its queue. A worker is run by a
 /// [`Combiner`](super::combiner::Combiner) or a [`WorkerThread`](super::worker_thread::WorkerThread).
@@ -35,11 +38,14 @@ pub(super) trait Worker: Send {
     fn finish(&mut self) {}
 }
 
+/// The channel for the response to a client's request.
+pub(super) type Answer = oneshot::Sender<Result<Response, Error>>;
+
 /// An item for the driver.
 pub(super) enum DriverItem {
     Event(Event),
     /// A client's request, and the channel for its response.
-    Request(Request, oneshot::Sender<Result<Response, Error>>),
+    Request(Request, Answer),
 }
 
 /// An item for the log: records to store, and the last write among them.
@@ -48,10 +54,28 @@ pub(super) struct LogItem {
     pub(super) through: WriteId,
 }
 
-/// The workers for which a turn of the driver has left items. They have not been woken yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[must_use = "somebody must do that work or wake the workers"]
+/// The work that remains after a turn of the driver. It is done once the driver is unlocked, because waking a thread is
+/// a system call, and the woken thread may take over the core.
+#[derive(Default)]
 pub(super) struct Wakeups {
+    /// Whether the log has new items.
     pub(super) log: bool,
+    /// Whether the applier has new items.
     pub(super) applier: bool,
+    /// The responses for waiting clients.
+    pub(super) answers: Vec<(Answer, Result<Response, Error>)>,
+}
+
+impl Wakeups {
+    pub(super) fn carry_out(self, log: &Queue<LogItem>, applier: &Queue<applier::Input>) {
+        if self.log {
+            log.wake();
+        }
+        if self.applier {
+            applier.wake();
+        }
+        for (answer, result) in self.answers {
+            let _ = answer.send(result); // The client may have gone.
+        }
+    }
 }
