@@ -13,6 +13,7 @@
 //! have changed since.
 
 mod keys;
+mod search;
 mod sorted;
 
 use alloc::sync::Arc;
@@ -21,6 +22,7 @@ use alloc::vec::Vec;
 
 pub(crate) use keys::Key;
 use keys::{Keys, common, grow};
+pub(crate) use search::{Order, Summary};
 pub(crate) use sorted::{Run, RunBuilder, divide, merge};
 
 use crate::Revision;
@@ -32,7 +34,8 @@ pub(crate) trait Item: Clone {
         1
     }
 
-    /// The revision since which the item has had its current weight.
+    /// The revision since which the item has had its current weight. [`Tree::modify`] may change it only together with
+    /// the weight.
     fn since(&self) -> Revision {
         Revision(0)
     }
@@ -81,6 +84,8 @@ struct Child<V> {
     weight: u64,
     /// An upper bound on [`Item::since`] for all items below `node`.
     since: Revision,
+    /// The lowest [`Item::since`] of the items below `node` that have a weight.
+    oldest: Revision,
     node: Arc<Node<V>>,
 }
 
@@ -232,6 +237,9 @@ fn modify<V: Item, R>(node: &mut Node<V>, key: &[u8], change: impl FnOnce(&mut V
             let (result, more, since) = modify(Arc::make_mut(&mut child.node), key, change)?;
             child.weight = child.weight.wrapping_add(more);
             child.since = child.since.max(since);
+            if more != 0 {
+                child.oldest = child.node.oldest();
+            }
             Some((result, more, since))
         }
     }
@@ -254,7 +262,7 @@ fn insert<V: Item>(node: &mut Node<V>, key: &[u8], item: V) -> (Option<V>, Optio
             let node = Arc::make_mut(&mut child.node);
             child.since = child.since.max(item.since());
             let (old, split) = insert(node, key, item);
-            child.weight = node.weight();
+            (child.weight, child.oldest) = (node.weight(), node.oldest());
             let Some(Split { key, right }) = split else { return (old, None) };
             inner.keys.insert(at, &key);
             grow(&mut inner.children, 1);
@@ -277,7 +285,7 @@ fn remove<V: Item>(node: &mut Node<V>, key: &[u8]) -> V {
             let child = &mut inner.children[at];
             let node = Arc::make_mut(&mut child.node);
             let removed = remove(node, key);
-            child.weight = node.weight();
+            (child.weight, child.oldest) = (node.weight(), node.oldest());
             match node.width() {
                 0 => inner.remove_child(at),
                 // A narrow node is merged with a neighbour if the two fit in one.
@@ -353,6 +361,7 @@ impl<V: Item> Inner<V> {
         let child = &mut self.children[left];
         child.weight += right.weight;
         child.since = child.since.max(right.since);
+        child.oldest = child.oldest.min(right.oldest);
         match (Arc::make_mut(&mut child.node), Arc::unwrap_or_clone(right.node)) {
             (Node::Leaf(left), Node::Leaf(right)) => {
                 left.keys.append(&right.keys);
@@ -440,6 +449,7 @@ impl<V: Item> Node<V> {
                 assert!(child.node.width() > 0, "an empty node was kept");
                 assert_eq!(child.weight, child.node.weight(), "a subtree's weight is that of its entries");
                 assert!(child.since >= child.node.since(), "a weight has changed after {}", child.since);
+                assert_eq!(child.oldest, child.node.oldest(), "a subtree knows its oldest item");
                 child.node.check_weights();
             }
         }
@@ -448,7 +458,7 @@ impl<V: Item> Node<V> {
 
 impl<V: Item> Child<V> {
     fn new(node: Node<V>) -> Self {
-        Self { weight: node.weight(), since: node.since(), node: Arc::new(node) }
+        Self { weight: node.weight(), since: node.since(), oldest: node.oldest(), node: Arc::new(node) }
     }
 }
 
@@ -568,6 +578,7 @@ mod tests {
             for op in ops {
                 match op {
                     Op::Insert(key, item) => prop_assert_eq!(tree.insert(&key, item), map.insert(key, item)),
+                    Op::Modify(key, item) if map.get(&key).is_some_and(|old| old.weight() == item.weight()) => {}
                     Op::Modify(key, item) => prop_assert_eq!(
                         tree.modify(&key, |old| core::mem::replace(old, item)),
                         map.get_mut(&key).map(|old| core::mem::replace(old, item))
@@ -588,6 +599,20 @@ mod tests {
                 let part: Vec<_> = map.iter().filter(|(key, _)| **key >= from && **key < to).collect();
                 let found: Vec<_> = tree.range(&from, Some(&to)).map(|(key, item)| (key.to_vec(), *item)).collect();
                 prop_assert_eq!(found, part.iter().map(|(key, item)| ((*key).clone(), **item)).collect::<Vec<_>>());
+                for order in [Order::Ascending, Order::Descending, Order::OldestFirst, Order::NewestFirst] {
+                    let mut seen = Vec::new();
+                    tree.search((&from, Some(&to)), order, |summary| summary.oldest.0 > 9, |key, item| {
+                        seen.extend((item.weight() > 0 && *item <= 9).then(|| key.to_vec()));
+                        core::ops::ControlFlow::Continue(())
+                    });
+                    match order {
+                        Order::Ascending => {}
+                        Order::Descending => seen.reverse(),
+                        Order::OldestFirst | Order::NewestFirst => seen.sort(),
+                    }
+                    let wanted = part.iter().filter(|(_, item)| item.weight() > 0 && **item <= 9);
+                    prop_assert_eq!(seen, wanted.map(|(key, _)| (*key).clone()).collect::<Vec<_>>());
+                }
                 prop_assert_eq!(tree.weight(&from, Some(&to)), part.iter().map(|(_, item)| item.weight()).sum::<u64>());
                 for revision in [0, 200, 250, 254, 255].map(Revision) {
                     let former = part.iter().map(|(_, item)| if item.since() > revision { 7 } else { item.weight() });

@@ -2,10 +2,11 @@
 //! revisions and leases.
 
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
 use super::revisions::{Older, Replaced, Rev};
 use crate::request::KeyRange;
-use crate::tree::{Item, Key, Run, Tree};
+use crate::tree::{Item, Key, Order, Run, Summary, Tree};
 use crate::{LeaseId, Revision};
 
 /// The retained revisions of every key. Cloning is O(1), and a clone is a snapshot.
@@ -197,6 +198,26 @@ impl Index {
         };
         let found = point.into_iter().chain(many.into_iter().flatten());
         found.map(|(key, newest)| (key, self.versions(newest)))
+    }
+
+    /// Calls `visit` for the keys in `range` that have a retained revision, until it returns `Break`. The keys of a
+    /// subtree are left out if `skips` returns true for it. See [`Tree::search`].
+    pub(super) fn search<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        order: Order,
+        skips: impl Fn(Summary) -> bool,
+        mut visit: impl FnMut(Key<'a>, Versions<'a>) -> ControlFlow<()>,
+    ) {
+        let bounds = match range {
+            KeyRange::Key(key) => {
+                let _ = self.get(key).map(|versions| visit(Key::whole(key), versions));
+                return;
+            }
+            KeyRange::Bounded { start, end } => (&start[..], Some(&end[..])),
+            KeyRange::From(start) => (&start[..], None),
+        };
+        self.keys.search(bounds, order, skips, |key, newest| visit(key, self.versions(newest)));
     }
 
     /// Returns the number of live keys.

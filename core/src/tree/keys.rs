@@ -48,6 +48,23 @@ impl<'a> Key<'a> {
         buffer.extend_from_slice(self.rest);
     }
 
+    pub(crate) fn len(self) -> usize {
+        self.shared.len() + self.rest.len()
+    }
+
+    pub(crate) fn append_to(self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(self.shared);
+        buffer.extend_from_slice(self.rest);
+    }
+
+    /// Compares the key with another key of a tree.
+    pub(crate) fn cmp_key(self, other: Key<'_>) -> Ordering {
+        if self.shared == other.shared {
+            return self.rest.cmp(other.rest);
+        }
+        self.shared.iter().chain(self.rest).cmp(other.shared.iter().chain(other.rest))
+    }
+
     /// Compares the key with `other`.
     pub(crate) fn cmp(self, other: &[u8]) -> Ordering {
         match other.split_at_checked(self.shared.len()) {
