@@ -149,7 +149,8 @@ pub enum Outcome {
     /// The result of [`Command::LeaseRevoke`]: the store's revision after the lease's keys were deleted.
     LeaseRevoke(Revision),
     /// The result of a command that returns no data: a change to users or roles, a downgrade, or a command that members
-    /// propose on their own.
+    /// propose on their own. It also replaces the result of a write that was applied, if that result exceeds the
+    /// [limits](crate::store::Store::limit_replies).
     Done,
     /// The alarm that [`Command::RaiseAlarm`] raised, or the alarms that [`Command::ClearAlarm`] cleared.
     Alarms(Vec<Alarm>),

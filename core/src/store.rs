@@ -22,8 +22,10 @@
 //!   diverged state.
 
 mod alarm;
+mod allowance;
 mod apply;
 mod auth;
+mod best;
 mod compact;
 mod damage;
 mod dedup;
@@ -44,6 +46,7 @@ mod range;
 mod records;
 mod revisions;
 mod rows;
+mod select;
 mod txn;
 mod values;
 mod view;
@@ -53,6 +56,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use crate::auth::SessionChange;
+pub use allowance::{Allowance, PAIR_BYTES, ReplyLimits, Shortfall};
 pub use auth::{Auth, AuthState, Need, User};
 pub use hash_kv::KvHash;
 pub use members::Members;
@@ -205,6 +209,8 @@ pub struct Store {
     member: NodeId,
     /// The boot ID of the running process, if results are limited to its proposals. See [`Store::answer_only`].
     boot_id: Option<BootId>,
+    /// See [`Store::limit_replies`].
+    reply_limits: ReplyLimits,
     /// The state that readers see once it is published.
     view: View,
     /// The index and term of the last applied entry.
@@ -288,6 +294,7 @@ impl Store {
         Self {
             member,
             boot_id: None,
+            reply_limits: ReplyLimits::NONE,
             view,
             applied: (LogIndex(0), Term(0)),
             hash: 0,
@@ -306,6 +313,14 @@ impl Store {
     /// able to replay the entry when it restarts.
     pub fn answer_only(&mut self, boot_id: BootId) {
         self.boot_id = Some(boot_id);
+    }
+
+    /// Limits the size of the results of the following batches. By default, there is no limit.
+    ///
+    /// A put, delete or txn whose result exceeds the limits is applied exactly as it is on every other member, but its
+    /// result is [`Outcome::Done`].
+    pub fn limit_replies(&mut self, limits: ReplyLimits) {
+        self.reply_limits = limits;
     }
 
     /// Whether a client of this process may be waiting for the result of this proposal.

@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::allowance::Allowance;
 use super::hash::{Effect, StateHasher, digest};
 use super::rows::{self, LeaseRow, Put, Record, Totals};
 use super::values::Values;
@@ -43,6 +44,10 @@ pub(super) struct Builder<'a> {
     /// Whether a client may be waiting for the result of the current entry. If not, the entry's ranges and previous
     /// values are not read, because they have no effect on the state or its hash.
     pub(super) builds_reply: bool,
+    /// The allowance for the reply of the current entry. It has no effect on the state or its hash.
+    pub(super) allowance: Allowance,
+    /// The bytes that the batch's earlier replies hold.
+    reply_bytes: u64,
 }
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
@@ -61,6 +66,8 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         alarms_changed: false,
         members_changed: false,
         builds_reply: false,
+        allowance: Allowance::unlimited(),
+        reply_bytes: 0,
     };
     let (mut results, mut hashes) = (Vec::new(), Vec::with_capacity(entries.len()));
     let mut too_new = None;
@@ -117,6 +124,7 @@ impl Builder<'_> {
             is_hashed = !origin.is_in_etcd();
             if origin.is_in_etcd() || self.store.dedup.admit(origin, entry.index) {
                 self.builds_reply = self.store.answers(origin);
+                self.allowance = self.store.reply_limits.allowance(self.reply_bytes);
                 let outcome = if origin.is_in_etcd() {
                     self.etcd_command(command, &author, entry.index)
                 } else {
@@ -127,7 +135,7 @@ impl Builder<'_> {
                 if let Err(error) = &outcome {
                     self.hasher.refused(error);
                 }
-                result = self.builds_reply.then_some((origin, outcome));
+                result = self.builds_reply.then(|| (origin, outcome.map(|outcome| self.reply(outcome))));
             } else {
                 reach!(ProposalRepeated);
                 self.hasher.effect(Effect::Duplicate);
@@ -138,6 +146,15 @@ impl Builder<'_> {
         self.store.hash = if is_hashed { hash } else { self.store.hash };
         self.store.applied = (entry.index, entry.term);
         Ok(result)
+    }
+
+    /// Returns the outcome of the current entry, or [`Outcome::Done`] if its allowance has left it incomplete.
+    fn reply(&mut self, outcome: Outcome) -> Outcome {
+        if self.allowance.shortfall().is_some() {
+            return Outcome::Done;
+        }
+        self.reply_bytes += self.allowance.used();
+        outcome
     }
 
     pub(super) fn command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
@@ -220,6 +237,7 @@ impl Builder<'_> {
             self.store.logical_size.tombstone(event.kv.key.len());
         }
         let removable = self.store.logical_size.removable();
+        self.writes.reserve(events.len() + 2);
         for event in &events {
             self.write_change(main, event, removable);
         }

@@ -24,7 +24,7 @@ impl Builder<'_> {
             (Command::Txn(txn), Author::Member) => self.txn(&txn).map(Outcome::Txn),
             (Command::Auth(command), Author::Member) => self.etcd_auth(command, index),
             // etcd checks the author once per attached key, so anyone may revoke a lease that has no keys.
-            (Command::LeaseRevoke(id), _) if self.store.view.leases.keys(id).is_empty() => {
+            (Command::LeaseRevoke(id), _) if self.store.view.leases.first_key(id, &[]).is_none() => {
                 self.command(Command::LeaseRevoke(id), index)
             }
             (command, author) => {

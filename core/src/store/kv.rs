@@ -1,18 +1,28 @@
 //! Executes puts, deletes and txns. A put or delete cannot fail here, because it has already passed all checks.
 
 use alloc::vec::Vec;
+use core::mem;
+use core::ops::ControlFlow;
+
+use bytes::Bytes;
 
 use super::Event;
+use super::allowance::{Allowance, PAIR_BYTES};
 use super::apply::Builder;
-use super::range::key_value;
+use super::range::{key_value, unread};
 use super::revisions::Rev;
 use super::txn::{Done, execute};
 use crate::Blob;
 use crate::error::Error;
 use crate::request::{
-    DeleteRangeRequest, DeleteRangeResult, KeyValue, PutRequest, PutResult, RangeResult, RequestOp, ResponseOp,
-    TxnRequest, TxnResult,
+    DeleteRangeRequest, DeleteRangeResult, KeyRange, KeyValue, PutRequest, PutResult, RangeRequest, RangeResult,
+    RequestOp, ResponseOp, TxnRequest, TxnResult,
 };
+use crate::tree::{Order, Summary};
+
+/// A delete takes keys from the index in groups of about this many bytes. The keys of a group share one allocation,
+/// which is small because a single event for a watcher keeps it alive.
+const DELETE_GROUP_BYTES: usize = 2048;
 
 impl Builder<'_> {
     pub(super) fn put(&mut self, request: &PutRequest) -> PutResult {
@@ -34,7 +44,8 @@ impl Builder<'_> {
         let mut prev_kv = None;
         if let Some((rev, meta)) = previous {
             self.store.logical_size.supersede(key.len(), rev.value_bytes());
-            if request.prev_kv && self.builds_reply {
+            let bytes = PAIR_BYTES + key.len() as u64 + u64::from(rev.value_bytes());
+            if request.prev_kv && self.builds_reply && self.allowance.take(bytes) {
                 let value = self.values().value(key, rev.main(), rev.sub());
                 prev_kv = Some(KeyValue { value, ..key_value(key.clone(), rev, meta) });
             }
@@ -46,21 +57,46 @@ impl Builder<'_> {
     }
 
     pub(super) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResult {
-        let live = self.store.view.index.iter(&request.range).filter_map(|(key, versions)| {
-            let (rev, meta) = versions.live()?;
-            Some((key_value(key.to_blob(), rev, meta), rev.sub()))
-        });
-        let mut found: Vec<(KeyValue, u32)> = live.collect();
-        let returns_previous = request.prev_kv && self.builds_reply;
-        if returns_previous {
-            self.values().fill(&mut found);
+        let prev_kvs =
+            if request.prev_kv { self.range(&RangeRequest::new(request.range.clone())).kvs } else { Vec::new() };
+        let count = self.store.view.index.count(&request.range);
+        let count = usize::try_from(count).expect("keys fit in memory");
+        self.current.reserve(count);
+        let end = self.current.len() + count;
+        while self.current.len() < end {
+            self.delete_group(&request.range);
         }
-        for (kv, _) in &found {
-            self.delete(kv.key.clone());
-        }
-        let deleted = i64::try_from(found.len()).expect("keys fit in memory");
-        let prev_kvs = if returns_previous { found.into_iter().map(|(kv, _)| kv).collect() } else { Vec::new() };
+        let deleted = i64::try_from(count).expect("keys fit in memory");
         DeleteRangeResult { revision: self.current_revision(), deleted, prev_kvs }
+    }
+
+    /// Deletes the first few keys of `range`, which must not be empty.
+    fn delete_group(&mut self, range: &KeyRange) {
+        let (mut keys, mut lengths) = (Vec::new(), Vec::new());
+        let is_deleted = |subtree: Summary| subtree.weight == 0;
+        self.store.view.index.search(range, Order::Ascending, is_deleted, |key, versions| {
+            if versions.live().is_some() {
+                key.append_to(&mut keys);
+                lengths.push(key.len());
+            }
+            if keys.len() < DELETE_GROUP_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        assert!(!lengths.is_empty(), "the index has counted keys in {range:?} that it does not contain");
+        let mut keys = Bytes::from(keys.into_boxed_slice());
+        for length in lengths {
+            self.delete(Blob(keys.split_to(length)));
+        }
+    }
+
+    /// Reads a range for the reply of the current entry. Reads nothing if that reply will not be sent.
+    fn range(&mut self, request: &RangeRequest) -> RangeResult {
+        if !self.builds_reply || self.allowance.shortfall().is_some() {
+            return unread(self.current_revision());
+        }
+        let mut allowance = self.allowance.clone();
+        let result = self.store.view.read(&self.values(), request, self.current_revision(), &mut allowance);
+        self.allowance = allowance;
+        result
     }
 
     /// Deletes one key, which must exist.
@@ -74,8 +110,9 @@ impl Builder<'_> {
     }
 
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResult, Error> {
-        let mut hasher = core::mem::take(&mut self.hasher);
-        let path = self.store.view.decide(&self.values(), request, &mut hasher);
+        let mut hasher = mem::take(&mut self.hasher);
+        // The branch is part of the replicated state, so it must not depend on this member's allowance.
+        let path = self.store.view.decide(&self.values(), request, &mut hasher, &mut Allowance::unlimited());
         self.hasher = hasher;
         self.store.view.check_txn(request, &path)?;
         Ok(execute(request, &path, &mut |op| {
@@ -86,13 +123,7 @@ impl Builder<'_> {
 
     fn operation(&mut self, op: &RequestOp) -> ResponseOp {
         match op {
-            RequestOp::Range(_) if !self.builds_reply => {
-                let revision = self.current_revision();
-                ResponseOp::Range(RangeResult { revision, kvs: Vec::new(), more: false, count: 0 })
-            }
-            RequestOp::Range(range) => {
-                ResponseOp::Range(self.store.view.read(&self.values(), range, self.current_revision()))
-            }
+            RequestOp::Range(range) => ResponseOp::Range(self.range(range)),
             RequestOp::Put(put) => ResponseOp::Put(self.put(put)),
             RequestOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete_range(delete)),
             RequestOp::Txn(_) => unreachable!("nested txns are executed by their path"),

@@ -2,12 +2,13 @@
 //! clock and then proposes the revocation (see `replica::lease_expiry`).
 
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
 use bytes::Buf;
 
 use super::LeaseRecord;
 use crate::request::Lease;
-use crate::tree::{Item, Tree};
+use crate::tree::{Item, Order, Tree};
 use crate::{Blob, LeaseId, Ttl};
 
 /// The maximum TTL of a lease, as in etcd.
@@ -37,7 +38,11 @@ impl Leases {
 
     /// Returns the bytes that all leases count against the quota.
     pub(super) fn bytes(&self) -> u64 {
-        self.leases.weight(&[], None) * LEASE_BYTES
+        self.len() * LEASE_BYTES
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.leases.weight(&[], None)
     }
 
     /// Returns all leases, ordered by ID.
@@ -47,9 +52,38 @@ impl Leases {
 
     /// Returns the keys that are attached to `id`, in key order.
     pub(super) fn keys(&self, id: LeaseId) -> Vec<Blob> {
-        let (from, to) = (prefix(id), id.0.checked_add(1).map(|next| prefix(LeaseId(next))));
-        let to = to.as_ref().map(|to| &to[..]);
-        self.attached.range(&from, to).map(|(key, ())| Blob(key.to_blob().0.slice(from.len()..))).collect()
+        let mut keys = Vec::new();
+        self.each_key(id, &[], |key| {
+            keys.push(Blob::copy(key));
+            ControlFlow::Continue(())
+        });
+        keys
+    }
+
+    /// Returns the lowest key that is attached to `id` and not below `from`.
+    pub(super) fn first_key(&self, id: LeaseId, from: &[u8]) -> Option<Blob> {
+        let mut first = None;
+        self.each_key(id, from, |key| {
+            first = Some(Blob::copy(key));
+            ControlFlow::Break(())
+        });
+        first
+    }
+
+    /// Calls `visit` for the keys from `from` on that are attached to `id`, in key order, until it returns `Break`.
+    pub(super) fn each_key(&self, id: LeaseId, from: &[u8], mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
+        let (from, to) = (attachment(id, from), id.0.checked_add(1).map(|next| prefix(LeaseId(next))));
+        let mut buffer = Vec::new();
+        let bounds = (&from[..], to.as_ref().map(|to| &to[..]));
+        self.attached.search(
+            bounds,
+            Order::Ascending,
+            |_| false,
+            |key, ()| {
+                key.copy_into(&mut buffer);
+                visit(&buffer[size_of::<LeaseId>()..])
+            },
+        );
     }
 
     pub(super) fn grant(&mut self, lease: Lease, remaining: Option<Ttl>) {

@@ -7,14 +7,20 @@
 //! 3. Execute the operations in order. Each one sees the effects of the earlier ones.
 
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
 use super::View;
+use super::allowance::Allowance;
 use super::hash::{Effect, StateHasher, digest};
 use super::index::Meta;
 use super::values::Values;
 use crate::Revision;
 use crate::error::Error;
 use crate::request::{Compare, CompareResult, CompareTarget, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResult};
+use crate::tree::{Order, Summary};
+
+/// Comparing this many bytes of a value counts as one [step](Allowance::work).
+const STEP_BYTES: u32 = 512;
 
 /// The branch that a txn takes, and the paths of the nested txns in it, in order.
 pub(super) struct Path {
@@ -58,13 +64,19 @@ pub(super) struct Done {
 }
 
 impl View {
-    /// Evaluates the compares and returns the branches that `txn` takes.
-    pub(super) fn decide(&self, values: &Values, txn: &TxnRequest, hasher: &mut StateHasher) -> Path {
-        let succeeded = txn.compare.iter().all(|compare| self.holds(values, compare, hasher));
+    /// Evaluates the compares and returns the branches that `txn` takes. They are meaningless if `allowance` falls short.
+    pub(super) fn decide(
+        &self,
+        values: &Values,
+        txn: &TxnRequest,
+        hasher: &mut StateHasher,
+        allowance: &mut Allowance,
+    ) -> Path {
+        let succeeded = txn.compare.iter().all(|compare| self.holds(values, compare, hasher, allowance));
         hasher.effect(Effect::Branch).u64(u64::from(succeeded));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let nested = ops.iter().filter_map(|op| match op {
-            RequestOp::Txn(txn) => Some(self.decide(values, txn, hasher)),
+            RequestOp::Txn(txn) => Some(self.decide(values, txn, hasher, allowance)),
             _ => None,
         });
         let nested = nested.collect();
@@ -104,25 +116,34 @@ impl View {
 
     /// Whether every key in the compare's range satisfies the compare. An empty range fails a value compare, and
     /// otherwise counts as one key whose version, revisions and lease are 0.
-    fn holds(&self, values: &Values, compare: &Compare, hasher: &mut StateHasher) -> bool {
-        let mut none = true;
-        for (key, versions) in self.index.iter(&compare.range) {
-            let Some((rev, meta)) = versions.live() else { continue };
-            none = false;
+    fn holds(&self, values: &Values, compare: &Compare, hasher: &mut StateHasher, allowance: &mut Allowance) -> bool {
+        if !allowance.work(1) {
+            return false;
+        }
+        let (mut verdict, mut buffer) = (None, Vec::new());
+        let is_deleted = |subtree: Summary| subtree.weight == 0;
+        self.index.search(&compare.range, Order::Ascending, is_deleted, |key, versions| {
+            if !allowance.work(1) {
+                return ControlFlow::Break(());
+            }
+            let Some((rev, meta)) = versions.live() else { return ControlFlow::Continue(()) };
             let ordering = match &compare.target {
+                CompareTarget::Value(_) if !allowance.work((rev.value_bytes() / STEP_BYTES).into()) => {
+                    return ControlFlow::Break(());
+                }
                 CompareTarget::Value(wanted) => {
-                    let value = values.value(&key.to_blob(), rev.main(), rev.sub());
+                    key.copy_into(&mut buffer);
+                    let value = values.value_within(&buffer, rev.main(), rev.sub(), allowance);
                     hasher.effect(Effect::Read).u64(digest(&value));
                     value.cmp(wanted)
                 }
                 other => counters(other, rev.main(), meta),
             };
-            if !satisfies(compare.result, ordering) {
-                return false;
-            }
-        }
-        if !none {
-            return true;
+            let is_satisfied = *verdict.insert(satisfies(compare.result, ordering));
+            if is_satisfied { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        if let Some(verdict) = verdict {
+            return verdict;
         }
         match &compare.target {
             CompareTarget::Value(_) => false,

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use super::allowance::Allowance;
 use super::index::Meta;
 use super::rows::{self, Record};
 use super::{Event, RevisionEvents};
@@ -28,6 +29,13 @@ const SCAN_MIN: usize = 16;
 const PASSED_MAX: usize = 8;
 /// A skipped row counts as one more row per this many bytes, because it is read from disk even though it is not wanted.
 const ROW_BYTES: usize = 1024;
+/// A value below this size may be a small part of a much larger buffer of the backend, such as a block of a table.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+
+/// Copies a small value, so that a reply does not keep the backend's buffer alive.
+fn detach(value: Blob) -> Blob {
+    if value.len() < SHARED_BYTES_MIN { Blob::copy(&value) } else { value }
+}
 
 impl<'a> Values<'a> {
     /// Returns a reader for a published state, whose values are all in `rows`.
@@ -41,6 +49,21 @@ impl<'a> Values<'a> {
             Some(event) => event.kv.value.clone(),
             None => self.stored_value(key, main, sub),
         }
+    }
+
+    /// Returns the value of the put of `key` at (`main`, `sub`). If reading it would block an inline attempt, notes that
+    /// in `allowance` and returns an empty value.
+    pub(super) fn value_within(&self, key: &[u8], main: Revision, sub: u32, allowance: &mut Allowance) -> Blob {
+        if !allowance.is_inline() {
+            return self.value(key, main, sub);
+        }
+        self.rows.get_resident(&rows::value(key, main, sub)).map_or_else(
+            || {
+                allowance.block();
+                Blob::EMPTY
+            },
+            detach,
+        )
     }
 
     /// Returns the metadata of the put of `key` at (`main`, `sub`).
@@ -75,7 +98,7 @@ impl<'a> Values<'a> {
         }
         for at in &wanted[read..] {
             let (kv, sub) = &mut found[*at];
-            kv.value = self.stored_value(&kv.key, kv.mod_revision, *sub);
+            kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
         }
     }
 
@@ -90,9 +113,11 @@ impl<'a> Values<'a> {
         }
         last.push(0);
         let (mut read, mut passed, mut next) = (0, 0, first.clone());
+        let (mut read_bytes, mut passed_bytes) = (0, 0);
         self.rows.scan(&first, &last, &mut |key, value| {
             if *key < *next {
                 passed += 1 + value.len() / ROW_BYTES;
+                passed_bytes += key.len() + value.len();
                 return if passed > PASSED_MAX * (read + SCAN_MIN) {
                     ControlFlow::Break(())
                 } else {
@@ -102,7 +127,9 @@ impl<'a> Values<'a> {
             if *key > *next {
                 return ControlFlow::Break(()); // The row is missing. The point read that follows will panic.
             }
-            found[wanted[read]].0.value = value;
+            // The buffers that the values share are worth keeping as long as a good part of their bytes is wanted.
+            read_bytes += key.len() + value.len();
+            found[wanted[read]].0.value = if passed_bytes > read_bytes { detach(value) } else { value };
             read += 1;
             let Some((kv, sub)) = wanted.get(read).map(|at| &found[*at]) else { return ControlFlow::Break(()) };
             if row(kv, *sub, &mut next) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

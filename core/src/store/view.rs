@@ -2,8 +2,11 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
+use super::allowance::{Allowance, PAIR_BYTES, Shortfall};
 use super::hash::StateHasher;
+use super::range::unread;
 use super::txn::{Done, execute};
 use super::values::Values;
 use super::{LeaseRecord, Members, View};
@@ -11,6 +14,9 @@ use crate::error::Error;
 use crate::request::{RangeRequest, RangeResult, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use crate::rows::Rows;
 use crate::{FeatureLevel, LeaseId, Revision};
+
+/// The memory that a key of a lease takes in a reply, in addition to the key's bytes.
+const LEASE_KEY_BYTES: u64 = 64;
 
 impl View {
     /// Returns the store's revision.
@@ -43,8 +49,38 @@ impl View {
     /// # Panics
     /// If a row is missing, which means that the backend is corrupt.
     pub fn range(&self, rows: &dyn Rows, request: &RangeRequest) -> Result<RangeResult, Error> {
+        self.range_within(rows, request, &mut Allowance::unlimited()).map(|result| result.expect("it has no limit"))
+    }
+
+    /// Executes a range request as [`View::range`] does, unless the reply needs more than `allowance`.
+    ///
+    /// # Errors
+    /// See [`View::range`].
+    pub fn range_within(
+        &self,
+        rows: &dyn Rows,
+        request: &RangeRequest,
+        allowance: &mut Allowance,
+    ) -> Result<Result<RangeResult, Shortfall>, Error> {
         self.check_readable(request.revision)?;
-        Ok(self.read(&Values::stored(rows), request, self.revision))
+        let result = self.read(&Values::stored(rows), request, self.revision, allowance);
+        Ok(allowance.check(result))
+    }
+
+    /// Executes a range request as [`View::range_within`] does, but leaves `count` at 0. Use it for the later pages of a
+    /// list, because counting at a past revision visits the keys that were created or deleted since.
+    ///
+    /// # Errors
+    /// See [`View::range`].
+    pub fn page_within(
+        &self,
+        rows: &dyn Rows,
+        request: &RangeRequest,
+        allowance: &mut Allowance,
+    ) -> Result<Result<RangeResult, Shortfall>, Error> {
+        self.check_readable(request.revision)?;
+        let (kvs, more) = self.select(&Values::stored(rows), request, self.revision).read(allowance);
+        Ok(allowance.check(RangeResult { revision: self.revision, kvs, more, count: 0 }))
     }
 
     /// Executes a read-only txn. `rows` is the backend snapshot that was published with this view.
@@ -55,16 +91,54 @@ impl View {
     /// # Panics
     /// If the selected branch contains a write, or if a row is missing because the backend is corrupt.
     pub fn txn(&self, rows: &dyn Rows, request: &TxnRequest) -> Result<TxnResult, Error> {
+        self.txn_within(rows, request, &mut Allowance::unlimited()).map(|result| result.expect("it has no limit"))
+    }
+
+    /// Executes a read-only txn as [`View::txn`] does, unless the reply needs more than `allowance`.
+    ///
+    /// # Errors
+    /// See [`View::txn`].
+    ///
+    /// # Panics
+    /// See [`View::txn`].
+    pub fn txn_within(
+        &self,
+        rows: &dyn Rows,
+        request: &TxnRequest,
+        allowance: &mut Allowance,
+    ) -> Result<Result<TxnResult, Shortfall>, Error> {
         let values = Values::stored(rows);
-        let path = self.decide(&values, request, &mut StateHasher::default());
+        let path = self.decide(&values, request, &mut StateHasher::default(), allowance);
+        if let Some(shortfall) = allowance.shortfall() {
+            return Ok(Err(shortfall));
+        }
         self.check_txn(request, &path)?;
-        Ok(execute(request, &path, &mut |op| {
+        let result = execute(request, &path, &mut |op| {
+            // The response to an operation takes about as much memory as a pair.
+            allowance.take(PAIR_BYTES);
+            let is_wanted = allowance.work(1);
             let response = op.map(|op| match op {
-                RequestOp::Range(range) => ResponseOp::Range(self.read(&values, range, self.revision)),
+                RequestOp::Range(range) if is_wanted => self.read(&values, range, self.revision, allowance),
+                RequestOp::Range(_) => unread(self.revision),
                 op => panic!("a txn that writes goes through the log: {op:?}"),
             });
-            Done { response, revision: self.revision }
-        }))
+            Done { response: response.map(ResponseOp::Range), revision: self.revision }
+        });
+        Ok(allowance.check(result))
+    }
+
+    /// Counts the keys that [`View::lease`] would return towards `allowance`, without collecting them.
+    pub fn measure_lease(&self, id: LeaseId, allowance: &mut Allowance) {
+        self.leases.each_key(id, &[], |key| {
+            allowance.take(LEASE_KEY_BYTES + key.len() as u64);
+            if allowance.work(1) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+    }
+
+    /// Returns the number of leases.
+    #[must_use]
+    pub fn lease_count(&self) -> u64 {
+        self.leases.len()
     }
 
     /// Returns a lease and its attached keys in key order, or `None` if the lease does not exist.

@@ -231,6 +231,8 @@ pub struct Applier<B: Backends> {
     is_state_lost: bool,
     /// See [`Applier::answering_only`].
     boot_id: Option<BootId>,
+    /// See [`Applier::limiting_replies`].
+    reply_limits: Box<dyn Fn() -> store::ReplyLimits + Send + Sync>,
 }
 
 /// The snapshot type of the backends `B`.
@@ -300,6 +302,7 @@ impl<B: Backends> Applier<B> {
             incoming: None,
             is_state_lost: false,
             boot_id: None,
+            reply_limits: Box::new(|| store::ReplyLimits::NONE),
         })
     }
 
@@ -324,6 +327,13 @@ impl<B: Backends> Applier<B> {
     pub fn answering_only(mut self, boot_id: BootId) -> Self {
         self.boot_id = Some(boot_id);
         self.store.answer_only(boot_id);
+        self
+    }
+
+    /// Limits the replies to writes. `limits` is called before each batch. See [`Store::limit_replies`].
+    #[must_use]
+    pub fn limiting_replies(mut self, limits: impl Fn() -> store::ReplyLimits + Send + Sync + 'static) -> Self {
+        self.reply_limits = Box::new(limits);
         self
     }
 
@@ -454,6 +464,7 @@ impl<B: Backends> Applier<B> {
 
     fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
         let floor = self.published.view.compacted();
+        self.store.limit_replies((self.reply_limits)());
         let batch = self.store.apply(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.

@@ -13,6 +13,8 @@ pub mod cluster;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
+mod range_stream;
+mod reply_size;
 pub mod subject;
 pub mod watch;
 
@@ -24,10 +26,11 @@ use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::Member;
 use quorate_core::rows::Rows;
-use quorate_core::store::{Need, View};
+use quorate_core::store::{Allowance, Need, View};
 use quorate_core::{LogIndex, Revision, raft};
 
 use self::call::Step;
+pub use self::reply_size::{reply_too_large, write_reply_too_large};
 use self::subject::Subject;
 use crate::applier::Published;
 use crate::status::Status;
@@ -213,6 +216,22 @@ pub trait Method: prost::Message + Default + 'static {
     /// Whether making the reply may take long enough to disturb other work on its thread.
     fn is_long(_: &Self::Context) -> bool {
         false
+    }
+
+    /// Counts a reply that grows with the state towards `allowance`. Returns the reply if it was built along the way.
+    /// After `None`, [`Method::reply`] builds it, unless the allowance has fallen short.
+    ///
+    /// # Errors
+    /// etcd's status for a request that cannot be answered.
+    fn reply_within(
+        context: &Self::Context,
+        _: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        if Self::is_long(context) {
+            allowance.block();
+        }
+        Ok(None)
     }
 
     /// Builds the reply. `answer` is the answer from consensus, or `None` if no request was sent.

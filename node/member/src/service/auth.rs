@@ -12,8 +12,9 @@ use quorate_core::auth::AuthCommand;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_core::store::Need;
+use quorate_core::store::{Allowance, Need};
 
+use super::reply_size::{ITEM_BYTES, take_names};
 use super::{Access, Method, ServerState, mismatch};
 use crate::status::Status;
 use crate::wire::{request, response};
@@ -166,6 +167,15 @@ impl Method for pb::AuthUserGetRequest {
         Ok((Some(Request::ReadIndex), self.name))
     }
 
+    fn reply_within(
+        name: &String,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        take_names(state.view.auth().user(name).into_iter().flat_map(|user| &user.roles), allowance);
+        Ok(None)
+    }
+
     fn reply(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserGetResponse, Status> {
         let user = state.view.auth().user(&name).ok_or(Error::UserNotFound)?;
         let roles = user.roles.iter().cloned().collect();
@@ -184,6 +194,15 @@ impl Method for pb::AuthUserListRequest {
 
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::ReadIndex), ()))
+    }
+
+    fn reply_within(
+        (): &(),
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        take_names(state.view.auth().users(), allowance);
+        Ok(None)
     }
 
     fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserListResponse, Status> {
@@ -206,6 +225,19 @@ impl Method for pb::AuthRoleGetRequest {
         Ok((Some(Request::ReadIndex), self.role))
     }
 
+    fn reply_within(
+        name: &String,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        // The size of a role is known only once its permissions are collected.
+        if allowance.block() {
+            let permissions = state.view.auth().role(name).into_iter().flatten();
+            allowance.take_each(permissions.map(|it| ITEM_BYTES + (it.key.len() + it.range_end.len()) as u64));
+        }
+        Ok(None)
+    }
+
     fn reply(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleGetResponse, Status> {
         let role = state.view.auth().role(&name).ok_or(Error::RoleNotFound)?;
         let perm = role.into_iter().map(response::permission).collect();
@@ -224,6 +256,15 @@ impl Method for pb::AuthRoleListRequest {
 
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::ReadIndex), ()))
+    }
+
+    fn reply_within(
+        (): &(),
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        take_names(state.view.auth().roles(), allowance);
+        Ok(None)
     }
 
     fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleListResponse, Status> {

@@ -7,16 +7,17 @@
 //! request to consensus and waits for the disk. Finally it builds the reply from the state published at that time. The
 //! other kind of call is [`Authenticate`](super::authenticate).
 
+use prost::Message as _;
 use quorate_core::Revision;
 use quorate_core::auth::{AuthRevision, Author};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_core::store::Need;
+use quorate_core::store::{Allowance, Need, Shortfall};
 
 use super::authorization::{Authorization, Authorizer, Next};
-use super::{Access, Method, ServerState, admit, check_not_diverged};
+use super::{Access, Method, ServerState, admit, check_not_diverged, reply_size};
 use crate::status::Status;
 
 /// A unary call.
@@ -50,6 +51,38 @@ pub trait Call {
     /// # Panics
     /// If the last step was not [`Step::Reply`].
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<Self::Reply, Status>;
+
+    /// Builds the reply as [`Call::reply`] does, unless it needs more than `allowance`. The call can then be tried again
+    /// with a new allowance, on the same or a newer state.
+    ///
+    /// Afterwards, [`Allowance::used`] is the size of the reply. It may exceed the allowance if the reply is that of a
+    /// write, which the applier has already built, or if it has a small, fixed size.
+    ///
+    /// # Errors
+    /// See [`Call::reply`].
+    fn try_reply(
+        self,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+        allowance: &mut Allowance,
+    ) -> Result<Attempt<Self::Reply, Self>, Status>
+    where
+        Self: Sized,
+    {
+        if self.is_long() && !allowance.block() {
+            return Ok(Attempt::Short(Shortfall::WouldBlock, self));
+        }
+        self.reply(state, author).map(Attempt::Built)
+    }
+}
+
+/// The result of [`Call::try_reply`].
+#[derive(Debug)]
+pub enum Attempt<R, C> {
+    /// The reply.
+    Built(R),
+    /// The reason why the reply was not built, and the call for another attempt.
+    Short(Shortfall, C),
 }
 
 /// What a call needs next.
@@ -191,22 +224,57 @@ impl<M: Method> Call for MethodCall<M> {
         self.context().is_some_and(M::is_long)
     }
 
-    /// Checks [`Access::State`] against the same state that the reply is built from.
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<M::Reply, Status> {
-        let Checked { context, answer, .. } = self.checked.expect("a request is checked before it is answered");
-        let context = context?;
-        let author = if let Access::State(_) = M::access(&context) { author()? } else { Author::Nobody };
-        if !M::IS_SERVED_BY_ANY_MEMBER {
-            check_not_diverged(state.status)?;
+        let checked = self.checked.expect("a request is checked before it is answered");
+        checked.admit_reply(state, author)?;
+        M::reply(checked.context?, checked.answer, state)
+    }
+
+    fn try_reply(
+        self,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+        allowance: &mut Allowance,
+    ) -> Result<Attempt<M::Reply, Self>, Status> {
+        let checked = self.checked.as_ref().expect("a request is checked before it is answered");
+        if let Some(reply) = M::reply_within(checked.admit_reply(state, author)?, state, allowance)? {
+            return Ok(Attempt::Built(reply));
         }
-        if let Access::State(need) = M::access(&context) {
-            state.view.authorize(&author, &need)?;
+        let applied_bytes = match &checked.answer {
+            Some(Response::Outcome(outcome)) => reply_size::of_outcome(outcome, allowance),
+            _ => 0,
+        };
+        if let Some(shortfall) = allowance.shortfall() {
+            return Ok(Attempt::Short(shortfall, self));
         }
-        M::reply(context, answer, state)
+        let Checked { context, answer, .. } = self.checked.expect("it was just borrowed");
+        let reply = M::reply(context?, answer, state)?;
+        allowance.take(applied_bytes);
+        if allowance.used() == 0 {
+            allowance.take(reply.encoded_len() as u64);
+        }
+        Ok(Attempt::Built(reply))
     }
 }
 
 impl<M: Method> Checked<M> {
+    /// Checks [`Access::State`] against the same state that the reply is built from. Returns the reply's context.
+    fn admit_reply(
+        &self,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+    ) -> Result<&M::Context, Status> {
+        let context = self.context.as_ref().map_err(Status::clone)?;
+        let author = if let Access::State(_) = M::access(context) { author()? } else { Author::Nobody };
+        if !M::IS_SERVED_BY_ANY_MEMBER {
+            check_not_diverged(state.status)?;
+        }
+        if let Access::State(need) = M::access(context) {
+            state.view.authorize(&author, &need)?;
+        }
+        Ok(context)
+    }
+
     fn follow(&mut self, next: Next) -> Step {
         match next {
             Next::Request(request) => Step::Request(request),

@@ -5,10 +5,11 @@ use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Member, MemberChange};
-use quorate_core::store::Need;
+use quorate_core::store::{Allowance, Need};
 use quorate_core::{ClusterId, NodeId, Revision};
 use sha1::{Digest as _, Sha1};
 
+use super::reply_size::take_names;
 use super::{Access, Method, ServerState, mismatch};
 use crate::status::Status;
 use crate::url::Url;
@@ -25,6 +26,17 @@ impl Method for pb::MemberListRequest {
 
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((self.linearizable.then_some(Request::ReadIndex), ()))
+    }
+
+    fn reply_within(
+        (): &(),
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        for member in state.view.members().iter() {
+            take_names(member.peer_urls.iter().chain(&member.client_urls).chain([&member.name]), allowance);
+        }
+        Ok(None)
     }
 
     fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberListResponse, Status> {

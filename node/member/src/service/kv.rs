@@ -2,16 +2,16 @@
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
-use quorate_core::auth::Author;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::replica::{Request, Response};
-use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest};
-use quorate_core::store::Need;
+use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, TxnRequest};
+use quorate_core::store::{Allowance, Need};
 
 use super::call::Step;
+pub use super::range_stream::RangeStream;
 use super::subject::Subject;
-use super::{Access, Method, ServerState, Settings, check_not_diverged, mismatch};
-use crate::status::{Code, Status};
+use super::{Access, Method, ServerState, mismatch, write_reply_too_large};
+use crate::status::Status;
 use crate::wire::{request, response};
 
 impl Method for pb::RangeRequest {
@@ -38,6 +38,15 @@ impl Method for pb::RangeRequest {
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, RangeRequest), Status> {
         let range = request::range(self)?;
         Ok(((!range.serializable).then_some(Request::ReadIndex), range))
+    }
+
+    fn reply_within(
+        range: &RangeRequest,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        let result = state.view.range_within(state.rows, range, allowance)?.ok();
+        Ok(result.map(|result| response::range(state.header(result.revision), result)))
     }
 
     fn reply(range: RangeRequest, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::RangeResponse, Status> {
@@ -71,6 +80,7 @@ impl Method for pb::PutRequest {
     fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::PutResponse, Status> {
         match answer {
             Some(Response::Outcome(Outcome::Put(result))) => Ok(response::put(state.header(result.revision), result)),
+            Some(Response::Outcome(Outcome::Done)) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -99,6 +109,7 @@ impl Method for pb::DeleteRangeRequest {
             Some(Response::Outcome(Outcome::DeleteRange(result))) => {
                 Ok(response::delete_range(state.header(result.revision), result))
             }
+            Some(Response::Outcome(Outcome::Done)) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -141,6 +152,16 @@ impl Method for pb::TxnRequest {
         Ok((read_index, Some(txn)))
     }
 
+    fn reply_within(
+        read: &Self::Context,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        let Some(txn) = read else { return Ok(None) };
+        let result = state.view.txn_within(state.rows, txn, allowance)?.ok();
+        Ok(result.map(|result| response::txn(state.header(result.revision), result)))
+    }
+
     fn reply(
         read: Self::Context,
         answer: Option<Response>,
@@ -149,6 +170,7 @@ impl Method for pb::TxnRequest {
         let result = match (read, answer) {
             (Some(txn), None | Some(Response::Readable)) => state.view.txn(state.rows, &txn)?,
             (None, Some(Response::Outcome(Outcome::Txn(result)))) => result,
+            (None, Some(Response::Outcome(Outcome::Done))) => return Err(write_reply_too_large()),
             (_, other) => mismatch(other.as_ref()),
         };
         Ok(response::txn(state.header(result.revision), result))
@@ -221,120 +243,6 @@ fn is_long(range: &RangeRequest) -> bool {
     let is_bounded = range.limit != 0 && range.limit <= LONG_READ_KEYS;
     let reads_all = range.sort_order != SortOrder::None || range.is_filtered() || range.revision.is_some();
     !is_bounded || reads_all
-}
-
-/// One `KV.RangeStream` call: pages through a range at one revision. (etcd 3.7)
-#[derive(Debug)]
-pub struct RangeStream {
-    request: RangeRequest,
-    /// The store's revision when the first chunk was read.
-    now: Option<Revision>,
-    /// The limit of the next chunk; 0 is none.
-    chunk: u64,
-    /// Bytes that a chunk should have.
-    bytes_max: u64,
-    /// Keys sent so far.
-    sent: u64,
-    /// The count of the whole range, known from the first chunk.
-    count: i64,
-    finished: bool,
-}
-
-impl RangeStream {
-    /// Keys in the first chunk.
-    const FIRST_CHUNK: u64 = 10;
-
-    /// Checks the request. Returns the request to send to consensus before [`RangeStream::next`], and the stream.
-    ///
-    /// # Errors
-    /// The status with which etcd would reject the request.
-    pub fn start(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
-        // A negative limit is none, and the first chunk then has all keys. (etcd)
-        let chunk = if request.limit < 0 { 0 } else { Self::FIRST_CHUNK };
-        let request = request::range(request)?;
-        let order = (request.sort_order, request.sort_target);
-        // Without a sort order, each chunk would be sorted by the target on its own.
-        if !matches!(order, (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key)) {
-            return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
-        }
-        if request.is_filtered() {
-            return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
-        }
-        let read_index = (!request.serializable).then_some(Request::ReadIndex);
-        let bytes_max = settings.limits.request_bytes_max;
-        Ok((read_index, Self { request, now: None, chunk, bytes_max, sent: 0, count: 0, finished: false }))
-    }
-
-    /// The permission that the caller needs.
-    #[must_use]
-    pub fn access(&self) -> Access<'_> {
-        Access::State(Need::Read(&self.request.range))
-    }
-
-    /// Returns the next message, or `None` after the last. Only the last message has a header, `more` and `count`. The
-    /// first call authorizes `author` and fixes the revision for the whole stream.
-    ///
-    /// # Errors
-    /// The errors of `KV.Range`. A compaction may overtake a slow reader.
-    pub fn next(
-        &mut self,
-        author: &Author,
-        state: &ServerState<'_>,
-    ) -> Result<Option<pb::RangeStreamResponse>, Status> {
-        use prost::Message as _;
-        if self.finished {
-            return Ok(None);
-        }
-        check_not_diverged(state.status)?;
-        if self.now.is_none() {
-            state.view.authorize(author, &Need::Read(&self.request.range))?;
-        }
-        let left = self.request.limit.saturating_sub(self.sent);
-        let mut page = self.request.clone();
-        page.limit = match (self.request.count_only, self.request.limit) {
-            (true, _) => 0,
-            (false, 0) => self.chunk,
-            (false, _) => self.chunk.min(left),
-        };
-        let result = state.view.range(state.rows, &page)?;
-        if self.sent == 0 {
-            self.count = result.count;
-        }
-        // All chunks are of one revision. The header has the store's revision at the first chunk, even for an older
-        // read.
-        let now = *self.now.get_or_insert(result.revision);
-        self.request.revision.get_or_insert(now);
-        self.sent += result.kvs.len() as u64;
-        self.finished = !result.more || (self.request.limit != 0 && self.sent >= self.request.limit);
-        if let Some(last) = result.kvs.iter().map(|kv| &kv.key).max() {
-            self.continue_after(&last.0);
-        }
-        let header = state.header(now);
-        let mut reply = response::range(header, result);
-        let bytes = reply.encoded_len() as u64;
-        if bytes < self.bytes_max / 2 {
-            self.chunk = self.chunk.saturating_mul(2);
-        } else if bytes > self.bytes_max.saturating_mul(2) {
-            self.chunk = (self.chunk / 2).max(1);
-        }
-        if self.finished {
-            reply.count = self.count;
-        } else {
-            (reply.header, reply.more, reply.count) = (None, false, 0);
-        }
-        Ok(Some(pb::RangeStreamResponse { range_response: Some(reply) }))
-    }
-
-    /// The rest of the range starts at the smallest key greater than `last`.
-    fn continue_after(&mut self, last: &[u8]) {
-        let mut start = Vec::with_capacity(last.len() + 1);
-        start.extend_from_slice(last);
-        start.push(0);
-        match &mut self.request.range {
-            KeyRange::Key(_) => self.finished = true,
-            KeyRange::Bounded { start: from, .. } | KeyRange::From(from) => *from = start.into(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,12 +3,15 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::replica::{Request, Response};
-use quorate_core::store::Need;
+use quorate_core::store::{Allowance, Need};
 use quorate_core::{LeaseId, Revision};
 
 use super::{Access, Method, ServerState, mismatch};
 use crate::status::Status;
 use crate::wire::{request, response};
+
+/// The memory that a lease takes in a list of leases.
+const LEASE_BYTES: u64 = 16;
 
 impl Method for pb::LeaseGrantRequest {
     type Reply = pb::LeaseGrantResponse;
@@ -79,6 +82,17 @@ impl Method for pb::LeaseTimeToLiveRequest {
         Ok((Some(Request::TimeToLive(id)), (id, self.keys)))
     }
 
+    fn reply_within(
+        (id, wants_keys): &Self::Context,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        if *wants_keys {
+            state.view.measure_lease(*id, allowance);
+        }
+        Ok(None)
+    }
+
     fn reply(
         (id, wants_keys): Self::Context,
         answer: Option<Response>,
@@ -86,10 +100,8 @@ impl Method for pb::LeaseTimeToLiveRequest {
     ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         let Some(Response::TimeToLive(left)) = answer else { mismatch(answer.as_ref()) };
         let (granted, remaining) = left.map_or((0, -1), |(granted, remaining)| (granted.0, remaining.0));
-        let keys = match state.view.lease(id) {
-            Some((_, keys)) if wants_keys && left.is_some() => response::keys(keys),
-            _ => Vec::new(),
-        };
+        let lease = (wants_keys && left.is_some()).then(|| state.view.lease(id)).flatten();
+        let keys = lease.map_or_else(Vec::new, |(_, keys)| response::keys(keys));
         let header = Some(state.header_now());
         Ok(pb::LeaseTimeToLiveResponse { header, id: id.0, ttl: remaining, granted_ttl: granted, keys })
     }
@@ -106,6 +118,17 @@ impl Method for pb::LeaseLeasesRequest {
 
     fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((None, ()))
+    }
+
+    fn reply_within(
+        (): &(),
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        let leases = state.view.lease_count();
+        allowance.work(leases);
+        allowance.take(leases * LEASE_BYTES);
+        Ok(None)
     }
 
     fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseLeasesResponse, Status> {

@@ -5,10 +5,11 @@ use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_core::store::{KvHash, Need};
+use quorate_core::store::{Allowance, KvHash, Need};
 use quorate_core::{NodeId, Revision};
 
 use super::call::Step;
+use super::reply_size::ITEM_BYTES;
 use super::{Access, CLUSTER_VERSION, DOWNGRADE_VERSION, ETCD_VERSION, Method, ServerState, mismatch};
 use crate::status::{Code, Status};
 
@@ -252,6 +253,17 @@ impl Method for pb::AlarmRequest {
             (AlarmAction::Activate | AlarmAction::Deactivate, None) => (Request::ReadIndex, AlarmTask::ChangeNone),
         };
         Ok((Some(request), task))
+    }
+
+    fn reply_within(
+        task: &Self::Context,
+        state: &ServerState<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self::Reply>, Status> {
+        if let AlarmTask::List(_) = task {
+            allowance.take_each(state.view.alarms().map(|_| ITEM_BYTES));
+        }
+        Ok(None)
     }
 
     fn reply(
