@@ -2,15 +2,24 @@
 //!
 //! The load generator shares its cores with the servers. A general client would take a quarter of them, and hide the
 //! difference between two servers. This client sends the calls of all its users in one write and reads all responses in
-//! one read. It does not decode response headers, so it recognises a failed call by its missing message.
+//! one read. Each request must fit into one frame of 16 KiB.
+
+pub(crate) mod shared;
+mod status;
 
 use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
+use tonic::Status;
+
+use status::StatusDecoder;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The size of a frame header: length, type, flags and stream.
@@ -50,6 +59,8 @@ struct Call {
     number: usize,
     /// The part of a message that has arrived so far.
     part: BytesMut,
+    /// The bytes received since the last window update of this stream.
+    unreported: u32,
 }
 
 /// One connection.
@@ -67,6 +78,9 @@ pub(crate) struct Connection {
     paths: Vec<&'static str>,
     /// The bytes received since the last window update.
     unreported: u32,
+    statuses: StatusDecoder,
+    /// Why calls failed during the latest [`Connection::receive`], by their numbers.
+    failures: HashMap<usize, Status>,
 }
 
 impl Connection {
@@ -79,7 +93,7 @@ impl Connection {
         frame(&mut output, SETTINGS, 0, 0, 6);
         output.put_u16(INITIAL_WINDOW_SIZE);
         output.put_u32(ANSWERS_WINDOW_BYTES);
-        window_update(&mut output, ANSWERS_WINDOW_BYTES);
+        window_update(&mut output, 0, ANSWERS_WINDOW_BYTES);
         Ok(Self {
             stream,
             input: BytesMut::new(),
@@ -90,26 +104,37 @@ impl Connection {
             next_stream: 1,
             paths: Vec::new(),
             unreported: 0,
+            statuses: StatusDecoder::default(),
+            failures: HashMap::new(),
         })
     }
 
     /// Starts a unary call to the method at `path`. The next [`Connection::receive`] sends it.
     pub(crate) fn call(&mut self, number: usize, path: &'static str, request: &impl Message) {
-        self.start(number, path, request, END_STREAM);
+        let stream = self.start(number, path, &[]);
+        self.send(stream, request, END_STREAM);
     }
 
     /// Starts a streaming call that stays open as long as the connection.
     pub(crate) fn open_stream(&mut self, number: usize, path: &'static str, request: &impl Message) {
-        self.start(number, path, request, 0);
+        let stream = self.start(number, path, &[]);
+        self.send(stream, request, 0);
     }
 
-    fn start(&mut self, number: usize, path: &'static str, request: &impl Message, flags: u8) {
+    /// Sends the headers of a call, and returns the ID of its stream.
+    fn start(&mut self, number: usize, path: &'static str, metadata: &[(&str, &str)]) -> u32 {
+        const WITHOUT_INDEXING: u8 = 0;
         let stream = self.next_stream;
         self.next_stream += 2;
-        self.calls.insert(stream, Call { number, part: BytesMut::new() });
-        let headers = self.headers(path);
+        self.calls.insert(stream, Call { number, part: BytesMut::new(), unreported: 0 });
+        let mut headers = self.headers(path);
+        metadata.iter().for_each(|(name, value)| literal(&mut headers, WITHOUT_INDEXING, name, value));
         frame(&mut self.output, HEADERS, END_HEADERS, stream, headers.len());
         self.output.extend_from_slice(&headers);
+        stream
+    }
+
+    fn send(&mut self, stream: u32, request: &impl Message, flags: u8) {
         let length = request.encoded_len();
         let bytes = MESSAGE_HEADER_BYTES + length;
         assert!(bytes < 16_384, "a request of {length} bytes does not fit into a frame");
@@ -130,13 +155,8 @@ impl Connection {
         const COMMON: [(&str, &str); 3] =
             [(":authority", "localhost"), ("content-type", "application/grpc"), ("te", "trailers")];
         let mut headers = POST_HTTP.to_vec();
-        let mut add = |name: &str, value: &str| {
-            headers.push(0x40);
-            for text in [name, value] {
-                headers.push(u8::try_from(text.len()).expect("headers are short"));
-                headers.extend_from_slice(text.as_bytes());
-            }
-        };
+        const WITH_INDEXING: u8 = 0x40;
+        let mut add = |name: &str, value: &str| literal(&mut headers, WITH_INDEXING, name, value);
         if self.paths.is_empty() {
             // With pseudo headers first, as they have to be.
             add(":path", path);
@@ -178,21 +198,42 @@ impl Connection {
     /// # Errors
     /// The connection was closed.
     pub(crate) async fn receive(&mut self, received: &mut Vec<Received>) -> io::Result<()> {
+        poll_fn(|cx| self.poll_receive(cx, received)).await
+    }
+
+    /// Sends the calls that were started, without reading anything.
+    ///
+    /// # Errors
+    /// The connection was closed.
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        poll_fn(|cx| self.poll_flush(cx)).await
+    }
+
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))?;
+            self.output.drain(..written);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>, received: &mut Vec<Received>) -> Poll<io::Result<()>> {
         const READ_BYTES: usize = 64 << 10;
+        self.failures.clear();
         while received.is_empty() {
-            if !self.output.is_empty() {
-                self.stream.write_all(&self.output).await?;
-                self.output.clear();
+            // Read even if the socket is full, because the server may be waiting to write too.
+            let _ = self.poll_flush(cx)?;
+            if self.input.capacity() - self.input.len() < READ_BYTES {
+                self.input.reserve(4 * READ_BYTES);
             }
-            self.input.reserve(READ_BYTES);
-            if self.stream.read_buf(&mut self.input).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            if ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))? == 0 {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
             while let Some((kind, flags, stream, payload)) = self.frame() {
                 self.react(kind, flags, stream, payload, received)?;
             }
         }
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 
     /// Processes a complete frame.
@@ -216,21 +257,24 @@ impl Connection {
         mut payload: Bytes,
         received: &mut Vec<Received>,
     ) -> io::Result<()> {
+        let mut failure = None;
         match kind {
             DATA => {
-                self.unreported += u32::try_from(payload.len()).unwrap_or(u32::MAX);
-                if self.unreported > ANSWERS_WINDOW_BYTES / 2 {
-                    window_update(&mut self.output, self.unreported);
-                    self.unreported = 0;
-                }
+                let bytes = payload.len();
+                acknowledge(&mut self.output, 0, &mut self.unreported, bytes);
                 if flags & PADDED != 0 {
                     let padding = usize::from(payload.get_u8());
                     payload.truncate(payload.len().saturating_sub(padding));
                 }
                 if let Some(call) = self.calls.get_mut(&stream) {
+                    acknowledge(&mut self.output, stream, &mut call.unreported, bytes);
                     call.messages(payload, received);
                 }
             }
+            // Neither server pads its headers, gives them a priority, or splits them.
+            HEADERS if flags & !END_STREAM != END_HEADERS => return Err(io::ErrorKind::Unsupported.into()),
+            HEADERS => failure = self.statuses.decode(&payload)?,
+            RST_STREAM => failure = Some(Status::unavailable("the server reset the stream")),
             SETTINGS if flags & ACK == 0 => frame(&mut self.output, SETTINGS, ACK, 0, 0),
             PING if flags & ACK == 0 => {
                 frame(&mut self.output, PING, ACK, 0, payload.len());
@@ -246,6 +290,7 @@ impl Connection {
         }
         let ends = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 || kind == RST_STREAM;
         if let Some(call) = ends.then(|| self.calls.remove(&stream)).flatten() {
+            self.failures.extend(failure.map(|status| (call.number, status)));
             received.push(Received::End(call.number));
         }
         Ok(())
@@ -257,17 +302,35 @@ impl Call {
     fn messages(&mut self, mut payload: Bytes, received: &mut Vec<Received>) {
         if !self.part.is_empty() {
             self.part.extend_from_slice(&payload);
+            if message_bytes(&self.part).is_none_or(|bytes| self.part.len() < bytes) {
+                return;
+            }
             payload = std::mem::take(&mut self.part).freeze();
         }
-        while let Some(header) = payload.first_chunk::<MESSAGE_HEADER_BYTES>() {
-            let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-            if payload.len() < MESSAGE_HEADER_BYTES + length {
+        while let Some(bytes) = message_bytes(&payload) {
+            if payload.len() < bytes {
+                self.part.reserve(bytes);
                 break;
             }
             payload.advance(MESSAGE_HEADER_BYTES);
-            received.push(Received::Message(self.number, payload.split_to(length)));
+            received.push(Received::Message(self.number, payload.split_to(bytes - MESSAGE_HEADER_BYTES)));
         }
         self.part.extend_from_slice(&payload);
+    }
+}
+
+/// Returns the size of the message at the start of `data`, including its prefix, if that prefix is complete.
+fn message_bytes(data: &[u8]) -> Option<usize> {
+    let [_, length @ ..] = *data.first_chunk::<MESSAGE_HEADER_BYTES>()?;
+    Some(MESSAGE_HEADER_BYTES + u32::from_be_bytes(length) as usize)
+}
+
+/// Encodes a header with a new name. (RFC 7541, 6.2)
+fn literal(headers: &mut Vec<u8>, representation: u8, name: &str, value: &str) {
+    headers.push(representation);
+    for text in [name, value] {
+        headers.push(u8::try_from(text.len()).expect("headers are short"));
+        headers.extend_from_slice(text.as_bytes());
     }
 }
 
@@ -278,8 +341,32 @@ fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, length: usize) 
     output.put_u32(stream);
 }
 
-/// Grows the connection's flow-control window by this many bytes.
-fn window_update(output: &mut Vec<u8>, bytes: u32) {
-    frame(output, WINDOW_UPDATE, 0, 0, 4);
+/// Counts received bytes, and restores the flow-control window of `stream` once half of it is used.
+fn acknowledge(output: &mut Vec<u8>, stream: u32, unreported: &mut u32, bytes: usize) {
+    *unreported += u32::try_from(bytes).expect("frames are short");
+    if *unreported > ANSWERS_WINDOW_BYTES / 2 {
+        window_update(output, stream, std::mem::take(unreported));
+    }
+}
+
+/// Grows the flow-control window of `stream` by this many bytes. Stream 0 stands for the connection.
+fn window_update(output: &mut Vec<u8>, stream: u32, bytes: u32) {
+    frame(output, WINDOW_UPDATE, 0, stream, 4);
     output.put_u32(bytes);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_reassembled_from_frames_of_any_size() {
+        let data = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x07defghij";
+        for frame_bytes in 1..=data.len() {
+            let (mut call, mut received) = (Call { number: 0, part: BytesMut::new(), unreported: 0 }, Vec::new());
+            data.chunks(frame_bytes).for_each(|frame| call.messages(Bytes::from_static(frame), &mut received));
+            let message = |received| if let Received::Message(_, message) = received { message } else { panic!() };
+            assert_eq!(received.into_iter().map(message).collect::<Vec<_>>(), ["abc", "", "defghij"]);
+        }
+    }
 }

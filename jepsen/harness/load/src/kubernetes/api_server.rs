@@ -6,17 +6,19 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use quorate_api::mvccpb::KeyValue;
 use quorate_cli::failure::Failure;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
-use super::connection::{Bookmarks, Connection};
 use super::objects::{Compaction, Kind};
+use crate::http2::shared::{Requests, Responses, SharedConnection};
 
 /// Objects in one page of a list. (client-go's pager)
 const PAGE: i64 = 500;
@@ -73,6 +75,30 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
     }
 }
 
+/// Watches one kind from `revision` on, as a watch cache does: with previous values and bookmarks, and requiring a leader.
+async fn watch_kind(
+    connection: &SharedConnection,
+    kind: Kind,
+    revision: i64,
+) -> Result<(Requests, Responses<WatchResponse>), Status> {
+    let (key, range_end) = kind.range();
+    let create = WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: revision,
+        progress_notify: true,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let (requests, mut responses) = connection.watch();
+    requests.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    match responses.message().await? {
+        Some(response) if response.created && !response.canceled => Ok((requests, responses)),
+        Some(response) => Err(Status::aborted(response.cancel_reason)),
+        None => Err(Status::unavailable("the watch ended before it began")),
+    }
+}
+
 /// The result of listing all objects of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listed {
@@ -85,7 +111,7 @@ pub(crate) struct Listed {
 /// One API server. It has a connection and a watch cache for each kind of objects.
 #[derive(Debug)]
 pub(crate) struct ApiServer {
-    connections: Vec<Connection>,
+    connections: Vec<SharedConnection>,
     caches: Vec<Cache>,
     event_lease: Mutex<EventLease>,
 }
@@ -94,7 +120,7 @@ pub(crate) struct ApiServer {
 #[derive(Debug)]
 struct Cache {
     revision: watch::Sender<i64>,
-    bookmarks: Bookmarks,
+    requests: Requests,
 }
 
 /// The lease that new events get.
@@ -106,22 +132,24 @@ struct EventLease {
 }
 
 impl ApiServer {
-    /// Returns an API server with `connections` for all kinds, and the responses of its watches from `revision` on.
+    /// Connects an API server to `endpoint`. Also returns the responses of its watches from `revision` on.
     pub(crate) async fn start(
-        connections: &[Connection],
+        endpoint: &str,
         revision: i64,
-    ) -> Result<(Self, Vec<(Kind, Streaming<WatchResponse>)>), Failure> {
-        let (mut caches, mut streams) = (Vec::new(), Vec::new());
-        for (kind, connection) in Kind::ALL.into_iter().zip(connections) {
-            let (stream, bookmarks) = connection.watch(kind.range(), revision).await?;
-            streams.push((kind, stream));
-            caches.push(Cache { revision: watch::Sender::new(revision - 1), bookmarks });
+    ) -> Result<(Self, Vec<(Kind, Responses<WatchResponse>)>), Failure> {
+        let (mut connections, mut caches, mut streams) = (Vec::new(), Vec::new(), Vec::new());
+        for kind in Kind::ALL {
+            let connection = SharedConnection::open(endpoint).await?;
+            let (requests, responses) = watch_kind(&connection, kind, revision).await?;
+            connections.push(connection);
+            streams.push((kind, responses));
+            caches.push(Cache { revision: watch::Sender::new(revision - 1), requests });
         }
         let event_lease = Mutex::new(EventLease { id: 0, granted: Instant::now(), objects: LEASE_OBJECTS });
-        Ok((Self { connections: connections.to_vec(), caches, event_lease }, streams))
+        Ok((Self { connections, caches, event_lease }, streams))
     }
 
-    fn connection(&self, kind: Kind) -> &Connection {
+    fn connection(&self, kind: Kind) -> &SharedConnection {
         &self.connections[kind as usize]
     }
 
@@ -130,7 +158,7 @@ impl ApiServer {
         let lease = if write.kind == Kind::Event { self.event_lease().await? } else { 0 };
         let mut conflicts = 0;
         loop {
-            let response = self.connection(write.kind).txn(write.request(lease)).await?;
+            let response = self.connection(write.kind).txn(&write.request(lease)).await?;
             if response.succeeded {
                 return Ok((response.header.unwrap_or_default().revision, conflicts));
             }
@@ -161,7 +189,7 @@ impl ApiServer {
         loop {
             let request =
                 RangeRequest { key, range_end: range_end.clone(), limit: PAGE, revision, ..Default::default() };
-            let response = match self.connection(kind).range(request).await {
+            let response = match self.connection(kind).range(&request).await {
                 // The revision was compacted during the list, so the client starts again. (HTTP: 410 Gone)
                 Err(status) if revision > 0 && status.code() == Code::OutOfRange => {
                     (key, revision, listed) = (kind.range().0, 0, Listed::default());
@@ -184,11 +212,12 @@ impl ApiServer {
     /// reached it.
     pub(crate) async fn read(&self, kind: Kind) -> Result<(), Status> {
         let request = RangeRequest { key: kind.place().into(), limit: 1, ..Default::default() };
-        let revision = self.connection(kind).range(request).await?.header.unwrap_or_default().revision;
+        let revision = self.connection(kind).range(&request).await?.header.unwrap_or_default().revision;
         let cache = &self.caches[kind as usize];
         let mut cached = cache.revision.subscribe();
         while timeout(BOOKMARK_INTERVAL, cached.wait_for(|cached| *cached >= revision)).await.is_err() {
-            cache.bookmarks.request();
+            let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+            cache.requests.send(&WatchRequest { request_union: Some(request) });
         }
         Ok(())
     }
@@ -210,7 +239,7 @@ impl ApiServer {
             success: operation(Request::RequestPut(put)),
             failure: operation(Request::RequestRange(RangeRequest { key, ..Default::default() })),
         };
-        let response = self.connections[0].txn(request).await?;
+        let response = self.connections[0].txn(&request).await?;
         let newest = response.header.unwrap_or_default().revision;
         if !response.succeeded {
             return Ok(Compaction { version: found(response).map_or(0, |key| key.version), revision: newest });

@@ -10,13 +10,14 @@ use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::api_server::{ApiServer, Write};
 use super::connection::Connection;
 use super::measurement::{Measurement, ms};
 use super::objects::{Kind, Objects, Pod, Values};
 use super::schedule::{Action, Load, Schedule};
+use crate::http2::shared::Responses;
 
 /// The interval between checks of whether the servers keep up.
 const LOOK: Duration = Duration::from_millis(100);
@@ -60,13 +61,9 @@ impl ControlPlane {
         limit: Duration,
     ) -> Result<Rc<Self>, Failure> {
         let (mut servers, mut streams) = (Vec::new(), Vec::new());
-        let mut revision = 0;
+        let revision = Connection::open(&endpoints[0]).await?.revision().await?;
         for endpoint in endpoints {
-            let connections = Connection::open_all(endpoint, Kind::ALL.len()).await?;
-            if servers.is_empty() {
-                revision = connections[0].revision().await?;
-            }
-            let (server, watches) = ApiServer::start(&connections, revision + 1).await?;
+            let (server, watches) = ApiServer::start(endpoint, revision + 1).await?;
             streams.extend(watches.into_iter().map(|(kind, stream)| (servers.len(), kind, stream)));
             servers.push(server);
         }
@@ -253,7 +250,7 @@ impl ControlPlane {
     }
 
     /// Processes the responses of a watch.
-    async fn follow(self: Rc<Self>, server: usize, kind: Kind, mut stream: Streaming<WatchResponse>) {
+    async fn follow(self: Rc<Self>, server: usize, kind: Kind, mut stream: Responses<WatchResponse>) {
         loop {
             let response = stream.message().await;
             let (now, mut measured) = (self.now(), self.measured.borrow_mut());
