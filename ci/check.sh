@@ -28,6 +28,9 @@ step "scripts"
 ci/lint-scripts.sh
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
+[ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
+# `go vet` would analyse all dependencies first. A build reuses the packages that ci/clients.sh compiles.
+CGO_ENABLED=0 go build -C jepsen/clients/go -mod=readonly -o /dev/null ./load
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.

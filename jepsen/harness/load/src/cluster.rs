@@ -8,9 +8,11 @@ use quorate_api::etcdserverpb::{RangeRequest, StatusRequest};
 use quorate_cli::client::{Client, Config};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
+use quorate_tls::Connector;
 use tokio::time::{Instant, sleep};
 
 use crate::Setup;
+use crate::certificates::Certificates;
 
 /// A member counts as idle if it uses less than this CPU time per second.
 const IDLE: Duration = Duration::from_millis(50);
@@ -24,6 +26,8 @@ pub(crate) struct Cluster {
     servers: quorate_launcher::Cluster,
     /// The command line of each member.
     arguments: Vec<Vec<String>>,
+    /// How clients connect, if the members use TLS.
+    tls: Option<Connector>,
 }
 
 impl Cluster {
@@ -40,33 +44,64 @@ impl Cluster {
         dir: &Path,
         more: &[(&str, &str)],
     ) -> Result<Cluster, Failure> {
-        Self::new(setup, binary, count, dir, more)?.started().await
+        Self::new(setup, binary, count, dir, more, None)?.started().await
+    }
+
+    /// Starts a cluster like [`Cluster::start`], with mutual TLS on the client and peer ports.
+    pub(crate) async fn start_with_tls(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        certificates: &Certificates,
+    ) -> Result<Cluster, Failure> {
+        Self::new(setup, binary, count, dir, &[], Some(certificates))?.started().await
     }
 
     /// Starts `count` servers that [do nothing](crate::do_nothing).
     pub(crate) async fn start_doing_nothing(setup: &Setup, count: usize, dir: &Path) -> Result<Cluster, Failure> {
         let binary = std::env::current_exe().map_err(|e| Failure::error(e.to_string()))?;
-        let mut cluster = Self::new(setup, &binary, count, dir, &[])?;
+        let mut cluster = Self::new(setup, &binary, count, dir, &[], None)?;
         let arguments = |endpoint| vec!["do-nothing".to_owned(), endpoint];
         cluster.arguments = cluster.endpoints().into_iter().map(arguments).collect();
         cluster.started().await
     }
 
     /// Prepares the members without starting them.
-    fn new(setup: &Setup, binary: &Path, count: usize, dir: &Path, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
+    fn new(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        more: &[(&str, &str)],
+        tls: Option<&Certificates>,
+    ) -> Result<Cluster, Failure> {
         let port = |offset| u16::try_from(usize::from(setup.port) + offset).ok();
         let ports: Option<Vec<_>> = (0..count).map(|member| port(2 * member).zip(port(2 * member + 1))).collect();
         let ports = ports.ok_or_else(|| Failure::error(format!("--port is too high for {count} members")))?;
-        let servers = quorate_launcher::Cluster::with_ports(dir, ports).map_err(failure)?;
+        let mut servers = quorate_launcher::Cluster::with_ports(dir, ports).map_err(failure)?;
         let mut shared = quorate_launcher::arguments([
             ("--heartbeat-interval", (setup.election_ms / 10).to_string()),
             ("--election-timeout", setup.election_ms.to_string()),
             ("--quota-backend-bytes", (4i64 << 30).to_string()),
             ("--log-level", "warn".to_owned()),
         ]);
+        if let Some(certificates) = tls {
+            shared.extend(certificates.server_arguments());
+            for member in &mut servers.members {
+                for url in [&mut member.client_url, &mut member.peer_url, &mut member.advertised_peer_url] {
+                    *url = url.replace("http://", "https://");
+                }
+            }
+        }
         shared.extend(more.iter().map(|(name, value)| format!("--{name}={value}")));
         let arguments = (0..count).map(|member| [servers.arguments(member), shared.clone()].concat()).collect();
-        Ok(Cluster { binary: binary.to_owned(), servers, arguments })
+        Ok(Cluster {
+            binary: binary.to_owned(),
+            servers,
+            arguments,
+            tls: tls.map(Certificates::connector).transpose()?,
+        })
     }
 
     async fn started(mut self) -> Result<Cluster, Failure> {
@@ -140,8 +175,8 @@ impl Cluster {
             keepalive_timeout: Duration::from_secs(5),
             max_request_bytes: 2 << 20,
             max_recv_bytes: i32::MAX as usize,
-            connector: quorate_tls::Connector::plain(),
-            is_secure: false,
+            connector: self.tls.clone().unwrap_or_else(Connector::plain),
+            is_secure: self.tls.is_some(),
             user: None,
             token: None,
         };
@@ -151,6 +186,11 @@ impl Cluster {
     /// Returns each member's `host:port` for clients.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.servers.endpoints()
+    }
+
+    /// Returns the process IDs of the members that are up.
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
+        self.servers.pids()
     }
 
     /// Returns the CPU time that the members have used so far, in microseconds.
@@ -170,6 +210,18 @@ impl Cluster {
 
     fn resident_bytes(&self) -> impl Iterator<Item = u64> {
         self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.resident_bytes)
+    }
+}
+
+/// A data directory that is deleted on drop, unless its path has been taken out.
+pub(crate) struct Data(pub(crate) Option<PathBuf>);
+
+impl Drop for Data {
+    fn drop(&mut self) {
+        let Some(dir) = &self.0 else { return };
+        let _ = std::fs::remove_dir_all(dir);
+        // Also remove the parent directory if it is empty.
+        let _ = dir.parent().map(std::fs::remove_dir);
     }
 }
 

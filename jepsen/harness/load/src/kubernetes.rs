@@ -5,7 +5,7 @@ pub(crate) mod connection;
 mod control_plane;
 pub(crate) mod histogram;
 mod journal;
-mod measurement;
+pub(crate) mod measurement;
 pub(crate) mod objects;
 mod schedule;
 mod search;
@@ -19,12 +19,12 @@ use std::time::Duration;
 use clap::Args;
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
-use quorate_cli::{signals, terminal};
+use quorate_cli::terminal;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::Setup;
-use crate::cluster::{Cluster, cpu_micros};
+use crate::cluster::{Cluster, Data, cpu_micros};
+use crate::{Setup, until_interrupted};
 use connection::Connection;
 use control_plane::ControlPlane;
 use measurement::{Measurement, Usage, Verdict};
@@ -114,12 +114,7 @@ impl Flags {
 /// Runs `quorate-load kubernetes`.
 pub(crate) async fn kubernetes(flags: &Flags) -> Result<(), Failure> {
     terminal::enable();
-    let interrupted = signals::interrupted()?;
-    let signal = tokio::select! {
-        done = measure_all(flags) => return done,
-        signal = interrupted => signal,
-    };
-    Err(signals::end_by(signal))
+    until_interrupted(measure_all(flags)).await
 }
 
 /// The result for one server and one cluster size.
@@ -188,18 +183,6 @@ fn table(rows: &[Row]) -> String {
         text.push('\n');
     }
     text
-}
-
-/// A data directory that is deleted on drop, unless its path has been taken out.
-struct Data(Option<PathBuf>);
-
-impl Drop for Data {
-    fn drop(&mut self) {
-        let Some(dir) = &self.0 else { return };
-        let _ = fs::remove_dir_all(dir);
-        // Also remove the parent directory if it is empty.
-        let _ = dir.parent().map(fs::remove_dir);
-    }
 }
 
 /// The servers that are measured.

@@ -3,12 +3,16 @@
 //! It starts the servers itself. Quorate and etcd both accept the flags that it passes.
 
 mod bench;
+mod certificates;
 mod cluster;
+mod comparison;
 mod do_nothing;
 mod http2;
 mod kill9;
 mod kubernetes;
 mod large;
+mod neighbours;
+mod production;
 mod report;
 mod users;
 mod watchers;
@@ -18,6 +22,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use quorate_cli::failure::Failure;
+use quorate_cli::signals;
 use tokio::runtime::Builder;
 
 /// The same allocator as the server's. It leaves more CPU time to the servers, and makes `do-nothing` comparable with them.
@@ -41,6 +46,10 @@ enum Command {
     Kubernetes(kubernetes::Flags),
     /// Measures put latency during maintenance, memory usage and restart time of a large store
     Large(large::Flags),
+    /// Measures how a demanding client affects a quiet client of the same cluster
+    Neighbours(neighbours::Flags),
+    /// Measures throughput with etcd's Go client and mutual TLS
+    Production(production::Flags),
     /// The server that `bench --do-nothing` starts
     #[command(hide = true)]
     DoNothing(do_nothing::Flags),
@@ -63,11 +72,22 @@ struct Setup {
     election_ms: u32,
 }
 
+/// Runs `work`. On SIGINT or SIGTERM it drops `work` before exiting, which stops the servers and deletes their data.
+async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let interrupted = signals::interrupted()?;
+    let signal = tokio::select! {
+        done = work => return done,
+        signal = interrupted => signal,
+    };
+    Err(signals::end_by(signal))
+}
+
 fn main() -> ExitCode {
     let command = Arguments::parse().command;
     let runtime = match command {
         // Use a single thread, because the servers under test need the other cores.
         Command::Kubernetes(_) | Command::Large(_) => Builder::new_current_thread().enable_all().build(),
+        Command::Neighbours(_) | Command::Production(_) => Builder::new_current_thread().enable_all().build(),
         _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
     let outcome = match runtime {
@@ -77,6 +97,8 @@ fn main() -> ExitCode {
                 Command::Kill9(flags) => kill9::kill9(flags).await,
                 Command::Kubernetes(flags) => kubernetes::kubernetes(flags).await,
                 Command::Large(flags) => large::large(flags).await,
+                Command::Neighbours(flags) => until_interrupted(neighbours::neighbours(flags)).await,
+                Command::Production(flags) => until_interrupted(production::production(flags)).await,
                 Command::DoNothing(flags) => do_nothing::do_nothing(flags).await,
             }
         }),
