@@ -31,8 +31,10 @@ pub mod lease_expiry;
 mod compactor;
 mod exclusion;
 mod feature_level;
+mod keep_alive;
 mod leader_request;
 mod lease;
+mod lease_log;
 mod membership;
 mod peer;
 mod proposal;
@@ -49,6 +51,7 @@ pub use proposal::ttl_min;
 use compactor::Compactor;
 use exclusion::Exclusion;
 use feature_level::ClusterLevel;
+use keep_alive::KeepAlives;
 use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
 use membership::Membership;
@@ -118,8 +121,8 @@ pub enum Request {
     /// Waits until this member has applied every write that any member acknowledged before this request. The response
     /// is [`Response::Readable`].
     ReadIndex,
-    /// Renews a lease. The leader performs the renewal after a quorum has confirmed its leadership. The response is
-    /// [`Response::KeptAlive`].
+    /// Renews a lease. The leader performs the renewal after a quorum has confirmed its leadership. It waits for the
+    /// applier only if an unapplied entry grants or revokes this lease. The response is [`Response::KeptAlive`].
     KeepAlive(LeaseId),
     /// Queries the remaining TTL of a lease, as measured by the leader's clock. This member responds with
     /// [`Response::TimeToLive`] once it has reached the applied index that the leader had when it answered.
@@ -348,6 +351,7 @@ pub struct Replica {
     reads: Reads,
     leader_requests: LeaderRequests,
     leases: Leases,
+    keep_alives: KeepAlives,
     membership: Membership,
     /// The client request for a leadership transfer in progress, and the transfer's target.
     transfer: Option<(RequestId, NodeId)>,
@@ -394,6 +398,7 @@ impl Replica {
             reads: Reads::default(),
             leader_requests: LeaderRequests::new(),
             leases: Leases::new(&config, leases),
+            keep_alives: KeepAlives::default(),
             membership: Membership::new(members, now),
             transfer: None,
             senders: BTreeMap::new(),
@@ -492,7 +497,7 @@ impl Replica {
         self.raise_level(out);
         self.flush_proposals(out);
         self.flush_reads(out);
-        self.clear_checkpoints(out);
+        self.run_keep_alives(out);
         self.check();
     }
 
@@ -526,6 +531,7 @@ impl Replica {
             self.reads.deadline(&self.config),
             self.leader_requests.deadline(),
             self.leases.deadline(),
+            self.keep_alives.deadline(self.applied),
             self.proposals.deadline(),
             self.publication.deadline(),
             self.compactor.deadline(),
@@ -708,6 +714,7 @@ impl Replica {
         }
         if before.role == Role::Leader && status.role != Role::Leader {
             self.leases.demote();
+            self.decline_keep_alives(out);
             self.stop_excluding();
             self.stop_sending_snapshots(out);
         }
@@ -727,6 +734,7 @@ impl Replica {
                 (None, _) => {}
             }
         }
+        self.leases.log.applied(applied.index);
         for change in &applied.leases {
             self.lease_changed(change, out);
         }
@@ -821,6 +829,7 @@ impl Replica {
     fn forget(&mut self, id: RequestId) {
         self.proposals.forget(id);
         self.leader_requests.forget(id);
+        self.release_lease(Requester::Client(id));
         self.membership.forget(id);
         let is_leading = self.leads();
         self.reads.forget_one(is_leading, |id| self.waiting.contains(id));

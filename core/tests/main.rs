@@ -12,6 +12,7 @@ mod raft_scenarios;
 mod replica;
 mod replica_exclusion;
 mod replica_feature_level;
+mod replica_keep_alive;
 mod replica_members;
 mod replica_proposals;
 mod replica_races;

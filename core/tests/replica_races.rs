@@ -103,7 +103,7 @@ fn confirmed_reads_are_dropped_when_they_time_out_but_requests_of_followers_are_
     cluster.run(10 * MILLI);
     let ids = cluster.ask_all(leader, vec![Request::ReadIndex; 100]);
     cluster.run(6900 * MILLI);
-    let keep_alive = cluster.ask(follower, Request::KeepAlive(LeaseId(7)));
+    let time_to_live = cluster.ask(follower, Request::TimeToLive(LeaseId(7)));
     cluster.run(10 * MILLI);
     assert_eq!(reads(&cluster), 101);
 
@@ -112,7 +112,7 @@ fn confirmed_reads_are_dropped_when_they_time_out_but_requests_of_followers_are_
     assert_eq!(reads(&cluster), 1);
     set_slow_disk(&mut cluster, leader, false);
     cluster.deliver();
-    assert_eq!(cluster.answer(follower, keep_alive), Some(&Ok(Response::KeptAlive(None))));
+    assert_eq!(cluster.answer(follower, time_to_live), Some(&Ok(Response::TimeToLive(None))));
 }
 
 #[test]

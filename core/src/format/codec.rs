@@ -108,6 +108,12 @@ pub fn decode_copying<T: Decode<Source>>(bytes: &[u8]) -> Result<T, CodecError> 
     decode_from(bytes, Source::copying())
 }
 
+/// Decodes the first fields of an encoded value as `T`, and ignores the rest. `T` must have a small, fixed size.
+pub(crate) fn decode_prefix<T: Decode<()>>(bytes: &[u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[VERSION])?;
+    bincode::decode_from_slice(body, LAYOUT).ok().map(|(value, _)| value)
+}
+
 fn decode_from<T: Decode<Source>>(bytes: &[u8], source: Source) -> Result<T, CodecError> {
     let (version, body) = bytes.split_first().ok_or(CodecError::Empty)?;
     if *version != VERSION {

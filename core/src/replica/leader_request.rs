@@ -68,7 +68,7 @@ impl Replica {
     /// Any other member forwards its own clients' requests and declines those of other members.
     pub(super) fn on_leader_request(&mut self, requester: Requester, request: LeaderRequest, out: &mut Vec<Output>) {
         match requester {
-            _ if self.leads() => self.reads.queue_leader_request(requester, request),
+            _ if self.leads() => self.confirm_leader_request(requester, request),
             Requester::Client(id) => {
                 let retry = self.now + self.config.read_retry;
                 self.leader_requests.forwarded.insert(id, Forwarded { request, retry });
@@ -79,6 +79,14 @@ impl Replica {
         }
     }
 
+    /// Queues a request that has reached this leader for confirmation by a quorum.
+    pub(super) fn confirm_leader_request(&mut self, requester: Requester, request: LeaderRequest) {
+        if let LeaderRequest::KeepAlive(id) = request {
+            self.keep_alive_arrived(requester, id);
+        }
+        self.reads.queue_leader_request(requester, request);
+    }
+
     fn send_leader_request(&mut self, id: RequestId, request: LeaderRequest, out: &mut Vec<Output>) {
         if let Some(to) = self.remote_leader() {
             let message = PeerMessage::LeaderRequest { request_id: id.0, boot_id: self.config.boot_id, request };
@@ -87,11 +95,13 @@ impl Replica {
     }
 
     /// Answers `request`, or declines it if this member is no longer the leader. Call this only after a quorum has
-    /// confirmed this member's leadership since the request arrived.
+    /// confirmed this member's leadership since the request arrived. `read_index` is the index that the quorum
+    /// confirmed. It must be applied, unless the request is a keep-alive.
     pub(super) fn answer_leader_request(
         &mut self,
         requester: Requester,
         request: LeaderRequest,
+        read_index: LogIndex,
         out: &mut Vec<Output>,
     ) {
         if let Requester::Client(id) = requester
@@ -100,7 +110,7 @@ impl Replica {
             return;
         }
         let reply = match request {
-            LeaderRequest::KeepAlive(id) => return self.keep_alive(requester, id, out),
+            LeaderRequest::KeepAlive(id) => return self.keep_alive_confirmed(requester, id, read_index, out),
             LeaderRequest::TimeToLive(id) => self.time_to_live(id),
             LeaderRequest::Members => self.leads().then(|| LeaderReply::Members(self.report_members())),
         };
@@ -131,6 +141,7 @@ impl Replica {
     /// the leader. Another member receives an empty reply and must retry.
     pub(super) fn decline(&mut self, requester: Requester, request: LeaderRequest, out: &mut Vec<Output>) {
         match requester {
+            Requester::Client(id) if !self.waiting.contains(id) => {}
             Requester::Client(id) => {
                 self.leader_requests.forwarded.insert(id, Forwarded { request, retry: self.now });
                 self.leader_requests.retry = self.now;
@@ -192,7 +203,7 @@ impl Replica {
         }
         if self.leads() {
             for (id, forwarded) in core::mem::take(&mut self.leader_requests.forwarded) {
-                self.reads.queue_leader_request(Requester::Client(id), forwarded.request);
+                self.confirm_leader_request(Requester::Client(id), forwarded.request);
             }
             return;
         }

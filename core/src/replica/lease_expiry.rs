@@ -40,8 +40,8 @@ pub enum Renewal {
         /// The granted TTL, which now counts down from the start again.
         ttl: Ttl,
         /// Whether the lease has an applied or proposed checkpoint. If so, propose `LeaseCheckpoint([(id, None)])` and
-        /// respond to the client only once it is applied. Otherwise the next leader would resume from the checkpoint
-        /// and expire the lease too early.
+        /// respond to the client only once it is committed. Otherwise the next leader would resume from the
+        /// checkpoint and expire the lease too early.
         clear_checkpoint: bool,
     },
     /// The lease has expired but is not yet revoked. Respond with TTL 0 once the revocation is applied.
@@ -64,6 +64,8 @@ pub struct LeaseExpiry {
     /// The next checkpoint time of each unexpired lease whose TTL is longer than the checkpoint interval. It is empty
     /// unless this member is the leader.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
+    /// The leases that this member has renewed as the leader before it started the timers.
+    renewed_early: BTreeSet<LeaseId>,
 }
 
 /// The timer state of one lease. The instants are valid only while this member is the leader.
@@ -93,6 +95,7 @@ impl LeaseExpiry {
             is_leading: false,
             expiries: BTreeSet::new(),
             checkpoints: BTreeSet::new(),
+            renewed_early: BTreeSet::new(),
         };
         expiry.restore(leases);
         expiry
@@ -142,9 +145,11 @@ impl LeaseExpiry {
         }
         self.is_leading = true;
         let (mut expiries, mut checkpoints) = (Vec::new(), Vec::new());
+        let renewed = core::mem::take(&mut self.renewed_early);
         for (&id, timer) in &mut self.leases {
             reach!(LeaseResumed if timer.checkpointed.is_some());
-            let remaining = timer.checkpointed.unwrap_or(timer.ttl);
+            // The entry that clears the checkpoint of a renewed lease may not be applied yet.
+            let remaining = if renewed.contains(&id) { timer.ttl } else { timer.checkpointed.unwrap_or(timer.ttl) };
             timer.expiry = now + self.config.grace + span(remaining);
             timer.is_revoking = false;
             timer.checkpoints_pending = 0;
@@ -164,6 +169,7 @@ impl LeaseExpiry {
         self.is_leading = false;
         self.expiries.clear();
         self.checkpoints.clear();
+        self.renewed_early.clear();
     }
 
     /// Returns whether the timers are running.
@@ -177,13 +183,30 @@ impl LeaseExpiry {
         if !self.is_leading {
             return Renewal::NotLeading;
         }
+        // An expired lease cannot be renewed, because its revocation may already be proposed and cannot be withdrawn.
+        if self.is_expired(now, id) {
+            reach!(RenewalTooLate);
+            return Renewal::Expired;
+        }
+        self.extend(now, id)
+    }
+
+    /// Returns whether the timers are running, and lease `id` has expired but is not yet revoked.
+    pub(super) fn is_expired(&self, now: Instant, id: LeaseId) -> bool {
+        self.is_leading && self.leases.get(&id).is_some_and(|timer| timer.is_revoking || timer.expiry <= now)
+    }
+
+    /// Renews a lease for a keep-alive that reached this leader in time, even if the TTL has elapsed since then. The
+    /// lease's expiry must not have been proposed. If the timers are not running yet, the lease gets its full TTL when
+    /// they start.
+    pub(super) fn extend(&mut self, now: Instant, id: LeaseId) -> Renewal {
         let Some(timer) = self.leases.get(&id) else {
             return Renewal::Unknown;
         };
-        // An expired lease cannot be renewed, because its revocation may already be proposed and cannot be withdrawn.
-        if timer.is_revoking || timer.expiry <= now {
-            reach!(RenewalTooLate);
-            return Renewal::Expired;
+        if self.is_leading {
+            assert!(!timer.is_revoking, "lease {id} is renewed after its expiry was proposed");
+        } else {
+            self.renewed_early.insert(id);
         }
         let clear_checkpoint = timer.checkpointed.is_some() || timer.checkpoints_pending > 0;
         let renewed = Renewal::Renewed { ttl: timer.ttl, clear_checkpoint };

@@ -15,7 +15,7 @@ use super::{Config, LeaderRequest, Output, PeerMessage, Replica, Response, raft}
 use crate::entry::RecoveryState;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
-/// An operation that waits until the read index is confirmed and applied.
+/// An operation that needs a read index.
 #[derive(Clone, Debug)]
 enum Waiter {
     /// A linearizable read by a client of this member.
@@ -241,8 +241,16 @@ impl Replica {
         }
     }
 
+    /// Makes `waiters` wait until `index` is applied, except for keep-alives, which rarely need that.
     fn confirmed(&mut self, index: LogIndex, waiters: Vec<Waiter>, out: &mut Vec<Output>) {
-        self.reads.confirmed.entry(index).or_default().extend(waiters);
+        for waiter in waiters {
+            match waiter {
+                Waiter::Leader(requester, request @ LeaderRequest::KeepAlive(_)) => {
+                    self.answer_leader_request(requester, request, index, out);
+                }
+                _ => self.reads.confirmed.entry(index).or_default().push(waiter),
+            }
+        }
         self.serve_reads(out);
     }
 
@@ -253,10 +261,11 @@ impl Replica {
                 reach!(ReadWaitsForApply);
                 return;
             }
-            for waiter in first.remove() {
+            let (index, waiters) = first.remove_entry();
+            for waiter in waiters {
                 match waiter {
                     Waiter::Client(id) => self.respond(id, Ok(Response::Readable), out),
-                    Waiter::Leader(requester, request) => self.answer_leader_request(requester, request, out),
+                    Waiter::Leader(requester, request) => self.answer_leader_request(requester, request, index, out),
                 }
             }
         }

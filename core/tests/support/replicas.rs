@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::command::Command;
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Entry, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::raft::{self, Role};
 use quorate_core::replica::{Config, Input, Output, PeerMessage, Replica, Request, Response, SnapshotId};
@@ -26,6 +26,8 @@ pub(crate) struct Member {
     /// Writes under way; persisted at once unless `slow_disk`.
     pub(crate) writes: VecDeque<WriteId>,
     pub(crate) slow_disk: bool,
+    /// The entries that wait for the applier while it is stalled.
+    pub(crate) stalled_applier: Option<Vec<Entry>>,
     pub(crate) responses: BTreeMap<RequestId, Result<Response, Error>>,
     /// Snapshots of its state that are being sent.
     snapshots: BTreeMap<SnapshotId, Snapshot>,
@@ -136,6 +138,7 @@ impl Member {
             rows,
             writes,
             slow_disk: false,
+            stalled_applier: None,
             responses,
             snapshots: BTreeMap::new(),
             received_rows: Vec::new(),
@@ -241,12 +244,10 @@ impl Cluster {
                     self.write(at);
                 }
                 Output::Apply { .. } | Output::ReadSnapshot { .. } if member.is_state_lost => {}
-                Output::Apply { entries } => {
-                    let batch = member.store.apply(&entries, &member.rows);
-                    member.rows.write(&batch.writes);
-                    let durable = batch.applied.index;
-                    self.step(at, Input::Applied { applied: batch.applied, durable });
-                }
+                Output::Apply { entries } => match &mut member.stalled_applier {
+                    Some(waiting) => waiting.extend(entries),
+                    None => self.apply(at, &entries),
+                },
                 Output::Respond { id, result } => {
                     assert!(member.responses.insert(id, result).is_none(), "request {id} was answered twice");
                 }
@@ -278,6 +279,14 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    pub(crate) fn apply(&mut self, at: NodeId, entries: &[Entry]) {
+        let member = self.members.get_mut(&at).expect("a member");
+        let batch = member.store.apply(entries, &member.rows);
+        member.rows.write(&batch.writes);
+        let durable = batch.applied.index;
+        self.step(at, Input::Applied { applied: batch.applied, durable });
     }
 
     /// Finishes the writes of a member whose disk is not slow.
