@@ -71,6 +71,17 @@ fn large_put(value: &Blob) -> Request {
 }
 
 #[test]
+fn a_small_put_is_accepted_while_large_puts_are_refused() {
+    let mut cluster = elected(1);
+    let only = NodeId(1);
+    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    let flood = cluster.ask_all(only, vec![large_put(&Blob::from(vec![7; 1 << 20])); 70]);
+    assert_eq!(cluster.answer(only, flood[69]), Some(&Err(Error::TooManyRequests)));
+    let small = cluster.ask(only, put("k", "v"));
+    assert_eq!(cluster.answer(only, small), None);
+}
+
+#[test]
 fn proposals_above_the_memory_limit_are_refused_until_others_are_answered() {
     let mut cluster = elected(1);
     let only = NodeId(1);

@@ -35,6 +35,11 @@ const BATCH_TIME: Duration = Duration::from_millis(5);
 /// The size limit for proposals that clients are waiting for, and separately for queued proposals. New proposals are
 /// rejected once either total reaches the limit.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// Commands of at most [`SMALL_COMMAND_BYTES`] may exceed [`WAITING_BYTES_MAX`] by this many bytes, so that a flood of
+/// large commands does not get them rejected.
+const SMALL_RESERVE_BYTES: u64 = 16 << 20;
+/// The maximum size of a command that may use [`SMALL_RESERVE_BYTES`].
+const SMALL_COMMAND_BYTES: usize = 16 << 10;
 
 /// The maximum total size of the commands in one [`PeerMessage::Forward`]. A larger command is sent in a message of its
 /// own.
@@ -259,6 +264,12 @@ impl Proposals {
         self.held.len() >= self.held_max || self.held_bytes >= WAITING_BYTES_MAX
     }
 
+    /// Returns whether a client's command of this size is within the limits of the queue and of the waiting proposals.
+    fn has_room(&self, command_bytes: usize) -> bool {
+        let reserve = if command_bytes <= SMALL_COMMAND_BYTES { SMALL_RESERVE_BYTES } else { 0 };
+        self.held.len() < self.held_max && self.held_bytes.max(self.waiting_bytes) < WAITING_BYTES_MAX + reserve
+    }
+
     /// Returns a new random lease ID.
     fn lease_id(&mut self) -> LeaseId {
         // As in etcd, an ID consists of 15 bits of the member ID followed by 48 bits that the member chooses. It is
@@ -291,8 +302,7 @@ impl Replica {
             return self.respond(id, Err(error), out);
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
-        let is_full = self.proposals.is_full() || self.proposals.waiting_bytes >= WAITING_BYTES_MAX;
-        if lag > self.config.apply_lag_max || is_full {
+        if lag > self.config.apply_lag_max || !self.proposals.has_room(codec::encoded_len(&command)) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         let (sequence, bytes) = self.proposals.encode(author, command);
