@@ -72,6 +72,11 @@ impl Actor for WatchClients {
         } else if !begun && client.wants_other_watchers() {
             if let Some(id) = client.draw_unwanted() {
                 self.cancel_watcher(env, now, number, id);
+                let oldest = oracles.history.compacted_revision.max(Revision(1));
+                if let Some((watcher, id)) = self.clients[number].draw_short_lived(oldest) {
+                    self.add_watchers(env, now, number, vec![watcher]);
+                    self.cancel_watcher(env, now, number, id);
+                }
             }
             let new = self.clients[number].draw_watchers(newest, 3);
             self.add_watchers(env, now, number, new);

@@ -269,6 +269,19 @@ impl WatchClient {
         ids.get(choice).copied()
     }
 
+    /// Usually draws a watcher that starts at the `oldest` revision, to be canceled right after it is created. The
+    /// member is then still reading its history when the next watcher takes its ID. Returns the watcher and that ID.
+    ///
+    /// Call this only if every create has been answered, so that the ID is free.
+    pub(crate) fn draw_short_lived(&mut self, oldest: Revision) -> Option<(Watcher, i64)> {
+        let mut rng = self.generator.rng().split(0x5407);
+        // `cancel` passes this ID on, because it is not a multiple of 3. No other watcher of the stream asks for it.
+        let id = self.free_id.unwrap_or(1_000 + 3 * i64::try_from(self.watchers.len()).expect("few watchers"));
+        let options = WatchOptions { no_put: true, prev_kv: rng.chance(1, 2), ..WatchOptions::everything() };
+        let watcher = Watcher { next: Some(oldest), wanted_id: id, ..Watcher::of(options, Vec::new()) };
+        rng.chance(2, 3).then_some((watcher, id))
+    }
+
     /// Cancels the watcher with this ID on the open stream. Returns the request to send. What was sent before the member
     /// gets it still arrives.
     pub fn cancel(&mut self, watch_id: i64) -> pb::WatchRequest {
