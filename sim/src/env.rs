@@ -82,6 +82,8 @@ pub(crate) struct Env {
     pub(crate) is_embedded: bool,
     /// All faults have ended, and new ones are ignored.
     pub(crate) is_healed: bool,
+    /// The overload drill is running, so every entry that touches several keys is huge.
+    pub(crate) is_overloaded: bool,
     /// Links are degraded until this time.
     pub(crate) links_impaired_until: Nanos,
     /// The time of the latest fault that can delay members.
@@ -111,6 +113,7 @@ impl Env {
             stage: RunStage::Faults,
             is_embedded: false,
             is_healed: false,
+            is_overloaded: false,
             links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
             last_disruption: 0,
             is_reseeded: false,
@@ -211,6 +214,7 @@ impl Env {
             let is_fast = machine.sync_slowdown == 1
                 && machine.apply_slowdown == 1
                 && machine.syncs_stalled_until < now
+                && machine.process.as_ref().is_none_or(|process| process.long_turn.is_none())
                 && !machine.paused;
             machine.process.is_some() && is_fast
         };

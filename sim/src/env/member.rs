@@ -32,6 +32,7 @@ mod lifecycle;
 mod outputs;
 mod start;
 mod watches;
+mod work;
 
 pub use actions::{Actions, Committed, TransferAnswer};
 pub(crate) use calls::hash_password;
@@ -40,6 +41,7 @@ pub use calls::{CallProgress, ResumedCall};
 pub use start::Start;
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
+pub(crate) use work::LongTurn;
 
 pub use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
 
@@ -71,6 +73,8 @@ pub struct Process {
     applier: Applier<SimBackends>,
     applier_inputs: VecDeque<applier::Input>,
     applier_effects: applier::Effects<SimSnapshot>,
+    /// The applier's turn in progress, if its entries take long.
+    pub(crate) long_turn: Option<LongTurn>,
     published: Arc<applier::Published<SimSnapshot>>,
     status: MemberStatus,
     settings: Settings,

@@ -2,22 +2,29 @@
 
 use std::io;
 
-use quorate_core::NodeId;
 use quorate_core::raft::Role;
+use quorate_core::{LogIndex, NodeId};
 
 use super::Env;
 use super::connections::Stop;
 use super::event::{Event, FaultEnd, queue};
 use super::machine::CrashKind;
-use super::member::Process;
+use super::member::{LongTurn, Process};
 use super::timeline::TimelineEvent;
 use crate::devices::clock::Clock;
 use crate::plan::call::CallError;
+use crate::plan::swarm::{Stream, stream};
 use crate::time::{MICRO, MILLI, Nanos, SECOND, long_tail};
 use crate::trace::Kind;
 
 /// The maximum duration of a sync on a slow disk.
 const SYNC_MAX: Nanos = 3 * SECOND;
+
+/// Entries that take less than this in total do not prolong the applier's turn, because its latency covers them.
+const LONG_TURN_MIN: Nanos = 100 * MICRO;
+
+/// In runs with huge entries, one in this many indexes may be huge.
+const HUGE_ONE_IN: u64 = 400;
 
 impl Env {
     /// Schedules the next turn of each of the member's threads that has work or a deadline.
@@ -49,7 +56,9 @@ impl Env {
             machine.next_sync = Some(at);
             self.events.push(at, queue::member(member, 1), Event::Synced { member, epoch, at });
         }
-        let apply = if process.can_apply() {
+        let apply = if let Some(turn) = process.long_turn {
+            Some(turn.until.max(now + 1))
+        } else if process.can_apply() {
             let loading = if process.is_to_restore() { latencies.restore } else { 0 };
             let at = now + 1 + loading + machine.apply_slowdown * long_tail(&mut machine.rng, latencies.apply);
             let waits = machine.backends.stall(now < machine.syncs_stalled_until);
@@ -61,6 +70,30 @@ impl Env {
             machine.next_apply = Some(at);
             self.events.push(at, queue::member(member, 2), Event::Apply { member, epoch, at });
         }
+    }
+
+    /// Begins or ends a turn of the member's applier. Returns the number of inputs to process now, or `None` if the
+    /// turn takes time and its end has been scheduled.
+    pub(crate) fn advance_applier(&mut self, now: Nanos, member: usize) -> Option<usize> {
+        let (seed, inputs_max) = (self.setup.seed, self.setup.knobs.apply_inputs_max);
+        let has_huge_entries = !self.is_healed && !self.is_embedded && self.setup.has_huge_entries();
+        let process = self.machines[member].process.as_mut()?;
+        if let Some(turn) = process.long_turn.take() {
+            return Some(turn.inputs);
+        }
+        // All members agree on which entries are huge, but they work at different speeds.
+        let is_drawn = |index: LogIndex| stream(seed, Stream::Extremes, 11).split(index.0).chance(1, HUGE_ONE_IN);
+        let (inputs, time) =
+            process.next_work(inputs_max, |index| self.is_overloaded || (has_huge_entries && is_drawn(index)));
+        if time < LONG_TURN_MIN {
+            return Some(inputs_max);
+        }
+        let took = time >> stream(seed, Stream::Extremes, 12).split(now).below(4).saturating_sub(1);
+        process.long_turn = Some(LongTurn { until: now + took, inputs });
+        self.last_disruption = now;
+        self.trace.event(now, Kind::Backend, member, took, &[], || format!("applying takes {took}"));
+        self.schedule_turns(now, member);
+        None
     }
 
     /// Schedules the member's turns again, after its clock has changed its rate.
@@ -86,6 +119,9 @@ impl Env {
             machine.next_sync = Some(soon);
             let epoch = machine.epoch;
             self.events.push(soon, queue::member(member, 1), Event::Synced { member, epoch, at: soon });
+        }
+        if let Some(turn) = machine.process.as_mut().and_then(|process| process.long_turn.as_mut()) {
+            turn.until = turn.until.min(soon);
         }
         if !machine.paused {
             self.schedule_turns(now, member);

@@ -4,12 +4,14 @@
 //! stopped. So half of all runs have drills, one after the other, once every member has answered its probes:
 //! - `load`: a follower catches up through a snapshot (`drills/snapshot.rs`), and a watcher catches up with the
 //!   history.
+//! - `load`, `lease`: huge requests cause no election and delay no keep-alive (`drills/overload.rs`).
 //! - `availability`: every kind of call succeeds and has its effect (`drills/calls.rs`). That includes MoveLeader, the
 //!   promotion of learners and a physical compaction.
 
 use std::collections::VecDeque;
 
 use calls::RequiredCalls;
+use overload::OverloadDrill;
 use quorate_core::request::{KeyRange, PutRequest};
 use quorate_core::{Blob, LogIndex, Revision};
 use quorate_jepsen::history::{Op, OpId};
@@ -30,6 +32,7 @@ use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
 mod calls;
+mod overload;
 mod requests;
 mod snapshot;
 
@@ -60,6 +63,7 @@ enum Drill {
     Snapshot(SnapshotDrill),
     /// Once the watcher is created: the revision that it must reach, and the deadline for that.
     Watcher(Option<(Revision, Nanos)>),
+    Overload(OverloadDrill),
     Calls(RequiredCalls),
 }
 
@@ -98,6 +102,7 @@ impl Drills {
         if has_room_for_load(env) {
             todo.extend(plan_snapshot_drill(env, oracles).map(Drill::Snapshot));
             todo.push_back(Drill::Watcher(None));
+            todo.push_back(Drill::Overload(OverloadDrill::new(env)));
         }
         todo.push_back(Drill::Calls(plan_required_calls(env, oracles)));
         self.todo = todo;
@@ -117,6 +122,8 @@ impl Drills {
         let next = match &mut drill {
             Drill::Snapshot(drill) => drill.step(env, oracles, now, self.write.is_some())?,
             Drill::Watcher(goal) => watcher_drill_step(env, oracles, actors, now, goal)?,
+            Drill::Overload(_) if self.write.is_some() => Next::Wait,
+            Drill::Overload(drill) => drill.step(env, oracles, probe, now)?,
             Drill::Calls(calls) => calls.step(env, oracles, probe, now),
         };
         match next {
@@ -156,8 +163,10 @@ impl Drills {
             return oracles.history.record_end(env, now, id, &op, answer).map(drop);
         }
         let Some(mut drill) = self.todo.pop_front() else { return Ok(()) };
-        if let Drill::Calls(calls) = &mut drill {
-            calls.request_ended(env, oracles, now, call, answer)?;
+        match &mut drill {
+            Drill::Calls(calls) => calls.request_ended(env, oracles, now, call, answer)?,
+            Drill::Overload(drill) => drill.request_ended(env, oracles, now, call, answer)?,
+            Drill::Snapshot(_) | Drill::Watcher(_) => {}
         }
         self.todo.push_front(drill);
         Ok(())

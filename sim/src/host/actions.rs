@@ -64,7 +64,7 @@ impl Host<'_> {
                     sends_diverged_state = true;
                     continue;
                 }
-                send_frame(self.env, self.oracles, &mut self.nemesis.late_frames, now, member, frame);
+                send_frame(self.env, self.oracles, &mut self.nemesis.late_frames, now, member, frame)?;
             }
         }
         self.handle_removals(now, member, actions)?;

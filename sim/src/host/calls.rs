@@ -42,6 +42,10 @@ impl Host<'_> {
                 if rpc == Rpc::LeaseKeepAlive {
                     let request: pb::LeaseKeepAliveRequest = wire::message(bytes.clone());
                     self.oracles.leases.observe_renewal(member, Requester::of(call), LeaseId(request.id));
+                    // With users, the call may first wait for its authorization.
+                    if !self.env.setup.policies.auth {
+                        self.oracles.leases.observe_queued_renewal(member, Requester::of(call), LeaseId(request.id));
+                    }
                 }
                 process.set_wall_clock(wall);
                 process.call(local, call, rpc, token, bytes, self.actions.get_or_insert_default());

@@ -1,5 +1,6 @@
 //! Runs the turns of a member's three threads: the driver, the log writer and the applier.
 
+use quorate_core::raft::Role;
 use quorate_member::applier::OpenError;
 
 use super::Host;
@@ -19,6 +20,8 @@ impl Host<'_> {
         machine.next_turn = None;
         let Some(process) = &mut machine.process else { return Ok(()) };
         let local = machine.clock.read(now);
+        let led = Some(process.status()).filter(|status| status.role == Role::Leader).map(|status| status.term);
+        self.oracles.leases.observe_renewals_taken(now, member, led);
         process.turn(local, self.actions.get_or_insert_default());
         self.oracles.leases.observe_turn(now, member);
         // The member may already have reported its durable entries to its peers.
@@ -70,12 +73,13 @@ impl Host<'_> {
 
     /// Runs the turn of the applier that was scheduled for `at`, unless it was rescheduled.
     pub(crate) fn run_applier(&mut self, now: Nanos, member: usize, epoch: u64, at: Nanos) -> Verdict {
-        let inputs_max = self.env.setup.knobs.apply_inputs_max;
         let machine = &mut self.env.machines[member];
         if machine.epoch != epoch || machine.next_apply != Some(at) {
             return Ok(());
         }
         machine.next_apply = None;
+        let Some(inputs_max) = self.env.advance_applier(now, member) else { return Ok(()) };
+        let machine = &mut self.env.machines[member];
         let Some(process) = &mut machine.process else { return Ok(()) };
         if let Err(error) = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default()) {
             if let OpenError::TooNew(reason) = error {

@@ -8,7 +8,7 @@ use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::frames::{Summary, describe};
 use crate::env::timeline::TimelineEvent;
-use crate::oracles::Oracles;
+use crate::oracles::{Oracles, Verdict};
 use crate::time::Nanos;
 use crate::trace::Kind;
 
@@ -20,11 +20,11 @@ pub(crate) fn send_frame(
     now: Nanos,
     from: usize,
     frame: Frame,
-) {
+) -> Verdict {
     let Frame { to: receiver, bytes, bulk, .. } = frame;
     let summary = Summary::of(&bytes);
-    oracles.observe_frame_sent(env, now, from, receiver, &summary);
-    let (Some(sender), Some(to)) = (env.machines[from].id, env.machine_of(receiver)) else { return };
+    oracles.observe_frame_sent(env, now, from, receiver, &summary)?;
+    let (Some(sender), Some(to)) = (env.machines[from].id, env.machine_of(receiver)) else { return Ok(()) };
     let lane = if bulk { Lane::Snapshot } else { Lane::Frames };
     let sent = env.network.send(now, from, to, lane, bytes.len());
     let logs = env.trace.has_log();
@@ -45,4 +45,5 @@ pub(crate) fn send_frame(
         let frame = Event::Frame { from, to, epoch, sender, receiver, bytes, clock };
         env.events.push(at, queue::frame(from, to, lane as usize), frame);
     }
+    Ok(())
 }

@@ -2,6 +2,7 @@
 //! - A lease lives for at least its TTL after the last acknowledged renewal was *sent*, allowing for the maximum clock
 //!   drift.
 //! - During that time, no client gets a response that the lease does not exist.
+//! - A keep-alive that reaches the leader in time keeps its lease (`lease/in_time.rs`).
 //! - A revoked lease cannot be renewed.
 //! - Responses to `LeaseTimeToLive` are correct (`lease/time_to_live.rs`).
 //! - A lease that is not renewed expires. `starvation.rs` checks this whenever a leader has made progress for a while.
@@ -17,9 +18,11 @@ use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::{Nanos, SECOND};
 
+mod in_time;
 mod time_to_live;
 
 pub use crate::plan::workload::client::is_reused;
+use in_time::InTime;
 pub use time_to_live::Requester;
 use time_to_live::TimeToLive;
 
@@ -49,6 +52,7 @@ pub struct Leases {
     /// The number of leases that expired.
     pub expired: u64,
     time_to_live: TimeToLive,
+    in_time: InTime,
 }
 
 impl Leases {
@@ -61,6 +65,7 @@ impl Leases {
             revoked: BTreeMap::new(),
             expired: 0,
             time_to_live: TimeToLive::new(election),
+            in_time: InTime::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 use quorate_core::NodeId;
 use quorate_core::entry::Entry;
 use quorate_core::raft::{Body, Message, Role};
-use quorate_core::replica::{LeaderRequest, PeerMessage};
+use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage};
 use quorate_jepsen::history::{Op, Response};
 
 use super::consensus::check_durable;
@@ -36,7 +36,9 @@ impl Oracles {
                 boot_id,
                 request: LeaderRequest::KeepAlive(id),
             }) => {
-                self.leases.observe_renewal(to, Requester::Member { id: sender, boot_id, request_id }, id);
+                let requester = Requester::Member { id: sender, boot_id, request_id };
+                self.leases.observe_renewal(to, requester, id);
+                self.leases.observe_queued_renewal(to, requester, id);
             }
             Summary::Short(PeerMessage::Raft(ref message)) => {
                 let raft = process.replica().raft();
@@ -65,10 +67,14 @@ impl Oracles {
         from: usize,
         receiver: NodeId,
         summary: &Summary,
-    ) {
+    ) -> Verdict {
         match *summary {
-            Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, .. }) => {
-                self.leases.observe_renewal_reply(now, from, &Requester::Member { id: receiver, boot_id, request_id });
+            Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, ref reply }) => {
+                let requester = Requester::Member { id: receiver, boot_id, request_id };
+                if let (Some(LeaderReply::KeptAlive(None)), Some(raft)) = (reply, env.raft_of(from)) {
+                    self.leases.check_renewal_refused(from, requester, raft.status().term)?;
+                }
+                self.leases.observe_renewal_reply(now, from, &requester);
             }
             Summary::Short(PeerMessage::Raft(Message { body: Body::Stale, .. })) => {
                 self.terms.observe_stale_sent(from, receiver)
@@ -84,6 +90,7 @@ impl Oracles {
             Summary::Chunk(ref chunk) => self.replication.observe_sent(from, receiver, Some(chunk.snapshot)),
             _ => {}
         }
+        Ok(())
     }
 
     /// Checks the invariants that hold between two turns of a member's driver.
@@ -104,6 +111,10 @@ impl Oracles {
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
+            if let Some(reference) = &mut self.reference {
+                let known = reference.last_committed();
+                reference.lifetimes.observe_leader(raft, known);
+            }
         }
         check_durable(member, raft, &env.machines[member].disk.durable_log())?;
         memory::check_commands(member, process)?;

@@ -89,8 +89,11 @@ oracles! {
     /// The NOSPACE alarm is raised only if there is no space.
     Space = "space" in ["oracles/space.rs"],
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
+    /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
+        "final_phase/drills/overload.rs",
         "oracles/lease.rs",
+        "oracles/lease/in_time.rs",
         "oracles/lease/time_to_live.rs",
         "oracles/reference.rs",
         "oracles/reference/lifetimes.rs",
@@ -146,7 +149,8 @@ oracles! {
     /// On a healed cluster every kind of call succeeds and has its effect, while a client writes.
     Availability = "availability" in ["final_phase/drills/calls.rs"],
     /// A follower that needs a snapshot, and a watcher that is behind, catch up while a client writes.
-    Load = "load" in ["final_phase/drills.rs", "final_phase/drills/snapshot.rs"],
+    /// Huge requests and stalled syncs cause no election.
+    Load = "load" in ["final_phase/drills.rs", "final_phase/drills/overload.rs", "final_phase/drills/snapshot.rs"],
     /// A leader that serves later requests does not let an earlier request time out.
     Starvation = "starvation" in ["oracles/starvation.rs"],
     /// A member keeps neither requests that have timed out nor old versions of its rows.

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
+use quorate_core::replica::Response;
 use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 
 use super::audit::Arrival;
-use super::lease::is_reused;
+use super::lease::{Requester, is_reused};
 use super::{Oracles, Verdict, memory};
 use crate::env::Env;
 use crate::env::member::{Actions, CallId, ResumedCall, WatchDecision};
@@ -86,6 +87,9 @@ impl Oracles {
             return Ok(());
         };
         let status = process.status();
+        if *answer == Ok(Response::KeptAlive(None)) {
+            self.leases.check_renewal_refused(member, Requester::of(resumed.call()), status.term)?;
+        }
         match answer {
             Ok(response) if status.role == Role::Leader => {
                 let ids = (id, process.last_request());

@@ -392,6 +392,12 @@ impl Setup {
         stream(self.seed, Stream::Drill, 0).chance(1, 2)
     }
 
+    /// Whether some entries take seconds to apply while faults are active (`env/member/work.rs`). A quarter of the seeds
+    /// have such entries.
+    pub(crate) fn has_huge_entries(&self) -> bool {
+        stream(self.seed, Stream::Extremes, 10).chance(1, 4)
+    }
+
     /// The stream for a purpose and the number of a member, link or client.
     #[must_use]
     pub fn stream(&self, purpose: Stream, number: usize) -> Rng {

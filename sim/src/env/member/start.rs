@@ -154,6 +154,7 @@ impl Process {
             published: applier.published(),
             applier,
             applier_inputs: VecDeque::new(),
+            long_turn: None,
             applier_effects: applier::Effects { changes: Some(Vec::new()), ..applier::Effects::default() },
             status,
             settings,

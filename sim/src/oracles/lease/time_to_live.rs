@@ -171,6 +171,8 @@ impl Leases {
     pub fn observe_start(&mut self, now: Nanos, machine: usize) {
         self.time_to_live.clock_events.retain(|(of, _)| *of != machine);
         self.time_to_live.terms.remove(&machine);
+        self.in_time.queued.retain(|(of, ..)| *of != machine);
+        self.in_time.taken.retain(|(of, _), _| *of != machine);
         let Self { lifetimes, time_to_live, .. } = self;
         time_to_live.renewals.retain(|(of, _), (id, _)| {
             let is_lost = *of == machine;
@@ -189,6 +191,8 @@ impl Leases {
 
     /// The member on this machine replies to the renewal.
     pub fn observe_renewal_reply(&mut self, now: Nanos, machine: usize, requester: &Requester) {
+        self.in_time.queued.retain(|(of, by, _)| (*of, by) != (machine, requester));
+        self.in_time.taken.remove(&(machine, *requester));
         let Some((id, times)) = self.time_to_live.renewals.get_mut(&(machine, *requester)) else { return };
         self.lifetimes.get_mut(id).into_iter().for_each(|lifetime| lifetime.renewed(now));
         *times -= 1;

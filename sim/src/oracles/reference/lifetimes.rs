@@ -3,8 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::LeaseId;
-use quorate_core::command::Command;
+use quorate_core::command::{Command, Envelope};
+use quorate_core::entry::Payload;
+use quorate_core::format::codec;
+use quorate_core::raft::Raft;
+use quorate_core::{LeaseId, LogIndex};
 
 use crate::oracles::lease::by_fastest_clock;
 use crate::oracles::{Oracle, Verdict};
@@ -49,6 +52,21 @@ impl Lifetimes {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Notes the checkpoints that a leader has cleared in committed entries after index `known`. A leader with a slow
+    /// disk knows that an entry is committed before any member passes it to its applier, and so to this oracle.
+    pub(crate) fn observe_leader(&mut self, raft: &Raft, known: LogIndex) {
+        for entry in (known.0 + 1..=raft.status().commit.0).filter_map(|index| raft.entry(LogIndex(index))) {
+            if let Payload::Command(bytes) = &entry.payload
+                && let Ok(Envelope { command: Command::LeaseCheckpoint(checkpoints), .. }) =
+                    codec::decode(bytes.0.clone())
+            {
+                for (id, _) in checkpoints.into_iter().filter(|(_, left)| left.is_none()) {
+                    self.0.entry(id).and_modify(|lifetime| lifetime.checkpointed = None);
+                }
+            }
+        }
     }
 
     /// Checks a successful renewal that a client sent at time `sent`.
