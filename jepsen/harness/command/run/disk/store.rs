@@ -1,7 +1,8 @@
 //! In-memory files, both as a process sees them and as they would be after a power cut.
 //!
-//! As on ext4 and XFS, syncing a file makes its data durable, together with all earlier directory changes. Each
-//! unsynced sector may or may not survive a power cut, independently of the others.
+//! The disk guarantees only what POSIX does, which is less than ext4 and XFS do. Syncing a file makes its data durable,
+//! but not its name. Syncing a directory makes the changes to its own entries durable. Each unsynced sector, and each
+//! unsynced create, rename or unlink, may or may not survive a power cut. Only changes to the same name keep their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -69,12 +70,17 @@ impl Content {
     }
 }
 
+/// An atomic change to directories. Each item sets an entry, given by its directory and name, or removes it.
+type Change = Vec<((u64, OsString), Option<u64>)>;
+
 #[derive(Debug)]
 pub(super) struct Store {
     nodes: BTreeMap<u64, Node>,
     next: u64,
-    /// The directories as of the last sync, or `None` if they have not changed since.
-    durable_folders: Option<BTreeMap<u64, Names>>,
+    /// The entries of each directory that are sure to survive a power cut.
+    durable_folders: BTreeMap<u64, Names>,
+    /// The later changes to directories, oldest first.
+    unsynced: Vec<Change>,
     /// Whether the disk is full.
     pub(super) is_full: bool,
     /// Whether the next sync fails and loses the data that it should have written.
@@ -84,7 +90,14 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::Folder(Names::new()))]);
-        Self { nodes, next: ROOT + 1, durable_folders: None, is_full: false, fails_sync: false }
+        Self {
+            nodes,
+            next: ROOT + 1,
+            durable_folders: BTreeMap::new(),
+            unsynced: Vec::new(),
+            is_full: false,
+            fails_sync: false,
+        }
     }
 
     pub(super) fn node(&self, number: u64) -> Option<&Node> {
@@ -105,56 +118,66 @@ impl Store {
         }
     }
 
-    /// Returns the entries of a directory for modification.
-    fn names_mut(&mut self, folder: u64) -> Option<&mut Names> {
-        if self.durable_folders.is_none() {
-            self.durable_folders = Some(self.folders());
+    /// Carries out `change`. Returns `false`, and changes nothing, if one of its directories does not exist.
+    fn change(&mut self, change: Change) -> bool {
+        if change.iter().any(|((folder, _), _)| self.names(*folder).is_none()) {
+            return false;
         }
-        match self.nodes.get_mut(&folder) {
-            Some(Node::Folder(names)) => Some(names),
-            _ => None,
+        for ((folder, name), number) in &change {
+            if let Some(Node::Folder(names)) = self.nodes.get_mut(folder) {
+                set(names, name, *number);
+            }
         }
+        self.unsynced.push(change);
+        true
     }
 
-    fn folders(&self) -> BTreeMap<u64, Names> {
-        let folder = |(number, node): (&u64, &Node)| match node {
-            Node::Folder(names) => Some((*number, names.clone())),
-            Node::File(_) => None,
-        };
-        self.nodes.iter().filter_map(folder).collect()
+    /// Makes the chosen changes durable, together with the earlier changes to the same names.
+    fn persist(&mut self, mut is_chosen: impl FnMut(&Change) -> bool) {
+        let (mut entries, mut chosen) = (BTreeSet::new(), Vec::new());
+        for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
+            if is_chosen(&change) || change.iter().any(|(entry, _)| entries.contains(entry)) {
+                entries.extend(change.iter().map(|(entry, _)| entry.clone()));
+                chosen.push(change);
+            } else {
+                self.unsynced.push(change);
+            }
+        }
+        self.unsynced.reverse();
+        for ((folder, name), number) in chosen.into_iter().rev().flatten() {
+            set(self.durable_folders.entry(folder).or_default(), &name, number);
+        }
     }
 
     /// Adds an empty file or directory, and returns its number.
     pub(super) fn add(&mut self, folder: u64, name: &OsStr, node: Node) -> Option<u64> {
         let number = self.next;
-        self.names_mut(folder)?.insert(name.to_owned(), number);
-        self.next += 1;
-        self.nodes.insert(number, node);
-        Some(number)
+        self.change(vec![((folder, name.to_owned()), Some(number))]).then(|| {
+            self.next += 1;
+            self.nodes.insert(number, node);
+            number
+        })
     }
 
     /// Removes a name. Returns whether it existed.
     pub(super) fn remove(&mut self, folder: u64, name: &OsStr) -> bool {
-        self.names_mut(folder).and_then(|names| names.remove(name)).is_some()
+        self.names(folder).is_some_and(|names| names.contains_key(name))
+            && self.change(vec![((folder, name.to_owned()), None)])
     }
 
     /// Renames a file or directory, replacing the target. Returns whether the source existed.
     pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr)) -> bool {
-        let Some(number) = self.names_mut(from.0).and_then(|names| names.remove(from.1)) else { return false };
-        self.names_mut(to.0).is_some_and(|names| {
-            names.insert(to.1.to_owned(), number);
-            true
-        })
+        let number = self.names(from.0).and_then(|names| names.get(from.1)).copied();
+        number.is_some() && self.change(vec![((from.0, from.1.to_owned()), None), ((to.0, to.1.to_owned()), number)])
     }
 
-    /// Makes the directory changes durable, and a file's data if a file is given. Returns false if the sync fails.
+    /// Makes a file's data or a directory's entries durable. Returns false if the sync fails.
     pub(super) fn sync(&mut self, number: u64) -> bool {
         let fails = std::mem::take(&mut self.fails_sync);
         if let Some(data) = self.file(number) {
             data.sync(fails);
-        }
-        if !fails {
-            self.durable_folders = None;
+        } else if !fails {
+            self.persist(|change| change.iter().any(|((folder, _), _)| *folder == number));
             self.forget_unnamed();
         }
         !fails
@@ -178,9 +201,13 @@ impl Store {
         number == ROOT || self.nodes.values().any(names)
     }
 
-    /// Drops files that have no name and are not open.
+    /// Drops files that are not open, have no name, and cannot get one back in a power cut.
     fn forget_unnamed(&mut self) {
-        let named: BTreeSet<u64> = self.folders().into_values().flat_map(Names::into_values).chain([ROOT]).collect();
+        let current = self.nodes.keys().filter_map(|number| self.names(*number));
+        let named = current.chain(self.durable_folders.values()).flat_map(Names::values).copied();
+        let unsynced = self.unsynced.iter().flatten().filter_map(|(_, number)| *number);
+        let named: BTreeSet<u64> = named.chain(unsynced).chain([ROOT]).collect();
+        self.durable_folders.retain(|number, _| named.contains(number));
         self.nodes.retain(|number, node| match node {
             Node::File(data) => data.open > 0 || named.contains(number),
             Node::Folder(_) => named.contains(number),
@@ -189,19 +216,26 @@ impl Store {
 
     /// Simulates a power cut and a reboot.
     pub(super) fn cut_power(&mut self, rng: &mut Rng) {
-        // Names are journaled in order: here either all unsynced changes survive, or none.
-        if let Some(folders) = self.durable_folders.take().filter(|_| rng.below(3) > 0) {
-            self.nodes.retain(|_, node| matches!(node, Node::File(_)));
-            self.nodes.extend(folders.into_iter().map(|(number, names)| (number, Node::Folder(names))));
-        }
-        for node in self.nodes.values_mut() {
-            if let Node::File(data) = node {
-                data.cut_power(rng);
+        // No unsynced change survives, or each with a chance of one in two, or all.
+        let odds = rng.below(3);
+        self.persist(|_| rng.below(2) < odds);
+        self.unsynced.clear();
+        for (number, node) in &mut self.nodes {
+            match node {
+                Node::File(data) => data.cut_power(rng),
+                Node::Folder(names) => *names = self.durable_folders.get(number).cloned().unwrap_or_default(),
             }
         }
         self.forget_unnamed();
         (self.is_full, self.fails_sync) = (false, false);
     }
+}
+
+fn set(names: &mut Names, name: &OsStr, number: Option<u64>) {
+    match number {
+        Some(number) => names.insert(name.to_owned(), number),
+        None => names.remove(name),
+    };
 }
 
 impl Data {
@@ -275,7 +309,7 @@ mod tests {
             let (mut store, mut rng) = (Store::new(), Rng::new(seed));
             let number = store.add(ROOT, OsStr::new("a"), Node::File(Data::default())).expect("the root is there");
             store.file(number).expect("just made").write(0, &[1; 1000]);
-            assert!(store.sync(number));
+            assert!(store.sync(number) && store.sync(ROOT));
             store.file(number).expect("still there").write(512, &[2; 1000]);
             store.add(ROOT, OsStr::new("b"), Node::File(Data::default()));
             store.cut_power(&mut rng);
@@ -286,6 +320,28 @@ mod tests {
             lost[2] += usize::from(content(&store, "b").is_none());
         }
         assert!(lost.iter().all(|count| (20..200).contains(count)), "{lost:?}");
+    }
+
+    #[test]
+    fn entries_are_durable_only_after_a_sync_of_their_own_directory() {
+        let mut outcomes = BTreeSet::new();
+        for seed in 0..200 {
+            let mut store = Store::new();
+            let add = |store: &mut Store, name, node| store.add(ROOT, OsStr::new(name), node).expect("the root exists");
+            let other = add(&mut store, "other", Node::Folder(Names::new()));
+            add(&mut store, "old", Node::File(Data::default()));
+            add(&mut store, "unlinked", Node::File(Data::default()));
+            assert!(store.sync(ROOT));
+            assert!(store.rename((ROOT, OsStr::new("old")), (ROOT, OsStr::new("new"))));
+            assert!(store.remove(ROOT, OsStr::new("unlinked")));
+            let created = add(&mut store, "created", Node::File(Data::default()));
+            assert!(store.sync(created) && store.sync(other));
+            store.cut_power(&mut Rng::new(seed));
+            let exists = |name| content(&store, name).is_some();
+            assert_ne!(exists("old"), exists("new"), "a rename is atomic");
+            outcomes.insert(["new", "unlinked", "created"].map(exists));
+        }
+        assert_eq!(outcomes.len(), 8, "each change may be lost: {outcomes:?}");
     }
 
     #[test]
@@ -305,7 +361,7 @@ mod tests {
     fn what_a_failed_sync_should_have_written_is_lost() {
         let mut store = Store::new();
         let number = store.add(ROOT, OsStr::new("a"), Node::File(Data::default())).expect("the root is there");
-        assert!(store.sync(number));
+        assert!(store.sync(ROOT));
         store.file(number).expect("just made").write(0, b"lost");
         store.fails_sync = true;
         assert!(!store.sync(number));
