@@ -78,6 +78,14 @@ forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
 forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-default-features
 # The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.
 forbid quorate-launcher 'tonic|hyper|quorate-core|quorate-api'
+# The backend uses fjall's API, not the libraries that fjall is built from.
+for manifest in Cargo.toml fuzz/Cargo.toml; do
+  direct=$(cargo tree --locked --manifest-path "$manifest" --workspace --all-features -e normal,build,dev --depth 1 --prefix none --format '{p}')
+  if grep -E '^(lsm-tree|sfa) ' <<<"$direct"; then
+    echo "no package in $manifest may depend directly on lsm-tree or sfa"
+    exit 1
+  fi
+done
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
 
 echo "all checks passed"

@@ -289,7 +289,11 @@ fn a_generation_can_be_opened_once_it_is_complete() {
     assert_eq!(applied(&reader), LogIndex(1));
     assert!(folder.path().join("0").is_dir());
     drop(reader);
-    assert!(!folder.path().join("0").exists());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while folder.path().join("0").exists() {
+        assert!(Instant::now() < deadline, "the old generation is not removed");
+        std::thread::sleep(Duration::from_millis(1));
+    }
     assert!(!folder.path().join("1").exists());
 }
 

@@ -1,18 +1,17 @@
-//! The backend: a log-structured merge tree in fjall's format, whose tables are always a prefix of the committed batches.
+//! The backend: a write buffer in front of a fjall database, whose tables are always a prefix of the committed batches.
 //!
-//! fjall's own tree syncs while holding the lock that every read takes, keeps all rows written since the oldest
-//! snapshot in memory, and stops flushing during defragmentation. This module therefore uses only fjall's tables
-//! (lsm-tree), and uses fjall itself to create and open the directory. It decides on its own which tables exist and
-//! when they are written and merged.
+//! fjall owns the tables, the manifest, merges, recovery and reads from disk. Rows reach it through ingestion and not
+//! through its journal and memtable, so a commit or a read of a recent row never waits for the disk. See
+//! `docs/internals/storage.md` for the reasons.
 //!
 //! The backend meets the crash contract as follows:
-//! - Memtables take whole batches, are frozen between batches, and are flushed in order. Each becomes a set of synced
-//!   tables that one synced manifest lists. A power loss therefore leaves the state at the end of some memtable.
-//! - fjall's journal is **never written**. Replaying it is the only way that any other state could arise, because the
-//!   journal does not record which parts were durable, and on damage the replay may stop, fail or silently continue.
-//!   Quorate's log is replayed instead, which also avoids writing every value twice.
+//! - Write buffers take whole batches, are frozen between batches, and are ingested in order. Each becomes a set of
+//!   synced tables that one synced manifest lists. A power loss therefore leaves the state at the end of some buffer.
+//! - fjall's journal **never contains a row**. Replaying it is the only way that any other state could arise, because
+//!   the journal does not record which parts were durable, and on damage the replay may stop, fail or silently
+//!   continue. Quorate's log is replayed instead.
 //! - An empty journal *file* must exist, because fjall does not look for the highest sequence number without it. The
-//!   file is emptied or recreated before every open.
+//!   file is recreated before every open.
 //! - fjall stores a manifest's checksum but never verifies it. It would accept a damaged manifest and delete the tables
 //!   that the manifest does not list. Every open therefore verifies the checksum first, as does [`Backend::verify`].
 //! - A process that was killed may have left files unsynced, so every open first syncs all files.
@@ -21,9 +20,9 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use lsm_tree::{InternalValue, Table, ValueType};
 use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
@@ -31,32 +30,37 @@ use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 
 use self::damage::failed;
-use self::memtable::Memtable;
-use self::open::{clean, open, remove, sync_tree};
-use self::tables::LAST;
-use self::tree::{Tree, View, Workers};
+use self::engine::Engine;
+use self::folder::{HeldTables, clean, remove, sync_generation};
+use self::shared::{Pinned, Shared};
+use self::workers::Workers;
 use crate::file_disk::sync_dir;
 use crate::parallel::Threads;
 
-mod compaction;
+mod buffer;
+mod cache;
 mod damage;
-mod files;
-mod memtable;
+mod dropper;
+mod engine;
+mod folder;
 mod merge;
-mod open;
-mod tables;
+mod pacing;
+mod progress;
+mod scrub;
+mod shared;
 #[cfg(test)]
 mod tests;
-mod tree;
+mod view;
+mod workers;
 
 /// Memory and disk use of one generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The maximum size of a memtable in bytes. Larger memtables make merges rewrite each row less often, but use more
-    /// memory and lengthen the log replay at startup. Memtables therefore stay smaller while the tables hold little
-    /// data.
+    /// The maximum size of a write buffer in bytes, and the size of a merged table. Larger buffers make merges rewrite
+    /// each row less often, but use more memory and lengthen the log replay at startup. Buffers therefore stay smaller
+    /// while the tables hold little data.
     pub memtable_bytes: u64,
-    /// The size of the block cache in bytes.
+    /// The size of fjall's block cache in bytes. The cache of single rows takes another quarter of this size.
     pub cache_bytes: u64,
 }
 
@@ -67,8 +71,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns the options for `member`. The memtable size varies by member, because members apply the same rows and
-    /// would otherwise all flush and compact at the same time.
+    /// Returns the options for `member`. The buffer size varies by member, because members apply the same rows and
+    /// would otherwise all flush and merge at the same time.
     #[must_use]
     pub fn of(member: NodeId) -> Self {
         const SPREAD_BYTES: u64 = 16 << 20;
@@ -78,13 +82,8 @@ impl Options {
     }
 }
 
-/// A memtable is flushed once the tables are at most this many times its size.
-const TABLES_PER_MEMTABLE: u64 = 8;
-/// A memtable is not flushed for its size before it reaches the maximum size divided by this number.
-const MEMTABLE_PART_MIN: u64 = 4;
-
 /// A bulk load writes one table for this many bytes of rows.
-const FILL_BYTES: usize = 16 << 20;
+const FILL_BYTES: u64 = 32 << 20;
 
 /// The generations in one directory, `<data-dir>/member/kv`.
 #[derive(Debug)]
@@ -92,7 +91,7 @@ pub struct FjallBackends {
     folder: PathBuf,
     options: Options,
     /// Open generations, and snapshots of them that readers still hold.
-    open: Vec<(Generation, Weak<Tree>)>,
+    open: Vec<(Generation, Weak<Shared>)>,
 }
 
 impl FjallBackends {
@@ -109,6 +108,11 @@ impl FjallBackends {
     fn path(&self, generation: Generation) -> PathBuf {
         self.folder.join(generation.to_string())
     }
+
+    /// Returns the generation at `path` if it is open or still has readers.
+    fn shared(&self, path: &Path) -> Option<Arc<Shared>> {
+        self.open.iter().find(|(generation, _)| path == self.path(*generation))?.1.upgrade()
+    }
 }
 
 impl Backends for FjallBackends {
@@ -121,33 +125,36 @@ impl Backends for FjallBackends {
         applied: &dyn Fn(&dyn Rows) -> LogIndex,
     ) -> Result<FjallBackend, BackendError> {
         let path = self.path(generation);
-        self.open.retain(|(_, tree)| tree.strong_count() > 0);
-        if self.open.iter().any(|(other, _)| *other == generation) {
-            return Err(BackendError::Failed(format!("backend: {} is still in use", path.display())));
+        if self.shared(&path).is_some() {
+            dropper::wait(); // Its last reader may have just finished.
+            if self.shared(&path).is_some() {
+                return Err(BackendError::Failed(format!("backend: {} is still in use", path.display())));
+            }
         }
         if !path.is_dir() {
             self.fill(generation)?.finish()?;
         }
-        if let Some(why) = damage::noted(&path, damage::DAMAGED) {
-            return Err(BackendError::Damaged(format!("backend: {} is marked as damaged: {why}", path.display())));
-        }
+        check_before_opening(&path)?;
         clean(&path).map_err(failed)?;
-        damage::check_manifests(&path)?;
-        sync_tree(&path).map_err(failed)?;
+        sync_generation(&path).map_err(failed)?;
         sync_dir(&self.folder).map_err(failed)?;
-        let tree = Arc::new(open(&path, self.options)?);
-        tree.check_suspect()?;
-        self.open.push((generation, Arc::downgrade(&tree)));
-        let found = applied(&FjallSnapshot { pinned: Arc::default(), tree: Arc::clone(&tree) });
-        tree.set_durable(found);
-        Ok(FjallBackend {
-            _workers: tree.start()?,
-            tree,
-            memtable: Memtable::default(),
-            memtable_bytes: self.options.memtable_bytes,
-            applied: found,
+        let found = HeldTables::new(&path); // fjall deletes what an interrupted merge left, which may be gigabytes.
+        let shared = Arc::new(Shared::open(&path, self.options)?);
+        drop(found);
+        self.open.retain(|(_, other)| other.strong_count() > 0);
+        for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {
+            other.is_replaced.store(true, Ordering::Relaxed);
+        }
+        self.open.push((generation, Arc::downgrade(&shared)));
+        let mut backend = FjallBackend {
+            _workers: Workers::start(&shared)?,
+            handle: Arc::new(Handle(Some(shared))),
+            applied: LogIndex(0),
             latest: Arc::default(),
-        })
+        };
+        backend.applied = applied(&backend.snapshot());
+        backend.handle.shared().set_durable(backend.applied);
+        Ok(backend)
     }
 
     fn fill(&mut self, generation: Generation) -> Result<FjallFilling, BackendError> {
@@ -158,19 +165,18 @@ impl Backends for FjallBackends {
                 remove(old).map_err(failed)?;
             }
         }
-        let tree = open(&path, self.options)?;
-        Ok(FjallFilling { tree, path, target, rows: Vec::new(), bytes: 0, tables: Vec::new() })
+        let engine = Engine::open(&path, self.options, None).map_err(failed)?;
+        Ok(FjallFilling { engine, path, target, rows: Vec::new(), bytes: 0 })
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
         for entry in fs::read_dir(&self.folder).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
-            if path == self.path(generation) {
+            if path == self.path(generation) || !path.is_dir() {
                 continue;
             }
-            let tree = self.open.iter().find(|(other, _)| path == self.path(*other)).and_then(|(_, it)| it.upgrade());
-            match tree {
-                Some(tree) => tree.folder.doomed.store(true, Ordering::Relaxed),
+            match self.shared(&path) {
+                Some(shared) => shared.folder.doomed.store(true, Ordering::Relaxed),
                 None => remove(&path).map_err(failed)?,
             }
         }
@@ -182,38 +188,50 @@ impl Backends for FjallBackends {
     }
 }
 
-/// An open generation. The module documentation explains how it meets the crash contract.
-pub struct FjallBackend {
-    _workers: Workers,
-    tree: Arc<Tree>,
-    /// What was committed since the last one was frozen.
-    memtable: Memtable,
-    memtable_bytes: u64,
-    /// The last batch committed.
-    applied: LogIndex,
-    /// Shared by all snapshots since the last commit, which pins them.
-    latest: Pinned,
+/// Refuses the generation at `path` if it is known to be damaged, or if fjall could make its damage worse.
+fn check_before_opening(path: &Path) -> Result<(), BackendError> {
+    if let Some(why) = damage::noted(path, damage::DAMAGED) {
+        return Err(BackendError::Damaged(format!("backend: {} is marked as damaged: {why}", path.display())));
+    }
+    let Some(why) = damage::noted(path, damage::SUSPECT) else { return scrub::check_manifests(path) };
+    scrub::check_all(path, Duration::ZERO)?;
+    damage::clear(path).map_err(failed)?;
+    tracing::warn!(reason = why, "the applied state was suspected to be damaged, but passed verification");
+    Ok(())
 }
 
-/// The view that snapshots keep. Unset as long as nothing was committed since they were taken: then they read the tree's
-/// newest view, so that they do not keep tables that were replaced.
-type Pinned = Arc<OnceLock<Arc<View>>>;
+/// The reference to a generation that a backend shares with its snapshots. A replaced generation is closed on a
+/// background thread, because closing uses the disk and the last reader may be a network thread.
+struct Handle(Option<Arc<Shared>>);
 
-impl std::fmt::Debug for FjallBackend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FjallBackend").field("folder", &self.tree.folder).field("applied", &self.applied).finish()
+impl Handle {
+    fn shared(&self) -> &Arc<Shared> {
+        self.0.as_ref().expect("only `drop` takes it")
     }
 }
 
-impl FjallBackend {
-    /// Starts flushing the memtable in the background.
-    fn freeze(&mut self) -> Result<(), BackendError> {
-        self.tree.check()?;
-        if self.memtable.is_empty() {
-            Ok(())
-        } else {
-            self.tree.freeze(std::mem::take(&mut self.memtable), self.applied)
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some(shared) = self.0.take().filter(|shared| shared.is_replaced.load(Ordering::Relaxed)) {
+            dropper::drop_later(shared);
         }
+    }
+}
+
+/// An open generation. The module documentation explains how it meets the crash contract.
+pub struct FjallBackend {
+    _workers: Workers,
+    /// Shared by all snapshots since the last commit. The next commit pins them.
+    latest: Pinned,
+    handle: Arc<Handle>,
+    /// The last batch committed.
+    applied: LogIndex,
+}
+
+impl std::fmt::Debug for FjallBackend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let folder = &self.handle.shared().folder;
+        f.debug_struct("FjallBackend").field("folder", folder).field("applied", &self.applied).finish()
     }
 }
 
@@ -221,57 +239,51 @@ impl Backend for FjallBackend {
     type Snapshot = FjallSnapshot;
 
     fn snapshot(&self) -> FjallSnapshot {
-        FjallSnapshot { pinned: Arc::clone(&self.latest), tree: Arc::clone(&self.tree) }
+        FjallSnapshot { pinned: Arc::clone(&self.latest), handle: Arc::clone(&self.handle) }
     }
 
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
         assert!(applied >= self.applied, "applied {applied} after {}", self.applied);
+        let shared = self.handle.shared();
         // Report a failed flush now. Otherwise the member could exit days later for an error long since resolved.
-        self.tree.check()?;
+        shared.check()?;
         if writes.is_empty() {
             return Ok(());
         }
         for RowWrite { key, .. } in writes {
             assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         }
-        self.memtable.write(writes);
-        self.tree.commits.fetch_add(1, Ordering::Relaxed);
         self.applied = applied;
-        let earlier = std::mem::take(&mut self.latest);
-        self.tree.publish(|view| {
-            let _ = earlier.set(Arc::clone(view)); // It was not set: only this does it, once.
-            View { memtable: self.memtable.clone(), frozen: view.frozen.clone(), tables: Arc::clone(&view.tables) }
-        });
-        let enough = self.tree.disk_bytes() / TABLES_PER_MEMTABLE;
-        let enough = enough.clamp(self.memtable_bytes / MEMTABLE_PART_MIN, self.memtable_bytes);
-        if self.memtable.bytes() >= enough { self.freeze() } else { Ok(()) }
+        let is_full = shared.write(applied, writes, &std::mem::take(&mut self.latest));
+        if is_full { shared.freeze() } else { Ok(()) }
     }
 
     fn durable(&self) -> LogIndex {
-        self.tree.durable()
+        self.handle.shared().durable()
     }
 
     fn flush(&mut self) -> Result<(), BackendError> {
-        self.freeze()
+        self.handle.shared().request_flush();
+        self.handle.shared().check()
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.tree.disk_bytes()
+        self.handle.shared().disk_bytes()
     }
 
     fn verify(&self) -> Verification {
-        let tree = Arc::clone(&self.tree);
-        Box::new(move || tree.verify(damage::PAUSE))
+        let handle = Arc::clone(&self.handle);
+        Box::new(move || scrub::check_all(&handle.shared().folder.path, scrub::PAUSE))
     }
 
-    /// Flushes the memtable, then merges all tables until each row is stored once.
+    /// Flushes the write buffer, then merges all tables so that each row is stored once.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
-        self.freeze()?;
-        let (tree, frozen) = (Arc::clone(&self.tree), self.tree.frozen_count());
+        let handle = Arc::clone(&self.handle);
+        handle.shared().freeze()?;
+        let frozen = handle.shared().progress.state().frozen;
         Ok(Box::new(move || {
-            tree.wait_flushed(frozen)?;
-            tree.defragment()?;
-            Ok(tree.disk_bytes())
+            workers::defragment(handle.shared(), frozen)?;
+            Ok(handle.shared().disk_bytes())
         }))
     }
 }
@@ -280,56 +292,67 @@ impl Backend for FjallBackend {
 #[derive(Clone)]
 pub struct FjallSnapshot {
     pinned: Pinned,
-    tree: Arc<Tree>,
+    handle: Arc<Handle>,
 }
 
 impl std::fmt::Debug for FjallSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("FjallSnapshot").field(&self.tree.folder).finish()
+        f.debug_tuple("FjallSnapshot").field(&self.handle.shared().folder).finish()
     }
 }
 
 impl Rows for FjallSnapshot {
     fn get(&self, key: &[u8]) -> Option<Blob> {
-        self.tree.view(&self.pinned).get(key).unwrap_or_else(|error| self.unreadable(&error))
+        let shared = self.handle.shared();
+        let (view, hash) = (shared.view(&self.pinned), buffer::hash(key));
+        view.buffered(key, hash).unwrap_or_else(|| {
+            shared.cache.get(key, hash, view.stored.flushes).or_else(|| {
+                let value = view.read(&shared.engine.rows, key).unwrap_or_else(|error| self.unreadable(&error))?;
+                Some(shared.cache.insert(key, hash, view.stored.flushes, value))
+            })
+        })
+    }
+
+    fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+        let shared = self.handle.shared();
+        let (view, hash) = (shared.view(&self.pinned), buffer::hash(key));
+        view.buffered(key, hash).unwrap_or_else(|| shared.cache.get(key, hash, view.stored.flushes))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
-        if from >= to {
-            return;
-        }
-        let view = self.tree.view(&self.pinned);
-        for row in view.rows(from, to).unwrap_or_else(|error| self.unreadable(&error)) {
-            let row = row.unwrap_or_else(|error| self.unreadable(&error));
-            if !row.is_tombstone() && visit(&row.key.user_key, Blob(row.value.into())).is_break() {
-                return;
-            }
+        let shared = self.handle.shared();
+        if from < to {
+            let result = shared.view(&self.pinned).scan(&shared.engine.rows, (from, to), visit);
+            result.unwrap_or_else(|error| self.unreadable(&error));
         }
     }
 
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
-        self.tree.view(&self.pinned).tables.bounds(from, to)
+        let shared = self.handle.shared();
+        if from >= to {
+            return Vec::new();
+        }
+        shared.view(&self.pinned).divide(&shared.engine.rows, from, to).unwrap_or_else(|error| self.unreadable(&error))
     }
 }
 
 impl FjallSnapshot {
     /// Terminates the process. If the cause is damage, records it first, because the next process would fail in the
     /// same way.
-    fn unreadable(&self, error: &lsm_tree::Error) -> ! {
-        damage::note_fatal(&self.tree.folder.path, error);
+    fn unreadable(&self, error: &fjall::Error) -> ! {
+        damage::note_fatal(&self.handle.shared().folder.path, error);
         panic!("the backend cannot be read: {error}")
     }
 }
 
 /// A generation that is being filled, under another name until it is complete.
 pub struct FjallFilling {
-    tree: Tree,
+    engine: Engine,
     path: PathBuf,
     target: PathBuf,
-    /// Rows for the next table.
-    rows: Vec<InternalValue>,
-    bytes: usize,
-    tables: Vec<Arc<Table>>,
+    /// The rows for the next ingestion, and their size.
+    rows: Vec<(fjall::Slice, fjall::Slice)>,
+    bytes: u64,
 }
 
 impl std::fmt::Debug for FjallFilling {
@@ -339,28 +362,32 @@ impl std::fmt::Debug for FjallFilling {
 }
 
 impl FjallFilling {
-    fn write_table(&mut self) -> Result<(), BackendError> {
+    /// Writes the collected rows to a table. fjall moves it to the last level without a merge, because it overlaps no
+    /// other table.
+    fn ingest(&mut self) -> fjall::Result<()> {
         self.bytes = 0;
-        let tables = self.tree.write(self.rows.drain(..).map(Ok), LAST).map_err(failed)?;
-        self.tables.extend(tables.into_iter().flatten());
-        Ok(())
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        let mut ingestion = self.engine.rows.start_ingestion()?;
+        self.rows.drain(..).try_for_each(|(key, value)| ingestion.write(key, value))?;
+        ingestion.finish()
     }
 }
 
 impl Filling for FjallFilling {
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
-        self.bytes += key.len() + value.len();
-        self.rows.push(InternalValue::from_components(key, value, 0, ValueType::Value));
-        if self.bytes >= FILL_BYTES { self.write_table() } else { Ok(()) }
+        self.bytes += (key.len() + value.len()) as u64;
+        self.rows.push((key.into(), value.into()));
+        if self.bytes >= FILL_BYTES { self.ingest().map_err(failed) } else { Ok(()) }
     }
 
     fn finish(mut self) -> Result<(), BackendError> {
-        self.write_table()?;
-        let Self { tree, path, target, tables, .. } = self;
-        tree.install(&[], tables, LAST, |_| ()).map_err(failed)?;
-        drop(tree);
-        sync_tree(&path).map_err(failed)?;
+        self.ingest().map_err(failed)?;
+        let Self { engine, path, target, .. } = self;
+        drop(engine);
+        sync_generation(&path).map_err(failed)?;
         fs::rename(&path, &target).map_err(failed)?;
         sync_dir(target.parent().expect("generations are in a folder")).map_err(failed)
     }

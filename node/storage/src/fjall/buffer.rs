@@ -1,22 +1,21 @@
-//! The memtable, which holds the rows that have not been flushed to tables.
+//! The write buffer, which holds the rows that have not been flushed to fjall.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{InternalValue, Slice, ValueType};
 use quorate_core::Blob;
 use quorate_core::rows::RowWrite;
 
-use super::merge::Source;
+use super::dropper::drop_later;
 
 /// This many runs of similar size are merged into one. A higher number makes commits faster and reads slower.
 const SIMILAR_RUNS: usize = 4;
+/// A run with at least this many values is freed on a background thread.
+const LARGE_RUN_VALUES: usize = 4096;
 
 /// The newest values of some rows, as sorted runs. A batch becomes a run, and runs are merged as they grow. So each row
 /// is copied a few times at most, and a clone, which never changes, is a short list of pointers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Memtable {
+pub(super) struct Buffer {
     /// Newest last.
     runs: Vec<Arc<Run>>,
 }
@@ -26,9 +25,11 @@ pub(super) struct Memtable {
 #[derive(Debug)]
 pub(super) struct Run {
     rows: Vec<Row>,
-    keys: Bytes,
+    keys: Vec<u8>,
     /// The values of each batch in it; `None` removes a row.
     batches: Vec<Arc<[Option<Blob>]>>,
+    /// The number of values in `batches`.
+    values: usize,
     value_bytes: u64,
     filter: Filter,
     /// How many merges have led to it.
@@ -43,6 +44,28 @@ struct Row {
     key_end: usize,
     batch: u32,
     value: u32,
+}
+
+/// The last write to a key.
+#[derive(Clone, Copy)]
+pub(super) struct Write<'a> {
+    pub(super) key: &'a [u8],
+    /// `None` removes the row.
+    pub(super) value: Option<&'a Blob>,
+}
+
+/// Writes of one run, in ascending key order.
+pub(super) struct Writes<'a> {
+    run: &'a Run,
+    rows: std::slice::Iter<'a, Row>,
+}
+
+impl<'a> Iterator for Writes<'a> {
+    type Item = Write<'a>;
+
+    fn next(&mut self) -> Option<Write<'a>> {
+        self.rows.next().map(|row| Write { key: self.run.key(row), value: self.run.value(row) })
+    }
 }
 
 /// A Bloom filter that keeps the bits of each key in one word. It rules out most absent keys, for which a search would
@@ -74,12 +97,12 @@ impl Filter {
     }
 }
 
-/// Returns the hash of `key` for the filters of memtables and tables.
+/// Returns the hash of `key` for the filters of write buffers and for the row cache.
 pub(super) fn hash(key: &[u8]) -> u64 {
-    standard_bloom::Builder::get_hash(key)
+    xxhash_rust::xxh3::xxh3_64(key)
 }
 
-impl Memtable {
+impl Buffer {
     /// Carries out `writes` in order.
     pub(super) fn write(&mut self, writes: &[RowWrite]) {
         let mut run = Run::of(writes);
@@ -112,27 +135,12 @@ impl Memtable {
         })
     }
 
-    /// The rows in `from..to`, those of the newest run first, each with `seqno`. Without `to`, all from `from` on.
-    pub(super) fn sources<'a>(
-        &'a self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        seqno: u64,
-    ) -> impl Iterator<Item = Source<'a>> {
-        let ranges = self.runs.iter().rev().map(move |run| {
+    /// Returns the writes in `from..to` of each run, the newest run first. Without `to`, the range has no end.
+    pub(super) fn writes<'a>(&'a self, from: &[u8], to: Option<&[u8]>) -> impl Iterator<Item = Writes<'a>> {
+        self.runs.iter().rev().map(move |run| {
             let start = run.rows.partition_point(|row| run.key(row) < from);
             let end = to.map_or(run.rows.len(), |to| run.rows.partition_point(|row| run.key(row) < to));
-            (run, &run.rows[start..end])
-        });
-        ranges.filter(|(_, rows)| !rows.is_empty()).map(move |(run, rows)| {
-            let rows = rows.iter().map(move |row| {
-                let (value, kind) = match run.value(row) {
-                    Some(value) => (Slice::from(value.0.clone()), ValueType::Value),
-                    None => (Slice::empty(), ValueType::Tombstone),
-                };
-                Ok(InternalValue::from_components(run.keys.slice(row.key_start..row.key_end), value, seqno, kind))
-            });
-            Box::new(rows) as Source<'a>
+            Writes { run, rows: run.rows[start..end].iter() }
         })
     }
 
@@ -159,7 +167,7 @@ impl Run {
         let runs = || std::iter::once(self).chain(older.iter().rev().map(|run| &**run));
         let (mut rows, mut batches) = (Vec::with_capacity(runs().map(|run| run.rows.len()).sum()), Vec::new());
         for run in runs() {
-            let first = u32::try_from(batches.len()).expect("a memtable has some megabytes");
+            let first = u32::try_from(batches.len()).expect("a write buffer has some megabytes");
             rows.extend(run.rows.iter().map(|row| (run.key(row), Row { batch: first + row.batch, ..*row })));
             batches.extend_from_slice(&run.batches);
         }
@@ -176,7 +184,8 @@ impl Run {
             Row { key_start: keys.len() - key.len(), key_end: keys.len(), ..row }
         };
         let rows: Vec<Row> = rows.iter().map(place).collect();
-        Self { filter: Filter::new(&rows), rows, keys: keys.into(), batches, value_bytes, merges }
+        let values = batches.iter().map(|batch| batch.len()).sum();
+        Self { filter: Filter::new(&rows), rows, keys, batches, values, value_bytes, merges }
     }
 
     fn key(&self, row: &Row) -> &[u8] {
@@ -190,5 +199,13 @@ impl Run {
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> u64 {
         (size_of_val(&*self.rows) + self.keys.len()) as u64 + self.value_bytes
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if self.values >= LARGE_RUN_VALUES {
+            drop_later(std::mem::take(&mut self.batches));
+        }
     }
 }

@@ -1,29 +1,24 @@
-//! Prepares, opens and removes the directory of a generation.
+//! Prepares and removes the directory of a generation.
 
-use std::fs::{self, File};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirEntry, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
-use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
-use lsm_tree::Table;
 use quorate_system::fd_limits;
 
-use super::compaction::Policy;
-use super::damage::failed;
-use super::files::{Files, Manifest};
-use super::tables::{Run, Tables};
-use super::tree::Tree;
-use super::{BackendError, Options};
 use crate::file_disk::{free_in_background, sync_dir};
 
-const KEYSPACE: &str = "rows";
+/// The directory in a generation that receives files which fjall would refuse.
+const STRAY: &str = "stray";
+const JOURNAL: &str = "0.jnl";
 
+/// The directory of an open generation.
 #[derive(Debug)]
 pub(super) struct Folder {
     pub(super) path: PathBuf,
-    /// Remove it once the last reader has gone.
+    /// Whether to remove the directory after its last reader has finished.
     pub(super) doomed: AtomicBool,
 }
 
@@ -36,53 +31,81 @@ impl Drop for Folder {
     }
 }
 
+/// Returns the directories of fjall's own keyspace and of ours, in the generation at `path`.
+pub(super) fn keyspaces(path: &Path) -> [PathBuf; 2] {
+    ["0", "1"].map(|id| path.join("keyspaces").join(id))
+}
+
+/// The table files of a keyspace, including unfinished and replaced ones.
+#[derive(Clone, Debug)]
+pub(super) struct TableFiles(PathBuf);
+
+impl TableFiles {
+    pub(super) fn of(keyspace: &Path) -> Self {
+        Self(keyspace.join("tables"))
+    }
+
+    /// Returns the files of our keyspace in the generation at `path`.
+    pub(super) fn of_generation(path: &Path) -> Self {
+        let [_, rows] = keyspaces(path);
+        Self::of(&rows)
+    }
+
+    pub(super) fn path(&self, id: u64) -> PathBuf {
+        self.0.join(id.to_string())
+    }
+
+    /// Returns the IDs of the files, or none if the directory cannot be read.
+    pub(super) fn list(&self) -> BTreeSet<u64> {
+        fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(|entry| number(&entry, "")).collect()
+    }
+}
+
+/// Keeps table files open, so that their space can be freed gradually after they are deleted. Deleting a file that is
+/// not open frees its space at once, which can take a second per gigabyte and delays the syncs of the log.
+pub(super) struct HeldTables {
+    files: TableFiles,
+    held: BTreeMap<u64, File>,
+}
+
+impl HeldTables {
+    /// Holds the tables of the generation at `path`.
+    pub(super) fn new(path: &Path) -> Self {
+        let mut tables = Self { files: TableFiles::of_generation(path), held: BTreeMap::new() };
+        tables.update();
+        tables
+    }
+
+    /// Frees the space of deleted tables in the background, and holds new tables as far as the limit on open files
+    /// allows.
+    pub(super) fn update(&mut self) {
+        let listed = self.files.list();
+        free_in_background(self.held.extract_if(.., |id, _| !listed.contains(id)).map(|(_, file)| file).collect());
+        for id in listed {
+            if self.held.len() < fd_limits::budget().removed_tables
+                && !self.held.contains_key(&id)
+                && let Ok(file) = File::options().write(true).open(self.files.path(id))
+            {
+                self.held.insert(id, file);
+            }
+        }
+    }
+}
+
+impl Drop for HeldTables {
+    fn drop(&mut self) {
+        free_in_background(std::mem::take(&mut self.held).into_values().collect());
+    }
+}
+
 /// Removes a generation that nobody reads, now or after a power loss.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let tables = hold_tables(path);
-    fs::remove_dir_all(path)?;
-    free_in_background(tables);
-    Ok(())
-}
-
-/// Opens the tables of a generation, as far as that works. Removing an open file takes no time; freeing its space may take a
-/// second for each gigabyte.
-fn hold_tables(path: &Path) -> Vec<File> {
-    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let tables = entries(path.join("keyspaces")).flat_map(|keyspace| entries(keyspace.join("tables")));
-    tables.flat_map(|table| File::options().write(true).open(table)).take(fd_limits::budget().removed_tables).collect()
-}
-
-/// Opens or creates the database at `path`. Only this step uses fjall itself, which finds the tables and removes files
-/// that belong to none. Afterwards this backend manages the tables.
-pub(super) fn open(path: &Path, options: Options) -> Result<Tree, BackendError> {
-    let found = hold_tables(path); // An interrupted merge leaves gigabytes.
-    let database = Database::builder(path)
-        // fjall's workers would flush and merge on their own schedule.
-        .worker_threads_unchecked(0)
-        .cache_size(options.cache_bytes)
-        .max_cached_files(Some(fd_limits::budget().tables))
-        .manual_journal_persist(true)
-        .open()
-        .map_err(failed)?;
-    let keyspace = database
-        .keyspace(KEYSPACE, || KeyspaceCreateOptions::default().manual_journal_persist(true))
-        .map_err(failed)?;
-    free_in_background(found);
-    let (config, version) = (keyspace.tree.tree_config(), keyspace.tree.current_version());
-    let run = |tables: &[Table]| tables.iter().cloned().map(Arc::new).collect::<Run>();
-    let tables = Tables::found(version.iter_levels().map(|runs| runs.iter().map(|it| run(it)).collect()).collect());
-    let files = Files {
-        folder: config.path.clone(),
-        tree: keyspace.tree.id(),
-        cache: Arc::clone(&config.cache),
-        descriptors: config.descriptor_table.clone(),
-        next_table: AtomicU64::new(tables.iter().map(|table| table.id() + 1).max().unwrap_or(0)),
-        table_bytes: options.memtable_bytes,
-    };
-    let manifest = Manifest { folder: files.folder.clone(), number: version.id() };
-    let folder = Folder { path: path.to_owned(), doomed: AtomicBool::new(false) };
-    let policy = Policy { level_bytes_min: options.memtable_bytes * 8 };
-    Ok(Tree::new(tables, files, manifest, policy, folder))
+    let _tables = HeldTables::new(path);
+    match fs::remove_dir_all(path) {
+        // Its last reader may have removed it meanwhile.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Returns a suffix for an error message if the file system of `path` is nearly full.
@@ -96,41 +119,73 @@ pub(super) fn free_space(path: &Path) -> String {
     }
 }
 
-/// Empties the newest journal, and removes the others and the temporary files of interrupted replacements.
+/// Prepares the generation at `path` for fjall: leaves one empty journal, and clears away the files that are not
+/// fjall's. fjall refuses to open a database that contains such files.
 pub(super) fn clean(path: &Path) -> io::Result<()> {
-    let mut journals = Vec::new();
     for entry in fs::read_dir(path)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "jnl") {
-            let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse::<u64>().ok());
-            journals.push((number, path));
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|extension| extension == "jnl") && entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
         }
     }
-    journals.sort();
-    let newest = match journals.pop() {
-        Some((Some(_), newest)) => newest,
-        _ => path.join("0.jnl"),
-    };
-    for (_, journal) in journals {
-        fs::remove_file(journal)?;
-    }
-    File::create(newest)?.sync_all()?;
-    sync_dir(path)?;
-
-    let keyspaces = path.join("keyspaces");
-    for keyspace in if keyspaces.is_dir() { Some(fs::read_dir(keyspaces)?) } else { None }.into_iter().flatten() {
-        for entry in fs::read_dir(keyspace?.path())? {
-            let entry = entry?;
-            if entry.file_name().as_encoded_bytes().starts_with(b".tmp") {
-                fs::remove_file(entry.path())?;
-            }
-        }
+    File::create(path.join(JOURNAL))?;
+    clear_strays(path, path, |entry| {
+        let is_journal = entry.path().extension().is_some_and(|extension| extension.eq_ignore_ascii_case("jnl"));
+        entry.file_name().to_str().is_some_and(|name| name == JOURNAL || !is_journal)
+    })?;
+    clear_strays(path, &path.join("keyspaces"), |entry| matches!(number(entry, ""), Some(0 | 1)))?;
+    for keyspace in keyspaces(path) {
+        clear_strays(path, &keyspace, |entry| {
+            entry.file_name() == "current" || entry.file_name() == "tables" || number(entry, "v").is_some()
+        })?;
+        clear_strays(path, &keyspace.join("tables"), |entry| number(entry, "").is_some() && !entry.path().is_dir())?;
     }
     Ok(())
 }
 
-/// Makes a directory with everything in it survive a power loss.
-pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
+/// Returns the number that follows `prefix` in the name of `entry`, if it is written as fjall writes it.
+fn number(entry: &DirEntry, prefix: &str) -> Option<u64> {
+    let name = entry.file_name();
+    let digits = name.to_str()?.strip_prefix(prefix)?;
+    digits.parse().ok().filter(|number: &u64| number.to_string() == digits)
+}
+
+/// Clears away the unexpected entries of `folder`. Leftovers of fjall and of NFS are deleted. Anything else may be an
+/// operator's, and moves to [`STRAY`] in `generation`.
+fn clear_strays(generation: &Path, folder: &Path, is_expected: impl Fn(&DirEntry) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if is_expected(&entry) {
+            continue;
+        }
+        let name = entry.file_name();
+        let is_leftover = [b".tmp", b".nfs"].iter().any(|prefix| name.as_encoded_bytes().starts_with(*prefix));
+        if is_leftover && entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
+            continue;
+        }
+        let stray = generation.join(STRAY);
+        fs::create_dir_all(&stray)?;
+        let mut target = stray.join(name);
+        while target.symlink_metadata().is_ok() {
+            target.as_mut_os_string().push("~");
+        }
+        fs::rename(entry.path(), &target)?;
+        tracing::warn!(from = %entry.path().display(), to = %target.display(), "moved a stray file out of the applied state");
+    }
+    Ok(())
+}
+
+/// Makes the generation at `path` survive a power loss. Skips files that are not fjall's, which may be unreadable.
+pub(super) fn sync_generation(path: &Path) -> io::Result<()> {
+    sync_tree(&path.join("keyspaces"))?;
+    for name in [JOURNAL, "version", "lock"] {
+        File::open(path.join(name))?.sync_all()?;
+    }
+    sync_dir(path)
+}
+
+fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

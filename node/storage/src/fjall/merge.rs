@@ -1,68 +1,56 @@
-//! Merges several sorted sources of rows into one iterator.
+//! Merges the sorted runs of write buffers into one iterator.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-use lsm_tree::InternalValue;
+use super::buffer::{Write, Writes};
 
-/// Rows in ascending order of their keys. Of several with one key, the first counts.
-pub(super) type Source<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
-
-/// The rows of all sources in ascending order of their keys, each once: of several with one key, that of the first
-/// source counts. Removed rows are among them.
+/// The writes of several runs in ascending key order. If several runs write one key, the first run counts.
 pub(super) struct Merge<'a> {
     heads: BinaryHeap<Head<'a>>,
 }
 
-/// The next row of a source, and those that follow.
+/// The next write of a run, and those that follow it.
 struct Head<'a> {
-    row: InternalValue,
-    source: usize,
-    rest: Source<'a>,
+    write: Write<'a>,
+    run: usize,
+    rest: Writes<'a>,
 }
 
 impl<'a> Merge<'a> {
-    pub(super) fn new(sources: impl IntoIterator<Item = Source<'a>>) -> lsm_tree::Result<Self> {
-        let heads = sources.into_iter().enumerate().filter_map(|(source, mut rest)| {
-            let row = rest.next()?;
-            Some(row.map(|row| Head { row, source, rest }))
-        });
-        Ok(Self { heads: heads.collect::<lsm_tree::Result<_>>()? })
+    pub(super) fn new(runs: impl Iterator<Item = Writes<'a>>) -> Self {
+        let heads = runs.enumerate().filter_map(|(run, mut rest)| Some(Head { write: rest.next()?, run, rest }));
+        Self { heads: heads.collect() }
     }
 
-    /// Takes the next row of the first source.
-    fn step(mut head: PeekMut<'_, Head<'a>>) -> lsm_tree::Result<InternalValue> {
+    /// Takes the next write of `head`.
+    fn step(mut head: PeekMut<'_, Head<'a>>) -> Write<'a> {
         match head.rest.next() {
-            Some(next) => Ok(std::mem::replace(&mut head.row, next?)),
-            None => Ok(PeekMut::pop(head).row),
+            Some(next) => std::mem::replace(&mut head.write, next),
+            None => PeekMut::pop(head).write,
         }
     }
 }
 
-impl Iterator for Merge<'_> {
-    type Item = lsm_tree::Result<InternalValue>;
+impl<'a> Iterator for Merge<'a> {
+    type Item = Write<'a>;
 
-    fn next(&mut self) -> Option<Self::Item> {
-        let row = match Self::step(self.heads.peek_mut()?) {
-            Ok(row) => row,
-            Err(error) => return Some(Err(error)),
-        };
+    fn next(&mut self) -> Option<Write<'a>> {
+        let write = Self::step(self.heads.peek_mut()?);
         while let Some(head) = self.heads.peek_mut()
-            && head.row.key.user_key == row.key.user_key
+            && head.write.key == write.key
         {
-            if let Err(error) = Self::step(head) {
-                return Some(Err(error));
-            }
+            Self::step(head);
         }
-        Some(Ok(row))
+        Some(write)
     }
 }
 
-/// The greatest is the next: the least key, and of equal ones that of the first source.
+/// The heap yields its greatest element, so the least key and the first run compare as greatest.
 impl Ord for Head<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        (&other.row.key.user_key, other.source).cmp(&(&self.row.key.user_key, self.source))
+        (other.write.key, other.run).cmp(&(self.write.key, self.run))
     }
 }
 

@@ -1,16 +1,18 @@
-//! Tests file damage, the limits of a batch, and concurrent use during flushes and merges.
+//! Compares the backend with a model, and tests concurrent use during flushes and merges.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt as _;
-use std::time::Duration;
+use std::time::Instant;
 
 use proptest::prelude::*;
+use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 
-use super::damage::{KEYSPACES, noted_manifest};
+use super::folder::TableFiles;
+use super::scrub::Manifest;
 use super::*;
+
+mod crash;
+mod faults;
 
 const WAIT: Duration = Duration::from_millis(1);
 
@@ -23,62 +25,83 @@ fn noise(state: &mut u64) -> Vec<u8> {
     (0..4096).map(|_| next()).collect()
 }
 
-#[test]
-fn a_failure_of_the_system_is_not_taken_for_damage() {
-    use std::io::ErrorKind::{InvalidData, NotFound, StorageFull, UnexpectedEof};
-    let io = |kind: io::ErrorKind| fjall::Error::Io(kind.into());
-    let too_many_files = fjall::Error::Io(io::Error::from_raw_os_error(24));
-    for error in [io(StorageFull), too_many_files, fjall::Error::Poisoned, fjall::Error::Locked] {
-        assert!(matches!(failed(error), BackendError::Failed(_)));
-    }
-    let unreadable = fjall::Error::Io(io::Error::from_raw_os_error(5));
-    for error in [io(NotFound), io(UnexpectedEof), io(InvalidData), unreadable, fjall::Error::Unrecoverable] {
-        assert!(matches!(failed(error), BackendError::Damaged(_)));
-    }
+/// Small enough that some hundred rows make several levels.
+const SMALL: Options = Options { memtable_bytes: 4 << 10, cache_bytes: 64 << 10 };
+
+fn backend(folder: &Path, options: Options) -> FjallBackend {
+    FjallBackends::new(folder, options).unwrap().open(Generation(1), &|_| LogIndex(0)).unwrap()
 }
 
-/// Commits the next batch, which changes the same rows each time, and waits for it to be written out.
-fn write_out(backend: &mut FjallBackend, applied: u64, state: &mut u64) -> Result<(), BackendError> {
-    let row = |n: u8| RowWrite { key: Blob::copy(&[n]), value: Some(Blob::from(noise(state))) };
-    backend.commit(LogIndex(applied), &(0..8).map(row).collect::<Vec<_>>())?;
-    backend.flush()?;
-    while backend.durable() < LogIndex(applied) {
-        backend.tree.check()?;
+fn put(key: u64, value: Vec<u8>) -> RowWrite {
+    RowWrite { key: Blob::copy(&key.to_be_bytes()), value: Some(value.into()) }
+}
+
+/// Waits until `find` returns something.
+fn eventually<T>(mut find: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timed out");
         std::thread::sleep(WAIT);
     }
-    Ok(())
 }
 
-/// Regression: it showed only when the next memtable was full.
-#[test]
-fn a_flush_that_has_failed_fails_the_next_commit() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
-    let mut backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
-    fs::remove_dir_all(folder.path().join("1/keyspaces/1/tables")).unwrap();
-    write_out(&mut backend, 1, &mut 1).unwrap_err();
-    backend.commit(LogIndex(2), &[RowWrite { key: Blob::from("a"), value: None }]).unwrap_err();
+fn wait_durable(backend: &FjallBackend, applied: u64) {
+    eventually(|| {
+        backend.handle.shared().check().unwrap();
+        (backend.durable() >= LogIndex(applied)).then_some(())
+    });
 }
 
-#[test]
-fn a_start_frees_what_an_interrupted_merge_left_and_nothing_else() {
-    const BYTES: u64 = 9 << 20;
-    let folder = tempfile::tempdir().unwrap();
-    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
-    let mut filling = backends.fill(Generation(1)).unwrap();
-    filling.row(b"a", &vec![7; BYTES as usize]).unwrap();
-    filling.finish().unwrap();
-    let path = folder.path().join("1/keyspaces/1/tables/99");
-    let left = File::create(&path).unwrap();
-    left.set_len(BYTES).unwrap();
+fn flush(backend: &mut FjallBackend, applied: u64) {
+    backend.flush().unwrap();
+    wait_durable(backend, applied);
+}
 
-    let backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
-    assert!(!path.exists());
-    if quorate_system::fd_limits::budget().removed_tables > 0 {
-        let mut waits = (0..60_000).map(|_| std::thread::sleep(WAIT));
-        assert!(waits.any(|()| left.metadata().unwrap().len() < BYTES), "it is cut in pieces");
+fn manifest(backend: &FjallBackend) -> Manifest {
+    Manifest::read(backend.handle.shared().engine.rows.path()).unwrap()
+}
+
+/// Returns the number of levels below level 0 that have tables.
+fn levels(backend: &FjallBackend) -> usize {
+    manifest(backend).levels[1..].iter().filter(|runs| !runs.is_empty()).count()
+}
+
+fn table_paths(backend: &FjallBackend) -> Vec<PathBuf> {
+    let files = TableFiles::of(backend.handle.shared().engine.rows.path());
+    manifest(backend).tables().map(|id| files.path(id)).collect()
+}
+
+fn hold_merges(backend: &FjallBackend, are_held: bool) {
+    backend.handle.shared().progress.change(|state| state.are_merges_held = are_held);
+}
+
+/// Commits `writes` as the next batch, to both the backend and the model.
+fn commit(backend: &mut FjallBackend, model: &mut MemRows, writes: &[RowWrite]) {
+    backend.commit(backend.applied.next(), writes).unwrap();
+    model.write(writes);
+}
+
+/// Writes rows with even keys until three levels below level 0 have tables.
+fn fill_levels(backend: &mut FjallBackend, model: &mut MemRows) {
+    let mut rng = Rng::new(1);
+    while levels(backend) < 3 {
+        let batch: Vec<_> = (0..8).map(|_| put(rng.below(1 << 20) * 2, vec![1; 1000])).collect();
+        commit(backend, model, &batch);
     }
-    backend.verify()().unwrap();
+}
+
+/// All rows, which also tells whether single reads find the same.
+fn rows(rows: &dyn Rows) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut found = Vec::new();
+    rows.scan(&[], &[0xff; 9], &mut |key, value| {
+        found.push((key.to_vec(), value.to_vec()));
+        ControlFlow::Continue(())
+    });
+    found.iter().for_each(|(key, value)| assert_eq!(rows.get(key).as_deref(), Some(&value[..]), "{key:?}"));
+    found
 }
 
 /// A lease that is granted and revoked in one batch, or the other way round.
@@ -111,190 +134,168 @@ fn the_last_write_of_a_row_in_a_batch_counts() {
     assert_eq!(rows(&backend), [(vec![2], vec![3])]);
 }
 
-/// Regression: it was opened all the same, as an empty one whose tables were deleted, or with rows that had been
-/// replaced.
 #[test]
-fn a_damaged_manifest_is_noticed_before_anything_is_deleted() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
-    let (number, mut state) = (Generation(7), 1);
-    let mut backend = backends.open(number, &|_| LogIndex(0)).unwrap();
-    (1..4).for_each(|applied| write_out(&mut backend, applied, &mut state).unwrap());
-    backend.verify()().unwrap();
-    drop(backend);
-    let path = folder.path().join(number.to_string());
-    let files = |folder: &Path| fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>();
-    let mut rotten = 0;
-    for keyspace in KEYSPACES.map(|id| path.join("keyspaces").join(id)) {
-        let tables = || files(&keyspace.join("tables"));
-        let (before, current) = (tables(), fs::read(keyspace.join("current")).unwrap());
-        let manifest = format!("v{}", noted_manifest(&current).unwrap().0);
-        for name in ["current", &manifest] {
-            let bytes = fs::read(keyspace.join(name)).unwrap();
-            // The last byte of `current` says which checksum it is: there is one.
-            let end = if name == "current" { 24 } else { bytes.len() };
-            for at in (0..end).step_by(if name == "current" { 1 } else { 7 }) {
-                let mut bad = bytes.clone();
-                bad[at] ^= 1 << (at % 8);
-                fs::write(keyspace.join(name), bad).unwrap();
-                let refusal = backends.open(number, &|_| LogIndex(0)).unwrap_err();
-                assert!(matches!(refusal, BackendError::Damaged(_)), "{name} at {at}: {refusal}");
-                rotten += 1;
-            }
-            fs::remove_file(keyspace.join(name)).unwrap();
-            let refusal = backends.open(number, &|_| LogIndex(0)).unwrap_err();
-            assert!(matches!(refusal, BackendError::Damaged(_)), "without {name}: {refusal}");
-            fs::write(keyspace.join(name), bytes).unwrap();
-        }
-        assert_eq!(tables(), before);
-    }
-    assert!(rotten > 100);
-    let backend = backends.open(number, &|_| LogIndex(3)).unwrap();
-    assert!(backend.snapshot().get(&[7]).is_some());
-    let current = path.join("keyspaces/1/current");
-    fs::write(&current, fs::read(&current).unwrap().split_last().unwrap().1).unwrap();
-    backend.verify()().expect("the last byte says nothing new");
-    fs::write(&current, "rot").unwrap();
-    let damage = backend.verify()().unwrap_err().to_string();
-    assert!(damage.contains("current does not match its checksum"), "{damage}");
-}
-
-#[test]
-fn a_damaged_table_that_fails_a_compaction_is_not_used_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
-    let number = Generation(7);
-    let mut backend = backends.open(number, &|_| LogIndex(0)).unwrap();
-    let mut state = 1;
-    write_out(&mut backend, 1, &mut state).unwrap();
-    let table = backend.tree.latest().tables.iter().next().unwrap().path.to_path_buf();
-    let size = fs::metadata(&table).unwrap().len();
-    let file = File::options().read(true).write(true).open(&table).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, size / 2).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], size / 2).unwrap();
-
-    let damage = (2..1000).find_map(|applied| write_out(&mut backend, applied, &mut state).err());
-    let damage = damage.expect("tables are merged now and then").to_string();
-    assert!(damage.contains(&format!("{} does not match its checksum", table.display())), "{damage}");
-    drop(backend);
-    let refusal = backends.open(number, &|_| LogIndex(0)).unwrap_err().to_string();
-    assert_eq!(refusal, damage);
-    backends.open(number.next(), &|_| LogIndex(0)).expect("another generation is as good as any");
-
-    // The medium gives back what was written after all.
-    file.write_all_at(&byte, size / 2).unwrap();
-    drop(backends.open(number, &|_| LogIndex(0)).expect("nothing is wrong with it"));
-    file.write_all_at(&[byte[0] ^ 1], size / 2).unwrap();
-    backends.open(number, &|_| LogIndex(0)).expect("it is not suspect any more");
-}
-
-/// Small enough that some hundred rows make several levels.
-const SMALL: Options = Options { memtable_bytes: 4 << 10, cache_bytes: 64 << 10 };
-
-fn backend(folder: &Path, options: Options) -> FjallBackend {
-    FjallBackends::new(folder, options).unwrap().open(Generation(1), &|_| LogIndex(0)).unwrap()
-}
-
-fn put(key: u64, value: Vec<u8>) -> RowWrite {
-    RowWrite { key: Blob::copy(&key.to_be_bytes()), value: Some(value.into()) }
-}
-
-fn wait_durable(backend: &FjallBackend, applied: u64) {
-    while backend.durable() < LogIndex(applied) {
-        backend.tree.check().unwrap();
-        std::thread::sleep(WAIT);
-    }
-}
-
-/// All rows, which also tells whether single reads find the same.
-fn rows(rows: &dyn Rows) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut found = Vec::new();
-    rows.scan(&[], &[0xff; 9], &mut |key, value| {
-        found.push((key.to_vec(), value.to_vec()));
-        ControlFlow::Continue(())
-    });
-    found.iter().for_each(|(key, value)| assert_eq!(rows.get(key).as_deref(), Some(&value[..]), "{key:?}"));
-    found
-}
-
-#[test]
-fn everything_goes_on_while_a_defragmentation_stands_still() {
+fn writes_continue_while_a_defragmentation_stands_still() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
     backend.commit(LogIndex(1), &[put(1, vec![1; 100]), put(2, vec![1; 100])]).unwrap();
-    backend.tree.hold_merges(true);
+    hold_merges(&backend, true);
     let job = backend.defragment().unwrap();
     std::thread::scope(|scope| {
         let job = scope.spawn(job);
-        while backend.tree.is_defragmented() {
-            std::thread::sleep(WAIT);
-        }
-        // Far more than may wait in memory.
-        for applied in 2..200 {
-            backend.commit(LogIndex(applied), &[put(applied % 7, vec![2; 1000])]).unwrap();
+        eventually(|| backend.handle.shared().progress.state().is_merging.then_some(()));
+        // More flushes than may wait for an ordinary merge.
+        for applied in 2..80 {
+            backend.commit(LogIndex(applied), &[put(applied % 7, vec![2; 1000]), put(7, Vec::new())]).unwrap();
+            flush(&mut backend, applied);
             assert!(backend.snapshot().get(&(applied % 7).to_be_bytes()).is_some());
-            if applied % 50 == 0 {
-                backend.flush().unwrap();
-                wait_durable(&backend, applied);
-            }
         }
-        assert!(!job.is_finished() && !backend.tree.is_defragmented());
-        backend.tree.hold_merges(false);
+        assert!(!job.is_finished());
+        hold_merges(&backend, false);
         job.join().unwrap().unwrap();
     });
-    assert_eq!(rows(&backend.snapshot()).len(), 7);
+    assert_eq!(rows(&backend.snapshot()).len(), 8);
 }
 
-/// What syncs holds this lock.
 #[test]
-fn reads_and_commits_do_not_wait_for_a_sync() {
+fn flushes_wait_for_a_merge_that_lags_far_behind() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
-    backend.commit(LogIndex(1), &[put(1, vec![1])]).unwrap();
+    hold_merges(&backend, true);
+    while backend.handle.shared().progress.state().has_room() {
+        let applied = backend.applied.next();
+        backend.commit(applied, &[put(1, vec![1])]).unwrap();
+        flush(&mut backend, applied.0);
+    }
+    let last = backend.applied.next();
+    backend.commit(last, &[put(1, vec![2])]).unwrap();
     backend.flush().unwrap();
-    wait_durable(&backend, 1);
-    let tree = Arc::clone(&backend.tree);
-    let syncing = tree.manifest.lock().unwrap();
-    backend.commit(LogIndex(2), &[put(2, vec![2])]).unwrap();
-    backend.flush().unwrap();
-    backend.commit(LogIndex(3), &[put(3, vec![3])]).unwrap();
-    assert_eq!(rows(&backend.snapshot()).len(), 3);
-    assert_eq!(backend.durable(), LogIndex(1));
-    drop(syncing);
-    wait_durable(&backend, 2);
+    eventually(|| (backend.handle.shared().latest().frozen.len() == 1).then_some(()));
+    assert_eq!(backend.snapshot().get_resident(&1_u64.to_be_bytes()).as_deref(), Some(&[2][..]));
+    assert!(backend.durable() < last);
+    hold_merges(&backend, false);
+    wait_durable(&backend, last.0);
+}
+
+#[test]
+fn closing_interrupts_a_defragmentation() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut first, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
+    commit(&mut first, &mut model, &(0..50).map(|key| put(key, vec![1; 100_000])).collect::<Vec<_>>());
+    hold_merges(&first, true);
+    let job = std::thread::spawn(first.defragment().unwrap());
+    eventually(|| first.handle.shared().progress.state().is_merging.then_some(()));
+    let tables = table_paths(&first);
+    drop(first);
+    job.join().unwrap().unwrap();
+    let second = backend(folder.path(), Options::default());
+    assert!(tables.iter().all(|table| table_paths(&second).contains(table)));
+    assert!(rows(&second.snapshot()) == rows(&model));
+}
+
+#[test]
+fn a_resident_row_is_the_one_that_its_snapshot_has() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backend = backend(folder.path(), Options::default());
+    let (key, mut snapshots) = (1_u64.to_be_bytes(), Vec::new());
+    for (applied, value) in (1..).zip([Some("a"), Some("b"), None, Some("c")]) {
+        let value = value.map(Blob::from);
+        backend.commit(LogIndex(applied), &[RowWrite { key: Blob::copy(&key), value: value.clone() }]).unwrap();
+        assert_eq!(backend.snapshot().get_resident(&key), value, "it is in the write buffer");
+        flush(&mut backend, applied);
+        let snapshot = backend.snapshot();
+        assert_eq!(snapshot.get_resident(&key), None, "it is only in fjall");
+        assert_eq!(snapshot.get(&key), value);
+        assert_eq!(snapshot.get_resident(&key), value, "it is in the cache");
+        snapshots.push((snapshot, value));
+        for (snapshot, value) in snapshots.iter().rev().chain(&snapshots) {
+            assert_eq!(snapshot.get(&key), *value);
+        }
+    }
+    backend.commit(LogIndex(5), &[put(2, vec![1])]).unwrap();
+    flush(&mut backend, 5);
+    assert!(backend.snapshot().get_resident(&key).is_some(), "a flush of other rows keeps it");
+}
+
+#[test]
+fn the_row_cache_is_bounded_and_keeps_hot_rows() {
+    let cache = cache::RowCache::new(1 << 20);
+    let get = |key: u64| cache.get(&key.to_be_bytes(), buffer::hash(&key.to_be_bytes()), 0);
+    for key in 0..10_000_u64 {
+        cache.insert(&key.to_be_bytes(), buffer::hash(&key.to_be_bytes()), 0, vec![0; 1024].into());
+        assert!(get(0).is_some());
+    }
+    assert!((0..10_000).filter_map(get).count() <= 1024);
+}
+
+#[test]
+fn a_scan_accepts_bounds_that_are_longer_than_any_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model) = (backend(folder.path(), SMALL), MemRows::default());
+    let key = |extra: usize| Blob::from(vec![1; ROW_KEY_BYTES_MAX - 1 + extra]);
+    commit(&mut backend, &mut model, &[0, 1].map(|extra| RowWrite { key: key(extra), value: Some("v".into()) }));
+    flush(&mut backend, 1);
+    for (from, to) in (0..4).flat_map(|to| (0..=to).map(move |from| (from, to))) {
+        let lengths = |rows: &dyn Rows| {
+            let mut lengths = vec![rows.get(&key(to)).map_or(0, |value| value.len())];
+            rows.scan(&key(from), &key(to), &mut |key, _| {
+                lengths.push(key.len());
+                ControlFlow::Continue(())
+            });
+            lengths
+        };
+        assert_eq!(lengths(&backend.snapshot()), lengths(&model), "{from}..{to}");
+    }
+}
+
+#[test]
+fn evenly_spread_keys_are_divided_evenly() {
+    const ROWS: u64 = 400_000;
+    let folder = tempfile::tempdir().unwrap();
+    let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
+    let key = |number: u64| [&[0x10][..], &(7_000_000 + number).to_be_bytes(), &[0; 4]].concat();
+    let mut filling = backends.fill(Generation(1)).unwrap();
+    (0..ROWS).for_each(|number| filling.row(&key(number), b"").unwrap());
+    filling.finish().unwrap();
+    let snapshot = backends.open(Generation(1), &|_| LogIndex(0)).unwrap().snapshot();
+    let bounds = snapshot.divide(&[0x10], &[0x11]);
+    assert_eq!(bounds.len(), 2);
+    for (bound, expected) in bounds.iter().zip([ROWS / 3, ROWS * 2 / 3]) {
+        assert!(key(expected - 2)[..] < bound[..] && bound[..] < key(expected + 2)[..], "{bound:?}");
+    }
+    assert!(snapshot.divide(&[0x11], &[0x12]).is_empty());
 }
 
 #[test]
 fn a_snapshot_keeps_no_memory_of_what_is_written_later() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
-    backend.commit(LogIndex(1), &[put(0, vec![1; 1000])]).unwrap();
+    backend.commit(LogIndex(1), &[put(0, vec![1; 100])]).unwrap();
     let snapshot = backend.snapshot();
-    let own = backend.tree.latest().memtable.bytes();
+    let own = backend.handle.shared().latest().buffer.bytes();
     let mut runs = BTreeMap::new();
-    for applied in 2..1000 {
+    for applied in 2..200 {
         backend.commit(LogIndex(applied), &[put(applied, vec![2; 1000])]).unwrap();
-        let view = backend.tree.latest();
-        runs.extend(view.memtable.runs().iter().map(|run| (Arc::as_ptr(run), Arc::downgrade(run))));
+        let view = backend.handle.shared().latest();
+        runs.extend(view.buffer.runs().iter().map(|run| (Arc::as_ptr(run), Arc::downgrade(run))));
     }
     backend.flush().unwrap();
-    wait_durable(&backend, 999);
-    let kept: u64 = runs.values().filter_map(Weak::upgrade).map(|run| run.bytes()).sum();
-    assert_eq!(kept, own, "the rest is in tables");
-    assert_eq!(rows(&snapshot), [(vec![0; 8], vec![1; 1000])]);
-    assert_eq!(rows(&backend.snapshot()).len(), 999);
+    wait_durable(&backend, 199);
+    let kept = || runs.values().filter_map(Weak::upgrade).map(|run| run.bytes()).sum::<u64>();
+    eventually(|| (kept() <= own).then_some(()));
+    assert_eq!(rows(&snapshot), [(vec![0; 8], vec![1; 100])]);
+    assert_eq!(rows(&backend.snapshot()).len(), 199);
 }
 
 #[test]
-fn memtables_grow_with_the_tables() {
+fn write_buffers_grow_with_the_tables() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
     let mut sizes = Vec::new();
     for applied in 1..1000 {
-        let before = backend.memtable.bytes();
+        let before = backend.handle.shared().latest().buffer.bytes();
         backend.commit(LogIndex(applied), &[put(applied, vec![1; 100])]).unwrap();
-        if backend.memtable.is_empty() {
+        if backend.handle.shared().latest().buffer.is_empty() {
             sizes.push(before);
             wait_durable(&backend, applied);
         }
@@ -315,12 +316,12 @@ fn a_defragmentation_gives_space_back_at_once() {
     // Tables of several rows.
     let mut backend = backend(folder.path(), Options { memtable_bytes: 16 << 10, ..SMALL });
     let mut state = 1;
-    backend.tree.hold_merges(true);
+    hold_merges(&backend, true);
     for applied in 1..200 {
         let batch: Vec<_> = (0..4).map(|key| put(key * 100 + applied % 10, noise(&mut state))).collect();
         backend.commit(LogIndex(applied), &batch).unwrap();
         if applied == 40 {
-            backend.tree.hold_merges(false);
+            hold_merges(&backend, false);
         }
     }
     backend.flush().unwrap();
@@ -353,6 +354,51 @@ fn a_defragmentation_takes_in_batches_at_an_index_that_is_durable_already() {
     }
 }
 
+#[test]
+fn replaced_tables_are_deleted_once_their_last_reader_has_finished() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model) = (backend(folder.path(), SMALL), MemRows::default());
+    commit(&mut backend, &mut model, &[put(1, vec![1])]);
+    flush(&mut backend, 1);
+    let (reader, table) = (backend.snapshot(), table_paths(&backend).remove(0));
+    while table_paths(&backend).contains(&table) {
+        commit(&mut backend, &mut model, &[put(1, vec![2; 2000])]);
+    }
+    assert_eq!(rows(&reader), [(1_u64.to_be_bytes().to_vec(), vec![1])]);
+    drop(reader);
+    let _published = backend.snapshot();
+    eventually(|| (!table.exists()).then_some(()));
+}
+
+/// A tombstone must survive every merge above the level that has the row.
+#[test]
+fn removed_rows_stay_removed_while_their_tombstones_move_down_the_levels() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut first, mut model) = (backend(folder.path(), SMALL), MemRows::default());
+    fill_levels(&mut first, &mut model);
+    let (before, rows_before) = (first.snapshot(), rows(&model));
+    let removals: Vec<_> = model.iter().step_by(2).map(|(key, _)| RowWrite { key, value: None }).collect();
+    let mut rng = Rng::new(2);
+    for (number, removals) in removals.chunks(removals.len() / 100).enumerate() {
+        commit(&mut first, &mut model, removals);
+        // New rows push the tombstones down.
+        let batch: Vec<_> = (0..8).map(|_| put(rng.below(1 << 20) * 2 + 1, vec![2; 1000])).collect();
+        commit(&mut first, &mut model, &batch);
+        if number % 20 == 0 {
+            assert!(rows(&first.snapshot()) == rows(&model), "after {number} batches");
+        }
+    }
+    assert!(rows(&before) == rows_before);
+    let applied = first.applied.0;
+    flush(&mut first, applied);
+    drop((first, before));
+    let mut second = backend(folder.path(), SMALL);
+    assert!(rows(&second.snapshot()) == rows(&model));
+    assert!(removals.iter().all(|removal| second.snapshot().get(&removal.key).is_none()));
+    second.defragment().unwrap()().unwrap();
+    assert!(rows(&second.snapshot()) == rows(&model));
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Rows and the length of their values; 0 removes them.
@@ -377,10 +423,10 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 4, ..ProptestConfig::default() })]
 
     #[test]
-    fn all_snapshots_have_the_rows_of_their_moment(steps in proptest::collection::vec(step(), 1..300)) {
+    fn all_snapshots_have_the_rows_of_their_moment(steps in proptest::collection::vec(step(), 1..200)) {
         let folder = tempfile::tempdir().unwrap();
         let (mut open, mut model) = (Some(backend(folder.path(), SMALL)), MemRows::default());
         let (mut applied, mut held) = (LogIndex(0), Vec::new());

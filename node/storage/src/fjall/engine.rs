@@ -1,0 +1,116 @@
+//! The fjall database of one generation.
+//!
+//! This is the only file that calls undocumented methods of fjall. There are two, `major_compact` and
+//! `rotate_memtable`, and each call states its reason.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fjall::compaction::Leveled;
+use fjall::compaction::filter::Factory;
+use fjall::config::{
+    BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
+};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use quorate_system::fd_limits;
+
+use super::Options;
+use super::folder::TableFiles;
+
+const KEYSPACE: &str = "rows";
+
+/// fjall merges level 0 into the next level once it has this many tables. Each such merge rewrites the whole next
+/// level, because every write buffer has rows from both ends of the key space.
+pub(super) const LEVEL_0_TABLES: u8 = 8;
+/// The size of a table's blocks. Four times fjall's default, because lists and startup scan many rows.
+const BLOCK_BYTES: u32 = 16 << 10;
+/// A key that no row has.
+const UNUSED_KEY: &[u8] = b"\xff\xff unused";
+
+/// An open fjall database with its only keyspace.
+pub(super) struct Engine {
+    pub(super) rows: Keyspace,
+    pub(super) database: Database,
+}
+
+impl Engine {
+    /// Opens or creates the database at `path`. `merges` is called for every row that fjall merges.
+    pub(super) fn open(path: &Path, options: Options, merges: Option<Arc<dyn Factory>>) -> fjall::Result<Self> {
+        let database = Database::builder(path)
+            // With several workers, the first one spins while a merge is waiting for one of the others.
+            .worker_threads(1)
+            .cache_size(options.cache_bytes)
+            .max_cached_files(Some(fd_limits::budget().tables))
+            .manual_journal_persist(true)
+            .with_compaction_filter_factories(Arc::new(move |_| merges.clone()))
+            .open()?;
+        let rows = database.keyspace(KEYSPACE, || keyspace_options(options))?;
+        Ok(Self { rows, database })
+    }
+
+    /// Fails if fjall's worker has stopped because of an error. fjall logs that error, but does not return it.
+    pub(super) fn check(&self) -> fjall::Result<()> {
+        self.database.persist(PersistMode::Buffer)
+    }
+
+    /// Makes fjall look for tables to merge. It takes only one step per ingestion, but a tree with several levels needs
+    /// more steps than that.
+    pub(super) fn request_merge(&self) -> fjall::Result<()> {
+        let files = TableFiles::of(self.rows.path());
+        let before = files.list();
+        let ingestion = self.rows.start_ingestion()?;
+        let created: Vec<u64> = files.list().difference(&before).copied().collect();
+        ingestion.finish()?;
+        // An empty ingestion leaves an empty file. If another table was created meanwhile, we cannot tell which file
+        // that is, and fjall removes it at the next start.
+        if let [id] = created[..]
+            && files.path(id).metadata().is_ok_and(|file| file.len() == 0)
+        {
+            let _ = std::fs::remove_file(files.path(id));
+        }
+        Ok(())
+    }
+
+    /// Advances fjall's sequence number without changing a row. fjall discards a row or a table only if the oldest
+    /// snapshot is at least two numbers newer than the write that replaced it.
+    ///
+    /// Waits for merges if level 0 has 20 runs or more.
+    pub(super) fn advance(&self) -> fjall::Result<()> {
+        self.rows.remove(UNUSED_KEY)
+    }
+
+    /// Deletes the replaced tables that no snapshot needs. Waits like [`Engine::advance`].
+    pub(super) fn delete_replaced_tables(&self) -> fjall::Result<()> {
+        self.advance()?; // An empty memtable is not rotated.
+        // Undocumented. Otherwise fjall deletes replaced tables only at the end of a later merge, so an idle member
+        // would never get the space back.
+        self.rows.rotate_memtable().map(drop)
+    }
+
+    /// Merges all tables into the last level. Ingestions continue meanwhile, but other merges wait.
+    pub(super) fn merge_all(&self) -> fjall::Result<()> {
+        // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
+        // log record to switch to it.
+        self.rows.major_compact()
+    }
+}
+
+/// fjall stores these options when it creates the keyspace, and ignores them when it opens an existing one.
+fn keyspace_options(options: Options) -> KeyspaceCreateOptions {
+    let merges = Leveled::default().with_l0_threshold(LEVEL_0_TABLES).with_table_target_size(options.memtable_bytes);
+    // A read checks every run of level 0, and ingestions use the entry of level 1. The last level needs no filters,
+    // because the store rarely reads a row that does not exist.
+    let mut filters = [FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)); 7];
+    filters[1] = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(14.0));
+    filters[6] = FilterPolicyEntry::None;
+    KeyspaceCreateOptions::default()
+        .manual_journal_persist(true)
+        .compaction_strategy(Arc::new(merges))
+        .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
+        .filter_policy(FilterPolicy::new(filters))
+        // Indexes and filters are read in small parts through the cache, so that their memory is bounded too.
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        .index_block_pinning_policy(PinningPolicy::disabled())
+        .filter_block_pinning_policy(PinningPolicy::disabled())
+}

@@ -1,0 +1,83 @@
+//! The state that the threads of an open generation share. Its lock is never held during I/O.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
+const RUNS_WHILE_MERGING_MAX: usize = 64;
+/// Flushes always wait while level 0 has this many runs, because fjall's manifest cannot store more than 255.
+const RUNS_MAX: usize = 200;
+
+#[derive(Default)]
+pub(super) struct Progress {
+    state: Mutex<State>,
+    changed: Condvar,
+    commits: AtomicU64,
+}
+
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
+pub(super) struct State {
+    pub(super) is_closing: bool,
+    /// The error that stopped a background thread.
+    pub(super) failure: Option<String>,
+    /// The number of write buffers that were frozen, and the number that were flushed.
+    pub(super) frozen: u64,
+    pub(super) flushed: u64,
+    /// The time at which the write buffer is frozen even if it is not full.
+    pub(super) flush_due: Option<Instant>,
+    pub(super) level_0_runs: usize,
+    pub(super) is_merging: bool,
+    pub(super) is_defragmenting: bool,
+    /// Whether a merge has replaced tables that may still be on disk.
+    pub(super) has_replaced_tables: bool,
+    /// Whether merges pause at their next row.
+    #[cfg(test)]
+    pub(super) are_merges_held: bool,
+}
+
+impl State {
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_closing || self.failure.is_some()
+    }
+
+    /// Whether commits will soon have to wait for flushes or merges.
+    pub(super) fn is_behind(&self) -> bool {
+        self.frozen - self.flushed > 1 || self.level_0_runs > RUNS_WHILE_MERGING_MAX / 2
+    }
+
+    /// Whether level 0 has room for another write buffer.
+    pub(super) fn has_room(&self) -> bool {
+        let is_shrinking_soon = self.is_merging && !self.is_defragmenting;
+        self.level_0_runs < if is_shrinking_soon { RUNS_WHILE_MERGING_MAX } else { RUNS_MAX }
+    }
+}
+
+impl Progress {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state());
+        self.changed.notify_all();
+    }
+
+    /// Waits until `is_ready` holds, `timeout` has passed, or the generation has stopped. Returns `false` if it has
+    /// stopped.
+    pub(super) fn wait_for(&self, timeout: Duration, mut is_ready: impl FnMut(&State) -> bool) -> bool {
+        let is_waiting = |state: &mut State| !state.is_stopped() && !is_ready(state);
+        let (state, _) = self.changed.wait_timeout_while(self.state(), timeout, is_waiting).expect("no holder panics");
+        !state.is_stopped()
+    }
+
+    /// Returns the number of batches that were committed.
+    pub(super) fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_commit(&self) {
+        self.commits.fetch_add(1, Ordering::Relaxed);
+    }
+}

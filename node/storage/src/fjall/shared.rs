@@ -1,0 +1,240 @@
+//! An open generation, shared by the backend, its snapshots and its background threads.
+//!
+//! Readers use an immutable [`View`]. A commit or a flush replaces the view, and holds its lock only to copy pointers.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
+use std::time::{Duration, Instant};
+
+use quorate_core::LogIndex;
+use quorate_core::rows::RowWrite;
+
+use super::buffer::Buffer;
+use super::cache::RowCache;
+use super::damage::{self, failed};
+use super::engine::Engine;
+use super::folder::{Folder, TableFiles, free_space};
+use super::pacing::Merges;
+use super::progress::Progress;
+use super::view::{Frozen, Stored, View};
+use super::{BackendError, Options, scrub};
+
+/// Commits wait while this many write buffers are waiting to be flushed.
+const FROZEN_MAX: u64 = 3;
+/// A write buffer is flushed once the tables are at most this many times its size.
+const TABLES_PER_BUFFER: u64 = 8;
+/// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
+const BUFFER_PART_MIN: u64 = 4;
+/// The row cache has the size of the block cache divided by this number.
+const ROW_CACHE_PART: u64 = 4;
+/// Requested flushes are one millisecond apart for this many bytes of tables, up to [`FLUSH_INTERVAL_MAX`]. fjall
+/// starts a merge after a number of flushes, whatever their size, and a larger store makes that merge more expensive.
+const BYTES_PER_FLUSH_MILLISECOND: u64 = 100_000;
+const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(3);
+
+/// The view that snapshots keep. It is unset until the next commit, and the snapshots read the latest view until then.
+/// The published state of an idle member therefore keeps neither flushed buffers nor replaced tables.
+pub(super) type Pinned = Arc<OnceLock<Arc<View>>>;
+
+pub(super) struct Shared {
+    view: RwLock<Arc<View>>,
+    writer: Mutex<Writer>,
+    pub(super) cache: RowCache,
+    pub(super) progress: Arc<Progress>,
+    /// Has one more reference for each open snapshot of fjall.
+    snapshots: Arc<()>,
+    buffer_bytes_max: u64,
+    durable: AtomicU64,
+    disk_bytes: AtomicU64,
+    /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
+    measurement: Mutex<()>,
+    /// Held during a defragmentation.
+    pub(super) defragmentation: Mutex<()>,
+    /// Whether another generation has been opened since this one.
+    pub(super) is_replaced: AtomicBool,
+    pub(super) engine: Engine,
+    /// The last field, because the directory may be removed only after fjall has closed it.
+    pub(super) folder: Folder,
+}
+
+/// The write buffer that takes the next batch.
+struct Writer {
+    buffer: Buffer,
+    /// The last batch in `buffer`.
+    applied: LogIndex,
+    /// The time at which the previous buffer was frozen.
+    begun: Instant,
+}
+
+impl Shared {
+    /// Opens the prepared generation at `path`.
+    pub(super) fn open(path: &Path, options: Options) -> Result<Self, BackendError> {
+        let progress = Arc::new(Progress::default());
+        let merges = Merges { progress: Arc::clone(&progress), files: TableFiles::of_generation(path) };
+        let engine = Engine::open(path, options, Some(Arc::new(merges))).map_err(failed)?;
+        let snapshots = Arc::new(());
+        let snapshot = (engine.rows.approximate_len() > 0).then(|| engine.database.snapshot());
+        let stored = Arc::new(Stored { snapshot, flushes: 0, _counted: Arc::clone(&snapshots) });
+        let shared = Self {
+            view: RwLock::new(Arc::new(View { buffer: Buffer::default(), frozen: Vec::new(), stored })),
+            writer: Mutex::new(Writer { buffer: Buffer::default(), applied: LogIndex(0), begun: Instant::now() }),
+            cache: RowCache::new(options.cache_bytes / ROW_CACHE_PART),
+            progress,
+            snapshots,
+            buffer_bytes_max: options.memtable_bytes,
+            durable: AtomicU64::new(0),
+            disk_bytes: AtomicU64::new(0),
+            measurement: Mutex::default(),
+            defragmentation: Mutex::default(),
+            is_replaced: AtomicBool::new(false),
+            engine,
+            folder: Folder { path: path.to_owned(), doomed: AtomicBool::new(false) },
+        };
+        shared.measure()?;
+        Ok(shared)
+    }
+
+    /// Returns the view in `pinned`, or the latest view if there is none.
+    pub(super) fn view(&self, pinned: &OnceLock<Arc<View>>) -> Arc<View> {
+        if let Some(view) = pinned.get() {
+            return Arc::clone(view);
+        }
+        let latest = self.view.read().expect("no holder panics");
+        // A commit may have pinned the view meanwhile. It does so under this lock.
+        Arc::clone(pinned.get().unwrap_or(&latest))
+    }
+
+    pub(super) fn latest(&self) -> Arc<View> {
+        Arc::clone(&self.view.read().expect("no holder panics"))
+    }
+
+    fn publish(&self, next: impl FnOnce(&Arc<View>) -> View) {
+        let mut view = self.view.write().expect("no holder panics");
+        let next = Arc::new(next(&view));
+        let old = std::mem::replace(&mut *view, next);
+        drop(view);
+        drop(old);
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().expect("no holder panics")
+    }
+
+    /// Adds a batch to the write buffer, and pins the previous view in `earlier`. Returns whether the buffer is full.
+    pub(super) fn write(&self, applied: LogIndex, writes: &[RowWrite], earlier: &Pinned) -> bool {
+        let mut writer = self.writer();
+        writer.buffer.write(writes);
+        writer.applied = applied;
+        self.progress.count_commit();
+        self.publish(|view| {
+            earlier.get_or_init(|| Arc::clone(view));
+            View { buffer: writer.buffer.clone(), frozen: view.frozen.clone(), stored: Arc::clone(&view.stored) }
+        });
+        let enough = self.disk_bytes() / TABLES_PER_BUFFER;
+        writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
+    }
+
+    /// Queues the write buffer for flushing. Waits if flushes lag behind commits.
+    pub(super) fn freeze(&self) -> Result<(), BackendError> {
+        self.progress.wait_for(Duration::MAX, |state| state.frozen - state.flushed < FROZEN_MAX);
+        self.check()?;
+        self.freeze_now();
+        Ok(())
+    }
+
+    /// Queues the write buffer for flushing, however many are queued already.
+    pub(super) fn freeze_now(&self) {
+        let mut writer = self.writer();
+        let has_rows = !writer.buffer.is_empty();
+        if has_rows {
+            let frozen = Arc::new(Frozen { buffer: std::mem::take(&mut writer.buffer), applied: writer.applied });
+            writer.begun = Instant::now();
+            self.publish(|view| View {
+                buffer: Buffer::default(),
+                frozen: std::iter::once(frozen).chain(view.frozen.iter().cloned()).collect(),
+                stored: Arc::clone(&view.stored),
+            });
+        }
+        self.progress.change(|state| (state.frozen, state.flush_due) = (state.frozen + u64::from(has_rows), None));
+    }
+
+    /// Makes the flush thread freeze the write buffer as soon as the interval between flushes allows.
+    pub(super) fn request_flush(&self) {
+        let interval = Duration::from_millis(self.disk_bytes() / BYTES_PER_FLUSH_MILLISECOND).min(FLUSH_INTERVAL_MAX);
+        let due = self.writer().begun + interval;
+        self.progress.change(|state| state.flush_due = state.flush_due.or(Some(due)));
+    }
+
+    /// Replaces the oldest frozen buffer, which fjall has ingested, with a new snapshot of fjall.
+    pub(super) fn finish_flush(&self, frozen: &Frozen) {
+        self.cache.invalidate(&frozen.buffer);
+        self.publish(|view| {
+            let mut next = View { stored: self.stored(view.stored.flushes + 1), ..View::clone(view) };
+            next.frozen.pop();
+            next
+        });
+        self.set_durable(frozen.applied);
+        self.progress.change(|state| state.flushed += 1);
+    }
+
+    /// Renews the latest view's snapshot of fjall, so that it no longer keeps replaced tables.
+    pub(super) fn renew_snapshot(&self) {
+        self.publish(|view| View { stored: self.stored(view.stored.flushes), ..View::clone(view) });
+    }
+
+    /// Takes a snapshot of fjall, which never waits for the disk. The caller holds the view's lock, because a snapshot
+    /// from before a flush must not replace one from after it.
+    fn stored(&self, flushes: u64) -> Arc<Stored> {
+        let snapshot = Some(self.engine.database.snapshot());
+        Arc::new(Stored { snapshot, flushes, _counted: Arc::clone(&self.snapshots) })
+    }
+
+    /// Whether a reader uses an older snapshot of fjall than the latest view does.
+    pub(super) fn has_old_readers(&self) -> bool {
+        Arc::strong_count(&self.snapshots) > 2
+    }
+
+    /// Updates the size of the tables and the number of runs in level 0. Returns the number of the manifest.
+    pub(super) fn measure(&self) -> Result<u64, BackendError> {
+        let _only = self.measurement.lock().expect("no holder panics");
+        let manifest = scrub::Manifest::read(self.engine.rows.path())?;
+        self.disk_bytes.store(self.engine.rows.disk_space(), Ordering::Relaxed);
+        self.progress.change(|state| state.level_0_runs = manifest.level_0_runs());
+        Ok(manifest.number)
+    }
+
+    /// Returns the approximate size of the tables, excluding those that have been replaced.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the last batch that is in synced tables.
+    pub(super) fn durable(&self) -> LogIndex {
+        LogIndex(self.durable.load(Ordering::Acquire))
+    }
+
+    pub(super) fn set_durable(&self, applied: LogIndex) {
+        self.durable.store(applied.0, Ordering::Release);
+    }
+
+    /// Records the failure of background work, unless closing the generation has caused it.
+    pub(super) fn fail(&self, error: &BackendError) {
+        self.progress.change(|state| {
+            if !state.is_stopped() {
+                state.failure = Some(error.to_string());
+            }
+        });
+    }
+
+    /// Fails if background work has failed. The error is `Damaged` only if a scrub confirms it. The generation is then
+    /// marked as suspect, because the next process would fail in the same way.
+    pub(super) fn check(&self) -> Result<(), BackendError> {
+        let Some(why) = self.progress.state().failure.clone() else { return Ok(()) };
+        if let Err(BackendError::Damaged(why)) = scrub::check_all(&self.folder.path, Duration::ZERO) {
+            damage::suspect(&self.folder.path, &why);
+            return Err(BackendError::Damaged(why));
+        }
+        Err(BackendError::Failed(format!("{why}{}", free_space(&self.folder.path))))
+    }
+}

@@ -1,0 +1,129 @@
+//! The rows of a generation at one moment: write buffers on top of a snapshot of fjall.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use fjall::{Keyspace, Readable as _, Snapshot};
+use quorate_core::rows::ROW_KEY_BYTES_MAX;
+use quorate_core::{Blob, LogIndex};
+
+use super::buffer::{Buffer, Write};
+use super::merge::Merge;
+
+/// [`View::divide`] makes one part per this many rows in the generation.
+const PART_ROWS: usize = 1 << 17;
+/// The most parts that [`View::divide`] makes.
+const PARTS_MAX: usize = 64;
+
+/// An immutable state. Creating, cloning and dropping it never waits for the disk.
+#[derive(Clone)]
+pub(super) struct View {
+    pub(super) buffer: Buffer,
+    /// Write buffers that are waiting to be flushed, newest first.
+    pub(super) frozen: Vec<Arc<Frozen>>,
+    pub(super) stored: Arc<Stored>,
+}
+
+/// A write buffer that takes no more batches.
+pub(super) struct Frozen {
+    pub(super) buffer: Buffer,
+    /// The last batch in it.
+    pub(super) applied: LogIndex,
+}
+
+/// The rows in fjall. They may already include those of the oldest frozen buffer.
+pub(super) struct Stored {
+    /// `None` if fjall has no rows. Its sequence number may then be 0, and an open snapshot with that number can make
+    /// fjall discard the tables of other snapshots.
+    pub(super) snapshot: Option<Snapshot>,
+    /// The number of write buffers that were flushed since the generation was opened.
+    pub(super) flushes: u64,
+    /// Counts the snapshots of fjall that are open.
+    pub(super) _counted: Arc<()>,
+}
+
+impl View {
+    fn buffers(&self) -> impl Iterator<Item = &Buffer> {
+        std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
+    }
+
+    /// Returns the last write to `key` in the write buffers, if any. `hash` is the hash of `key`.
+    pub(super) fn buffered(&self, key: &[u8], hash: u64) -> Option<Option<Blob>> {
+        self.buffers().find_map(|buffer| buffer.get(key, hash))
+    }
+
+    /// Reads the value of `key` from fjall, ignoring the write buffers.
+    pub(super) fn read(&self, rows: &Keyspace, key: &[u8]) -> fjall::Result<Option<Blob>> {
+        let Some(snapshot) = self.stored.snapshot.as_ref().filter(|_| key.len() <= ROW_KEY_BYTES_MAX) else {
+            return Ok(None);
+        };
+        Ok(snapshot.get(rows, key)?.map(|value| Blob(value.into())))
+    }
+
+    /// Calls `visit` for each row in `from..to`, which must not be empty, until it returns `Break`.
+    pub(super) fn scan(
+        &self,
+        rows: &Keyspace,
+        (from, to): (&[u8], &[u8]),
+        visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>,
+    ) -> fjall::Result<()> {
+        let mut writes = Merge::new(self.buffers().flat_map(|buffer| buffer.writes(from, Some(to)))).peekable();
+        for row in self.range(rows, from, to).into_iter().flatten() {
+            let (key, value) = row.into_inner()?;
+            let mut is_replaced = false;
+            while let Some(write) = writes.next_if(|write| *write.key <= *key) {
+                is_replaced = *write.key == *key;
+                if visit_write(write, visit).is_break() {
+                    return Ok(());
+                }
+            }
+            if !is_replaced && visit(&key, Blob(value.into())).is_break() {
+                return Ok(());
+            }
+        }
+        let _ = writes.try_for_each(|write| visit_write(write, visit));
+        Ok(())
+    }
+
+    /// Returns keys that are evenly spaced between the first and the last row of `from..to` in fjall. The parts have
+    /// similar sizes if the keys are evenly spread, as revisions are.
+    pub(super) fn divide(&self, rows: &Keyspace, from: &[u8], to: &[u8]) -> fjall::Result<Vec<Blob>> {
+        let parts = (rows.approximate_len() / PART_ROWS).min(PARTS_MAX);
+        if parts < 2 {
+            return Ok(Vec::new());
+        }
+        let first = self.range(rows, from, to).and_then(|mut range| range.next());
+        let last = self.range(rows, from, to).and_then(|mut range| range.next_back());
+        let (Some(first), Some(last)) = (first, last) else { return Ok(Vec::new()) };
+        Ok(keys_between(&first.key()?, &last.key()?, parts))
+    }
+
+    fn range(&self, rows: &Keyspace, from: &[u8], to: &[u8]) -> Option<fjall::Iter> {
+        // fjall panics on a bound that is longer than a key can be.
+        let start = match from.split_at_checked(ROW_KEY_BYTES_MAX) {
+            Some((longest, [_, ..])) => Bound::Excluded(longest),
+            _ if from.is_empty() => Bound::Unbounded,
+            _ => Bound::Included(from),
+        };
+        let end = match to.split_at_checked(ROW_KEY_BYTES_MAX) {
+            Some((longest, [_, ..])) if start == Bound::Excluded(longest) => return None,
+            Some((longest, [_, ..])) => Bound::Included(longest),
+            _ => Bound::Excluded(to),
+        };
+        Some(self.stored.snapshot.as_ref()?.range::<&[u8], _>(rows, (start, end)))
+    }
+}
+
+fn visit_write(write: Write<'_>, visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) -> ControlFlow<()> {
+    write.value.map_or(ControlFlow::Continue(()), |value| visit(write.key, value.clone()))
+}
+
+/// Returns ascending keys that split `first..last` into at most this many equal `parts`. It treats the eight bytes
+/// after the common prefix as a number.
+fn keys_between(first: &[u8], last: &[u8], parts: usize) -> Vec<Blob> {
+    let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    let number = |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
+    let step = (number(last) - number(first)) / parts as u64;
+    let key = |part: u64| Blob::from([&first[..common], &(number(first) + step * part).to_be_bytes()].concat());
+    (1..parts as u64).filter(|_| step > 0).map(key).collect()
+}
