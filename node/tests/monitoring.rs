@@ -37,6 +37,8 @@ async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
     kv.put(put("the-key", "a-secret")).await.unwrap();
     let range = pb::RangeRequest { key: "the-key".into(), ..Default::default() };
     kv.range(range).await.unwrap();
+    assert!(metric(&node, "etcd_server_slow_apply_total").unwrap() >= 2.0);
+    node.terminate(); // The last lines may still be queued.
     let log = node.log();
     let line = |words: &[&str]| {
         let found = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
@@ -48,7 +50,6 @@ async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
     line(&["request stats", r#""response type":"/etcdserverpb.KV/Put""#, "value_size:8", r#""remote":"127.0.0.1:"#]);
     line(&["request stats", r#""response type":"/etcdserverpb.KV/Range""#, "time spent", "start time", "consensus"]);
     assert!(!log.contains("a-secret"));
-    assert!(metric(&node, "etcd_server_slow_apply_total").unwrap() >= 2.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

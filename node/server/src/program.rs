@@ -103,13 +103,14 @@ enum End {
 }
 
 fn serve(config: &Config) -> ExitCode {
-    if let Err(why) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
+    if let Err(why) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
         refuse(&why);
         return ExitCode::FAILURE;
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
         error!(error = panic.to_string(), "panic: this is a bug");
+        logging::flush();
         std::process::abort();
     }));
     if let Some(path) = &config.config_file {
@@ -140,12 +141,14 @@ fn serve(config: &Config) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             error!(is_fatal = true, error = error.to_string(), "discovery failed");
+            logging::flush();
             return ExitCode::FAILURE;
         }
     };
     let end = runtime.block_on(run(config));
     // Only client streams are still running.
     runtime.shutdown_timeout(Duration::from_millis(100));
+    logging::flush();
     match end {
         End::Code(code) => code,
         End::Signal(signal) => end_by(signal),

@@ -16,6 +16,7 @@ use self::applied::AppliedReporter;
 use self::transfers::Transfers;
 use crate::peer::Directory;
 use crate::runtime::Observer;
+use crate::telemetry::logging;
 use crate::telemetry::metrics::{Metrics, observe};
 use crate::telemetry::slow::{SYNC_MAX, SlowLimits, Throttle};
 
@@ -157,6 +158,7 @@ impl Observer for Reporter {
 
     fn fatal(&self, reason: &str) -> ! {
         tracing::error!(error = reason, "this member cannot go on");
+        logging::flush();
         std::process::exit(1)
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! An error with the field `is_fatal = true` gets etcd's level `fatal`, which start scripts search for.
 
+mod background;
 mod output;
 mod rotation;
 
 use std::fmt::{self, Write as _};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
@@ -15,11 +18,12 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::background::Background;
 pub use self::output::LogOutput;
 use self::output::Outputs;
 pub use self::rotation::Rotation;
@@ -32,7 +36,10 @@ pub enum LogFormat {
     Console,
 }
 
-/// Starts logging. Call once.
+/// The queue of log lines, if logging was started with [`start_in_background`].
+static BACKGROUND: OnceLock<Background> = OnceLock::new();
+
+/// Starts logging. The thread that logs a line also writes it. Call once.
 ///
 /// # Errors
 /// Returns a one-line message that names the output that cannot be opened.
@@ -40,16 +47,40 @@ pub enum LogFormat {
 /// # Panics
 /// If logging was started before.
 pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
+    subscribe(level, format, Outputs::open(outputs).map_err(|error| error.to_string())?);
+    Ok(())
+}
+
+/// Starts logging as [`start`] does, but a dedicated thread writes the lines, so logging never blocks. Call [`flush`]
+/// before the process exits.
+pub(crate) fn start_in_background(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
+    let outputs = Outputs::open(outputs).map_err(|error| error.to_string())?;
+    let background = Background::start(
+        move |level, line| outputs.write(level, line),
+        |lines| tracing::error!(lines, "dropped log lines because the log output is too slow"),
+    );
+    let background = background.map_err(|error| format!("cannot start the thread for the log output: {error}"))?;
+    subscribe(level, format, BACKGROUND.get_or_init(|| background).clone());
+    Ok(())
+}
+
+/// Waits until all log lines are written. Gives up after a few seconds, so that a stalled output cannot keep the process
+/// from exiting.
+pub(crate) fn flush() {
+    if let Some(background) = BACKGROUND.get() {
+        background.flush(Duration::from_secs(3));
+    }
+}
+
+fn subscribe(level: Level, format: LogFormat, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     // The only library messages logged are the storage engine's errors, because it does not report them in any other
     // way.
     let filter = Targets::new()
         .with_target("quorate", level)
         .with_target("fjall", Level::ERROR)
         .with_target("lsm_tree", Level::ERROR);
-    let outputs = Outputs::open(outputs).map_err(|error| error.to_string())?;
-    let lines = tracing_subscriber::fmt::layer().event_format(Lines(format)).with_writer(outputs);
+    let lines = tracing_subscriber::fmt::layer().event_format(Lines(format)).with_writer(writer);
     tracing_subscriber::registry().with(lines).with(filter).init();
-    Ok(())
 }
 
 /// Starts logging as JSON on stderr, for programs without logging options.

@@ -119,6 +119,17 @@ impl Outputs {
     pub(super) fn open(outputs: &[LogOutput]) -> Result<Self, OpenError> {
         outputs.iter().map(LogOutput::open).collect::<Result<_, _>>().map(Self)
     }
+
+    /// Writes `line` to all outputs. If none accepts it, for example because the disk is full, it goes to stderr.
+    pub(super) fn write(&self, level: Level, line: &[u8]) {
+        let mut is_written = false;
+        for output in &self.0 {
+            is_written |= output.write(level, line).is_ok();
+        }
+        if !is_written {
+            let _ = io::stderr().write_all(line); // There is nowhere left to report a failure.
+        }
+    }
 }
 
 impl<'a> MakeWriter<'a> for Outputs {
@@ -140,15 +151,8 @@ pub(super) struct LineWriter<'a> {
 }
 
 impl Write for LineWriter<'_> {
-    /// Never fails. If no output accepts the line, for example because the disk is full, the line goes to stderr.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut is_written = false;
-        for output in &self.outputs.0 {
-            is_written |= output.write(self.level, line).is_ok();
-        }
-        if !is_written {
-            let _ = io::stderr().write_all(line); // There is nowhere left to report a failure.
-        }
+        self.outputs.write(self.level, line);
         Ok(line.len())
     }
 
