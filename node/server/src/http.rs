@@ -23,6 +23,7 @@ use quorate_core::rows::Rows;
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::maintenance::own_alarms;
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
+use tokio::sync::Semaphore;
 
 pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
@@ -94,8 +95,8 @@ async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
 /// Returns the metrics and health routes. (etcd: `--listen-metrics-urls`)
 pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let it = Arc::clone(server);
-    let mut router =
-        Router::new().route("/metrics", any(move |headers: HeaderMap| async move { metrics::page(&it, &headers) }));
+    let page = move |headers: HeaderMap| render(move || metrics::page(&it, &headers));
+    let mut router = Router::new().route("/metrics", any(page));
     let it = Arc::clone(server);
     router = router.route("/health", get(move |uri: Uri| async move { health(&it, &uri).await }));
     for (page, checks) in [("livez", LIVE), ("readyz", READY)] {
@@ -110,6 +111,20 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
         }
     }
     router
+}
+
+/// Builds a page on a blocking thread. Pages that read `/proc` need this, because the kernel walks all open files or
+/// mappings, and may wait for a lock that another thread holds during a page fault.
+async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
+    /// Limits the number of threads that a flood of requests can occupy.
+    static RENDERING: Semaphore = Semaphore::const_new(2);
+    let permit = RENDERING.acquire().await.expect("it is never closed");
+    let rendered = tokio::task::spawn_blocking(move || {
+        let _permit = permit; // Held until the page is built, even if the client has gone.
+        page()
+    });
+    // The task is cancelled only if the process is exiting.
+    rendered.await.unwrap_or_else(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
 
 /// Serves `/version`: the etcd version that this server is compatible with, and Quorate's own version.
@@ -153,7 +168,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             // (etcd)
             self.request(ReadIndex).await.map_err(Unhealthy::Read)?;
         }
-        let range = pb::RangeRequest { key: "health".into(), limit: 1, serializable: true, ..Default::default() };
+        // Counting needs only the index, so a slow disk does not fail the check even if the key exists.
+        let range =
+            pb::RangeRequest { key: "health".into(), count_only: true, serializable: true, ..Default::default() };
         match self.call(&Caller::default(), range).await {
             Ok(_) => Ok(()),
             // The read failed only because authentication is enabled, so the member is healthy. (etcd)

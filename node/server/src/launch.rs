@@ -256,9 +256,7 @@ impl Running {
             loop {
                 let member = member.clone();
                 // This blocks forever if the driver is stuck.
-                if tokio::task::spawn_blocking(move || member.is_turning()).await.unwrap_or(false) {
-                    alive();
-                }
+                let _ = tokio::task::spawn_blocking(move || member.is_turning().then(alive)).await;
                 tokio::time::sleep(interval).await;
             }
         })

@@ -6,8 +6,8 @@
 mod token;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, SystemTime};
 
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
@@ -77,16 +77,8 @@ fn is_symmetric(method: Algorithm) -> bool {
 /// Signs and verifies tokens.
 pub struct Jwt {
     options: JwtOptions,
-    loaded: Mutex<Loaded>,
-}
-
-/// The most recently loaded keys.
-struct Loaded {
-    keys: Arc<Keys>,
-    /// The modification times of the key files.
-    modified: [Option<SystemTime>; 2],
-    /// When to check the files for changes next.
-    next_check: Instant,
+    /// The most recently loaded keys.
+    keys: Arc<Mutex<Arc<Keys>>>,
 }
 
 struct Keys {
@@ -116,14 +108,17 @@ impl Signed {
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Jwt {
-    /// Loads the keys.
+    /// Loads the keys, and starts a thread that reloads them when their files change.
     ///
     /// # Errors
     /// Fails if a key file cannot be read or contains no key for the signing method.
     pub fn new(options: JwtOptions) -> Result<Self, String> {
         let modified = modified(&options);
-        let keys = Arc::new(read(&options).map_err(|error| error.to_string())?);
-        Ok(Self { options, loaded: Mutex::new(Loaded { keys, modified, next_check: Instant::now() + CHECK_INTERVAL }) })
+        let keys = Arc::new(Mutex::new(Arc::new(read(&options).map_err(|error| error.to_string())?)));
+        let (followed, current) = (options.clone(), Arc::downgrade(&keys));
+        let thread = std::thread::Builder::new().name("quorate-keys".to_owned());
+        thread.spawn(move || reload(&followed, modified, &current)).map_err(|error| error.to_string())?;
+        Ok(Self { options, keys })
     }
 
     /// Issues a token for `user`. Returns `None` if this member has no signing key.
@@ -146,25 +141,33 @@ impl Jwt {
         signed.user().is_some().then_some(signed)
     }
 
-    /// Returns the keys, reloading them if their files have changed. Keeps the old keys if the reload fails.
     fn keys(&self) -> Arc<Keys> {
-        let mut loaded = self.loaded.lock().expect("no holder panics");
-        if Instant::now() >= loaded.next_check {
-            loaded.next_check = Instant::now() + CHECK_INTERVAL;
-            let modified = modified(&self.options);
-            if modified != loaded.modified {
-                match read(&self.options) {
-                    Ok(keys) => (loaded.keys, loaded.modified) = (Arc::new(keys), modified),
-                    Err(error) => {
-                        tracing::warn!(
-                            error = error.to_string(),
-                            "cannot reload the keys for auth tokens; keeping the old ones"
-                        )
-                    }
-                }
-            }
+        Arc::clone(&self.keys.lock().expect("no holder panics"))
+    }
+}
+
+/// Replaces the `current` keys whenever their files change, until the keys are dropped. Keeps the old keys if a reload
+/// fails. `loaded` has the modification times of the files that the current keys were read from.
+fn reload(options: &JwtOptions, mut loaded: [Option<SystemTime>; 2], current: &Weak<Mutex<Arc<Keys>>>) {
+    let mut logged = None;
+    loop {
+        std::thread::sleep(CHECK_INTERVAL);
+        let Some(current) = current.upgrade() else { return };
+        let modified = modified(options);
+        if modified == loaded {
+            continue;
         }
-        Arc::clone(&loaded.keys)
+        match read(options) {
+            Ok(keys) => {
+                *current.lock().expect("no holder panics") = Arc::new(keys);
+                (loaded, logged) = (modified, None);
+            }
+            Err(error) if logged.replace(modified) != Some(modified) => {
+                let error = error.to_string();
+                tracing::warn!(error, "cannot reload the keys for auth tokens; keeping the old ones");
+            }
+            Err(_) => {}
+        }
     }
 }
 
@@ -443,8 +446,11 @@ mod tests {
         let old = jwt.sign("alice", AuthRevision(7)).unwrap();
         assert!(jwt.verify(&old).is_some());
         std::fs::write(&secret, "another").unwrap();
-        std::thread::sleep(CHECK_INTERVAL + Duration::from_millis(100));
-        assert_eq!(jwt.verify(&old), None);
+        let written = std::time::Instant::now();
+        while jwt.verify(&old).is_some() {
+            assert!(written.elapsed() < 60 * CHECK_INTERVAL, "the old key is still in use");
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert!(jwt.verify(&jwt.sign("alice", AuthRevision(8)).unwrap()).is_some());
         std::fs::remove_file(&secret).unwrap();
         std::thread::sleep(CHECK_INTERVAL + Duration::from_millis(100));

@@ -11,7 +11,7 @@ use quorate_core::raft::Role;
 use quorate_core::rows::Rows;
 use serde_json::{Value, json};
 
-use super::{profile, query};
+use super::{profile, query, render};
 use crate::grpc::Server;
 use crate::listener::PLAIN;
 use crate::listener::fallback::{get, plain_text};
@@ -27,7 +27,7 @@ pub struct DebugPages {
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, pages: DebugPages) -> Router {
     let server = Arc::clone(server);
-    let mut router = Router::new().route("/debug/vars", get(move || async move { variables(&server) }));
+    let mut router = Router::new().route("/debug/vars", get(move || render(move || variables(&server))));
     if pages.has_profiles {
         router = router.merge(profiles());
     }
@@ -43,7 +43,7 @@ pub(crate) fn profiles() -> Router {
     Router::new()
         .route("/debug/pprof/", any(async || ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], INDEX)))
         .route("/debug/pprof/profile", any(cpu_profile))
-        .route("/debug/pprof/heap", any(async || binary(profile::memory())))
+        .route("/debug/pprof/heap", any(|| render(|| binary(profile::memory()))))
         .route("/debug/pprof/cmdline", any(async || ([(header::CONTENT_TYPE, PLAIN)], command_line().join("\0"))))
 }
 
