@@ -197,6 +197,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             inputs: VecDeque::new(),
             effects: applier::Effects::default(),
             resume: epoch,
+            retired: Vec::new(),
         };
         let driver = Combiner::new(driver, {
             let (log, applier) = (to_log.clone(), to_applier.clone());

@@ -1,9 +1,10 @@
 //! The applier's worker, and the state that it shares with readers and watchers.
 
 use std::collections::{HashMap, VecDeque};
+use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_core::rows::Rows;
 use quorate_core::{Revision, StreamId, watch};
@@ -59,7 +60,13 @@ pub(super) struct ApplyWorker<B: Backends, S> {
     pub(super) effects: applier::Effects<S>,
     /// Physical compaction is paused until this time.
     pub(super) resume: Instant,
+    /// Replaced states that readers may still hold. Keeping them ensures that no network thread drops the last
+    /// reference, which frees all keys that have been deleted since.
+    pub(super) retired: Vec<Arc<Published<S>>>,
 }
+
+/// How often an idle applier checks whether readers have released the retired states.
+const RETIRED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Physical compaction pauses for this multiple of its working time, because it delays entries while it runs.
 const COMPACTION_REST: u32 = 3;
@@ -98,21 +105,22 @@ where
                 error => format!("cannot update the applied state: {error}"),
             });
         }
-        let Self { applier, read_side, effects, .. } = self;
+        let Self { applier, read_side, effects, retired, .. } = self;
         if !effects.driver.is_empty() || effects.figures != applier::Figures::default() {
-            self.observer.applied(now.elapsed(), &std::mem::take(&mut effects.figures), &effects.driver);
+            self.observer.applied(now.elapsed(), &mem::take(&mut effects.figures), &effects.driver);
         }
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
-        let mut streams = None;
         for applied in effects.outputs() {
             match applied {
                 Output::Publish(published) => {
-                    *read_side.published.write().expect("no holder panics") = published;
+                    let old = mem::replace(&mut *read_side.published.write().expect("no holder panics"), published);
+                    retired.push(old);
                     read_side.disk_bytes.store(applier.backend().disk_bytes(), Ordering::Relaxed);
                 }
                 Output::Respond(stream, response) => {
-                    let streams = streams.get_or_insert_with(|| read_side.streams.lock().expect("no holder panics"));
-                    if let Some(sender) = streams.get(&stream) {
+                    // Network threads take this lock, so it is not held across responses.
+                    let sender = read_side.streams.lock().expect("no holder panics").get(&stream).cloned();
+                    if let Some(sender) = sender {
                         let _ = sender.send(response); // The client may have gone.
                     }
                 }
@@ -123,12 +131,11 @@ where
                 }
             }
         }
-        drop(streams);
         if !effects.history.is_empty() {
             self.history.send_all(effects.history.drain(..));
         }
         if let Some(job) = effects.verify.take() {
-            let waiting = std::mem::take(&mut *read_side.verifying.lock().expect("no holder panics"));
+            let waiting = mem::take(&mut *read_side.verifying.lock().expect("no holder panics"));
             drop(spawn("quorate-verify", move || {
                 let result = job();
                 for answer in waiting {
@@ -138,7 +145,7 @@ where
         }
         if let Some(job) = effects.defragment.take() {
             let read_side = Arc::clone(read_side);
-            let waiting = std::mem::take(&mut *read_side.defragmenting.lock().expect("no holder panics"));
+            let waiting = mem::take(&mut *read_side.defragmenting.lock().expect("no holder panics"));
             // The thread is not joined, so it does not delay a stop. Interrupting the job is safe.
             drop(spawn("quorate-defrag", move || {
                 let result = job();
@@ -153,13 +160,21 @@ where
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.applier.has_work() { Some(self.resume) } else { deadline(self.epoch, self.applier.deadline()) }
+        let work =
+            if self.applier.has_work() { Some(self.resume) } else { deadline(self.epoch, self.applier.deadline()) };
+        let release = (!self.retired.is_empty()).then(|| Instant::now() + RETIRED_INTERVAL);
+        work.into_iter().chain(release).min()
+    }
+
+    fn clean_up(&mut self) {
+        self.retired.retain(|state| Arc::strong_count(state) > 1);
     }
 
     fn finish(&mut self) {
         self.read_side.defragmenting.lock().expect("no holder panics").clear();
         self.read_side.verifying.lock().expect("no holder panics").clear();
         self.read_side.streams.lock().expect("no holder panics").clear();
+        self.retired.clear();
         self.history.close();
     }
 }
