@@ -97,11 +97,14 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Returns whether the message is large and not urgent. The driver sends such messages separately, so that they do
-    /// not delay other messages.
+    /// Returns whether the message may be large and is not urgent. The driver sends such messages separately, so that
+    /// they do not delay other messages.
+    ///
+    /// Appends are not among them, because the leader resends an append that a heartbeat has overtaken.
+    /// [`raft::Config::inflight_bytes_max`] limits how long they delay a heartbeat.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
-        matches!(self, Self::Snapshot(_))
+        matches!(self, Self::Snapshot(_) | Self::Forward { .. })
     }
 }
 

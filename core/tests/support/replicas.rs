@@ -235,7 +235,7 @@ impl Cluster {
         for output in outputs {
             let member = self.members.get_mut(&at).expect("a member");
             match output {
-                Output::Send { to, message } if message.is_bulk() && !self.snapshot_delay.is_zero() => {
+                Output::Send { to, message: message @ PeerMessage::Snapshot(_) } if !self.snapshot_delay.is_zero() => {
                     self.delayed.push_back((self.now + self.snapshot_delay, at, to, message));
                 }
                 Output::Send { to, message } => self.messages.push_back((at, to, message)),

@@ -1,9 +1,13 @@
 //! The transport between members. It carries opaque frames, and drops them instead of blocking, because consensus
 //! tolerates message loss.
 //!
-//! Each member opens two streams to every other member: one for urgent messages and one for snapshots. Frames flow only
-//! from the dialling side. The accepting side replies with a single hello, and closes its response when the stream is
-//! dead. Frames are queued only while a stream is open, so a new stream never starts with stale frames.
+//! Each member opens two streams to every other member: one for snapshots and forwarded proposals, and one for all other
+//! messages. Each has its own connection, so bulk data delays no urgent message in a queue, in HTTP/2's flow control or
+//! in a socket buffer. Raft limits the entries in flight on the urgent stream.
+//!
+//! Frames flow only from the dialling side. The accepting side replies with a single hello, and closes its response
+//! when the stream is dead. Frames are queued only while a stream is open, so a new stream never starts with stale
+//! frames.
 
 mod accept;
 mod dial;

@@ -228,7 +228,8 @@ fn replica_config(config: &Config, seed: u64, boot_id: u64) -> replica::Config {
             seed,
             append_bytes_max: 1 << 20,
             inflight_messages_max: 256,
-            inflight_bytes_max: 16 << 20,
+            // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
+            inflight_bytes_max: 4 << 20,
             catchup_entries: config.catchup_entries,
             catchup_bytes: 32 << 20,
             feature_level_max: FEATURE_LEVEL,

@@ -29,15 +29,15 @@ const RETRY_MAX: Duration = Duration::from_millis(250);
 /// A peer that does not answer a ping within this time is considered dead. TCP alone would wait longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of batches packed into one message.
-const BATCHES_PER_MESSAGE: usize = 64;
+/// A message takes no further frame once it holds this many bytes, because a network thread copies it in one step.
+const PACKED_BYTES: usize = 256 << 10;
 
 /// Which of a peer's two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// All messages except snapshots.
+    /// All messages that are not bulk data.
     Urgent,
-    /// Snapshots.
+    /// Snapshots and forwarded proposals.
     Bulk,
 }
 
@@ -97,7 +97,12 @@ impl Dial {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (queue, waiting_bytes) = lane.open();
-        let outgoing = Outgoing { hello: Some(identity.hello(to, &directory.urls())), queue, waiting_bytes };
+        let outgoing = Outgoing {
+            hello: Some(identity.hello(to, &directory.urls())),
+            queue,
+            batch: Vec::new().into_iter(),
+            waiting_bytes,
+        };
         let answer = match kind {
             Kind::Urgent => client.exchange(outgoing).await,
             Kind::Bulk => client.snapshot(outgoing).await,
@@ -113,6 +118,7 @@ impl Dial {
             Ok(Ok((peer, _))) if peer == to => {
                 *pause = RETRY_MIN;
                 logged.clear();
+                directory.note_opened(to);
                 if *kind == Kind::Urgent {
                     directory.note_connected(to);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
@@ -193,10 +199,12 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// The messages sent to the peer: the hello, followed by queued batches, several per message.
+/// The messages sent to the peer: the hello, followed by the queued frames, several per message.
 struct Outgoing {
     hello: Option<pb::Message>,
     queue: mpsc::UnboundedReceiver<Vec<Bytes>>,
+    /// The remaining frames of the batch that was last taken from `queue`.
+    batch: std::vec::IntoIter<Bytes>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
@@ -207,23 +215,49 @@ impl Stream for Outgoing {
         if let Some(hello) = self.hello.take() {
             return Poll::Ready(Some(hello));
         }
-        let mut batches = Vec::new();
-        let taken = std::task::ready!(self.queue.poll_recv_many(context, &mut batches, BATCHES_PER_MESSAGE));
-        if taken == 0 {
-            return Poll::Ready(None);
+        let (mut frames, mut bytes) = (Vec::new(), 0);
+        while bytes < PACKED_BYTES {
+            if let Some(frame) = self.batch.next() {
+                bytes += frame.len();
+                frames.push(frame);
+                continue;
+            }
+            match self.queue.poll_recv(context) {
+                Poll::Ready(Some(batch)) => self.batch = batch.into_iter(),
+                _ if !frames.is_empty() => break,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => return Poll::Pending,
+            }
         }
-        let frames = match <[Vec<Bytes>; 1]>::try_from(batches) {
-            Ok([only]) => only,
-            Err(several) => several.into_iter().flatten().collect(),
-        };
-        self.waiting_bytes.fetch_sub(frames.iter().map(Bytes::len).sum(), Ordering::Relaxed);
+        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Poll::Ready(Some(pb::Message { message: Some(pb::message::Message::Frames(pb::Frames { frames })) }))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio_stream::StreamExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn frames_are_packed_in_order_into_messages_of_bounded_size() {
+        let lane = Lane::default();
+        let (queue, waiting_bytes) = lane.open();
+        for batch in [&[1, 2][..], &[PACKED_BYTES, 2 * PACKED_BYTES, 3], &[4]] {
+            assert!(lane.send(batch.iter().map(|bytes| vec![0; *bytes].into()).collect(), batch.iter().sum()));
+        }
+        lane.close();
+        let batch = Vec::new().into_iter();
+        let outgoing = Outgoing { hello: None, queue, batch, waiting_bytes: Arc::clone(&waiting_bytes) };
+        let sizes = outgoing.map(|message| match message.message {
+            Some(pb::message::Message::Frames(packed)) => packed.frames.iter().map(Bytes::len).collect(),
+            other => panic!("{other:?}"),
+        });
+        let sizes: Vec<Vec<usize>> = sizes.collect().await;
+        assert_eq!(sizes, [&[1, 2, PACKED_BYTES][..], &[2 * PACKED_BYTES], &[3, 4]]);
+        assert_eq!(waiting_bytes.load(Ordering::Relaxed), 0);
+    }
 
     #[tokio::test]
     async fn an_attempt_that_hangs_does_not_keep_others_from_trying() {

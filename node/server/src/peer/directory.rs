@@ -250,13 +250,17 @@ impl Directory {
         self.opened.subscribe()
     }
 
-    /// Records that the stream to `id` has opened.
-    pub(super) fn note_connected(&self, id: NodeId) {
-        self.active(id).set(1);
+    /// Announces that either stream to `id` has opened. Requests that were sent on it before may have been dropped.
+    pub(super) fn note_opened(&self, id: NodeId) {
         let _ = self.opened.send(id); // There may be no subscriber.
     }
 
-    /// Records that the stream to `id` has closed, if it was open.
+    /// Records that the urgent stream to `id` has opened.
+    pub(super) fn note_connected(&self, id: NodeId) {
+        self.active(id).set(1);
+    }
+
+    /// Records that the urgent stream to `id` has closed, if it was open.
     pub(super) fn note_disconnected(&self, id: NodeId) {
         let active = self.active(id);
         if active.get() == 1 {
