@@ -211,7 +211,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     for (listener, security) in peer_listeners {
         info!(address = listener.address(), "serving peer traffic");
         let routes = peer::router(&server, &directory);
-        servers.spawn(listener::serve(listener, security, Tuning::default(), routes));
+        servers.spawn(listener::serve_peers(listener, security, routes));
     }
     let (traffic, routes) = match http_listeners.is_empty() {
         true => ("grpc+http", http::client_routes(&server, &config.plain)),

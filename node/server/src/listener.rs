@@ -53,6 +53,9 @@ pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connectio
 pub(crate) use self::upgrade::Successor;
 use crate::task;
 
+/// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
+const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
+
 /// A request extension that describes the connection on which the request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
@@ -183,6 +186,12 @@ pub fn serve(
     Box::pin(accept(listener.into(), Connections::new(security, tuning, routes.into())))
 }
 
+/// Serves a member's peers as [`serve`] does, but with large HTTP/2 frames.
+pub(crate) fn serve_peers(listener: Listener, security: Security, routes: Router) -> task::Boxed {
+    let connections = Connections::new(security, Tuning::default(), routes.into());
+    Box::pin(accept(listener, Connections { is_for_peers: true, ..connections }))
+}
+
 /// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member turns clients away
 /// and all connections have ended.
 pub(crate) fn serve_clients(
@@ -273,6 +282,7 @@ struct Connections {
     routes: Routes,
     rejections: Rejections,
     gate: ConnectionGate,
+    is_for_peers: bool,
 }
 
 impl Connections {
@@ -286,6 +296,7 @@ impl Connections {
             routes,
             rejections: Rejections::default(),
             gate: ConnectionGate::default(),
+            is_for_peers: false,
         }
     }
 
@@ -321,8 +332,13 @@ impl Connections {
         };
         let (stream, first_request) = opening::watched(stream);
         let streams = Streams::default();
-        let builder = builder(&self.tuning, streams.clone());
-        let stream = Corked::new(Normalized::new(stream));
+        let mut builder = builder(&self.tuning, streams.clone());
+        let stream = Corked::new(if self.is_for_peers {
+            builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX);
+            Normalized::keeping_frames(stream)
+        } else {
+            Normalized::new(stream)
+        });
         let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
         let http = drain.run(http, |http| http.graceful_shutdown(), stream.clone());
         let connection = stream.run(async {

@@ -27,6 +27,8 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Normalized<T> {
     io: T,
     protocol: Protocol,
+    /// Whether HTTP/2 passes unchanged.
+    keeps_frames: bool,
     /// Bytes from the client that have not been processed.
     input: BytesMut,
     /// Processed bytes that hyper has not read.
@@ -43,18 +45,29 @@ enum Protocol {
         owes_response: bool,
     },
     Http2(Box<Frames>),
+    /// HTTP/2 that is not inspected.
+    Unchanged,
 }
 
 impl<T> Normalized<T> {
     pub(super) fn new(io: T) -> Self {
-        Self { io, protocol: Protocol::Unknown, input: BytesMut::new(), output: BytesMut::new(), grace: None }
+        let (input, output) = (BytesMut::new(), BytesMut::new());
+        Self { io, protocol: Protocol::Unknown, keeps_frames: false, input, output, grace: None }
+    }
+
+    /// Adapts only HTTP/1. This saves a copy if all HTTP/2 clients use h2 themselves, and allows frames of any size.
+    pub(super) fn keeping_frames(io: T) -> Self {
+        Self { keeps_frames: true, ..Self::new(io) }
     }
 
     /// Moves bytes from `input` to `output`.
     fn process(&mut self) {
         if let Protocol::Unknown = self.protocol {
             const READS: [&[u8]; 2] = [b"GET ", b"HEAD "];
-            if self.input.starts_with(PREFACE) {
+            if self.input.starts_with(PREFACE) && self.keeps_frames {
+                self.output = std::mem::take(&mut self.input);
+                self.protocol = Protocol::Unchanged;
+            } else if self.input.starts_with(PREFACE) {
                 self.output = self.input.split_to(PREFACE.len());
                 self.protocol = Protocol::Http2(Box::default());
             } else if !PREFACE.starts_with(&self.input) && !READS.iter().any(|read| read.starts_with(&self.input)) {
@@ -90,6 +103,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for Normalized<T> {
                 into.put_slice(&this.output[..length]);
                 this.output.advance(length);
                 return Poll::Ready(Ok(()));
+            }
+            if let Protocol::Unchanged = this.protocol {
+                return Pin::new(&mut this.io).poll_read(context, into);
             }
             if let Protocol::Http1 { owes_response } = this.protocol {
                 let before = into.filled().len();
