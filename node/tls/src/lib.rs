@@ -16,6 +16,7 @@ mod files;
 mod handshake;
 mod name;
 pub mod pem;
+mod read_ahead;
 mod refusal;
 mod reload;
 mod revocation;

@@ -14,6 +14,7 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 use crate::files::{Contents, revoked};
+use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
 use crate::{Files, Options, Stream, TlsError, TlsVersion, handshake, name};
@@ -109,6 +110,7 @@ impl Acceptor {
         let hello = read_hello(&mut io).await?;
         client.server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
         let config = self.config.current().await;
+        let io: Stream = Box::new(ReadAhead::new(io));
         let (ended, shown) = observe(StartHandshake::from_parts(hello, io).into_stream(config)).await;
         client.ip_addresses = shown.ips.iter().map(IpAddr::to_string).collect();
         client.dns_names = shown.dns_names;
