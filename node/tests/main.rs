@@ -29,6 +29,7 @@ mod rolling_restart;
 mod single;
 mod snapshot;
 mod spans;
+mod stalls;
 mod start_and_stop;
 mod start_scripts;
 mod takeover;

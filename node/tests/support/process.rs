@@ -29,6 +29,8 @@ pub(crate) struct Node {
     flags: Vec<String>,
     /// The limit on open files, if it is lower than usual.
     files_max: Option<u32>,
+    /// The value of `LD_PRELOAD`.
+    preloaded: Option<PathBuf>,
     process: Process,
 }
 
@@ -72,6 +74,7 @@ pub(crate) fn joiner_of(folder: &Path, n: usize, scheme: &'static str) -> Node {
         folder: folder.to_owned(),
         flags: vec![],
         files_max: None,
+        preloaded: None,
         process: Process::new(format!("m{n}"), folder.join(format!("m{n}.log"))).without_stdout(),
     }
 }
@@ -191,7 +194,13 @@ impl Node {
                 shell
             }
         };
+        command.envs(self.preloaded.iter().map(|library| ("LD_PRELOAD", library)));
         self.process.start(command.args(&self.flags)).unwrap();
+    }
+
+    /// Loads a shared library into the process at later starts.
+    pub(crate) fn preload(&mut self, library: &Path) {
+        self.preloaded = Some(library.to_owned());
     }
 
     /// Limits the number of open files for later starts. `None` restores the usual limit.

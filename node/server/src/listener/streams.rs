@@ -54,7 +54,7 @@ pub(crate) fn after_neighbours(waker: &Waker) {
     });
 }
 
-/// Returns whether blocking would delay other calls on the same connection.
+/// Returns whether other calls run in the caller's task.
 pub(crate) fn has_neighbours() -> bool {
     CALLS.get() > 1
 }

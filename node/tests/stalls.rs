@@ -1,0 +1,105 @@
+//! Tests that members keep their leader, and answer health checks and keep-alives, while a sync or an apply is stalled.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::lease_client::LeaseClient;
+use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use crate::process::{Node, cluster, http_get, wait_for};
+
+const LEASE: i64 = 7;
+const TTL: i64 = 600;
+/// The longest time that a follower waits for a heartbeat, with the default flags.
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// A library that blocks `fdatasync` while the file `STALL` exists, for at most a minute. It creates the file `STALLED`
+/// when it does.
+const STALLING_SYNC: &str = r"
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int fdatasync(int file) {
+    for (int waits = 0; waits < 6000 && access(STALL, F_OK) == 0; waits++) {
+        if (waits == 0) close(creat(STALLED, 0600));
+        usleep(10000);
+    }
+    return syscall(SYS_fdatasync, file);
+}
+";
+
+/// Starts the members, and grants [`LEASE`]. Returns the leader's position and the term.
+async fn start(nodes: &mut [Node]) -> (usize, u64) {
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let grant = pb::LeaseGrantRequest { ttl: TTL, id: LEASE };
+    LeaseClient::new(nodes[0].channel().await).lease_grant(grant).await.unwrap();
+    let mut leader = None;
+    for (at, node) in nodes.iter().enumerate() {
+        node.catch_up().await;
+        let status = status(node).await;
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            leader = Some((at, status.raft_term));
+        }
+    }
+    leader.expect("a member leads")
+}
+
+async fn status(node: &Node) -> pb::StatusResponse {
+    MaintenanceClient::new(node.channel().await).status(pb::StatusRequest {}).await.unwrap().into_inner()
+}
+
+/// Checks that each member answers `/livez`, `/metrics` and a keep-alive, and is still in `term`.
+async fn probe(nodes: &[Node], term: u64) {
+    for node in nodes {
+        for page in ["/livez", "/metrics"] {
+            assert!(http_get(node.client_port, page).starts_with("HTTP/1.1 200"), "{page}");
+        }
+        let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id: LEASE });
+        let mut renewals = LeaseClient::new(node.channel().await).lease_keep_alive(requests).await.unwrap();
+        assert_eq!(renewals.get_mut().message().await.unwrap().map(|renewal| renewal.ttl), Some(TTL));
+        assert_eq!(status(node).await.raft_term, term, "{}", node.log());
+    }
+}
+
+fn compile_stalling_sync(library: &Path, stall: &Path, stalled: &Path) {
+    let source = library.with_extension("c");
+    std::fs::write(&source, STALLING_SYNC).unwrap();
+    let files = [format!("-DSTALL={stall:?}"), format!("-DSTALLED={stalled:?}")];
+    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([library, &source]).args(files).status();
+    assert!(compiled.expect("the build needs a C compiler too").success());
+}
+
+fn put(key: String) -> pb::PutRequest {
+    pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_sync_delays_only_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let [library, stall, stalled] = ["stall.so", "stall", "stalled"].map(|name| folder.path().join(name));
+    compile_stalling_sync(&library, &stall, &stalled);
+    let mut nodes = cluster(folder.path(), 3);
+    nodes.iter_mut().for_each(|node| node.preload(&library));
+    let (leader, term) = start(&mut nodes).await;
+
+    std::fs::write(&stall, "").unwrap();
+    let mut kv = nodes[leader].kv().await;
+    let write = tokio::spawn(async move { kv.put(put("stalled".into())).await });
+    wait_for("no sync is stalled", &nodes[leader], async || stalled.exists()).await;
+    let began = Instant::now();
+    while began.elapsed() < ELECTION_TIMEOUT_MAX {
+        probe(&nodes, term).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    probe(&nodes, term).await;
+    // On a busy machine the put may have timed out by now.
+    assert!(!write.is_finished() || write.await.unwrap().is_err(), "the stall ended before the probes were answered");
+
+    std::fs::remove_file(&stall).unwrap();
+    nodes[leader].kv().await.put(put("resumed".into())).await.unwrap();
+    probe(&nodes, term).await;
+}
