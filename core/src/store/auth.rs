@@ -2,11 +2,11 @@
 
 mod authorize;
 mod change;
+mod named;
 mod spans;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bincode::{Decode, Encode};
@@ -17,6 +17,7 @@ use crate::Blob;
 use crate::auth::{Allows, AuthRevision, Permission, ROOT};
 use crate::blob::Source;
 use crate::format::codec::MESSAGE_BYTES_MAX;
+use named::Named;
 use spans::Spans;
 
 /// All users and roles, and whether authentication is enabled. Clones share the individual users and roles.
@@ -24,8 +25,8 @@ use spans::Spans;
 pub struct Auth {
     enabled: bool,
     revision: AuthRevision,
-    users: BTreeMap<String, Arc<User>>,
-    roles: BTreeMap<String, Arc<Role>>,
+    users: Named<User>,
+    roles: Named<Role>,
 }
 
 /// A user's password hash and roles.
@@ -103,7 +104,7 @@ pub(super) type RoleRow = Vec<Permission>;
 
 impl Default for Auth {
     fn default() -> Self {
-        Self { enabled: false, revision: AuthRevision(1), users: BTreeMap::new(), roles: BTreeMap::new() }
+        Self { enabled: false, revision: AuthRevision(1), users: Named::default(), roles: Named::default() }
     }
 }
 
@@ -123,17 +124,17 @@ impl Auth {
     /// Returns the user with this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name).map(|user| &**user)
+        self.users.get(name)
     }
 
     /// Returns the names of all users in byte order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
-        self.users.keys().map(String::as_str)
+        self.users.iter().map(|(name, _)| name.as_str())
     }
 
     /// Returns the names of all roles in byte order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
-        self.roles.keys().map(String::as_str)
+        self.roles.iter().map(|(name, _)| name.as_str())
     }
 
     /// Returns a role's permissions, ordered by key, or `None` if the role does not exist. The `root` role is reported
@@ -151,7 +152,7 @@ impl Auth {
     /// Returns a copy of all users and roles as plain data.
     #[must_use]
     pub fn state(&self) -> AuthState {
-        let users = self.users.iter().map(|(name, user)| (name.clone(), (**user).clone()));
+        let users = self.users.iter().map(|(name, user)| (name.clone(), user.clone()));
         let roles = self.roles.iter().map(|(name, role)| (name.clone(), role.row()));
         let (enabled, revision) = (self.enabled, self.revision);
         AuthState { enabled, revision, users: users.collect(), roles: roles.collect() }
@@ -163,7 +164,7 @@ impl Auth {
     }
 
     pub(super) fn restore_user(&mut self, name: String, user: User) {
-        self.users.insert(name, Arc::new(user));
+        self.users.insert(name, user);
     }
 
     pub(super) fn restore_role(&mut self, name: String, row: RoleRow) {
@@ -171,7 +172,7 @@ impl Auth {
             let Permission { allows, key, range_end } = permission;
             ((key, range_end), allows)
         });
-        self.roles.insert(name, Arc::new(Role::of(permissions.collect())));
+        self.roles.insert(name, Role::of(permissions.collect()));
     }
 
     /// Describes an inconsistency in the restored rows, if there is one. Call it after all rows are restored.
@@ -179,8 +180,8 @@ impl Auth {
         if self.revision.0 == 0 {
             return Some("users of revision 0".into());
         }
-        for (name, user) in &self.users {
-            if let Some(role) = user.roles.iter().find(|role| *role != ROOT && !self.roles.contains_key(*role)) {
+        for (name, user) in self.users.iter() {
+            if let Some(role) = user.roles.iter().find(|role| *role != ROOT && !self.roles.contains_key(role)) {
                 return Some(alloc::format!("user {name:?} has role {role:?}, which does not exist"));
             }
         }

@@ -133,8 +133,8 @@ impl View {
             Need::Delete(delete) => allows_delete(access, delete),
             Need::Txn(txn) => self.allows_txn(access, txn),
             Need::WriteLease(id) => self.can_write_lease(access, *id),
-            Need::ReadLease(id) => self.leases.keys(*id).into_iter().all(|key| access.can_read(&KeyRange::Key(key))),
-            Need::ReadLeases => self.leases.attachments().all(|(_, key)| access.can_read(&KeyRange::Key(key))),
+            Need::ReadLease(id) => self.can_read_lease(access, *id),
+            Need::ReadLeases => self.leases.iter().all(|record| self.can_read_lease(access, record.lease.id)),
             Need::Nothing | Need::AnyUser | Need::Root | Need::User(_) | Need::Role(_) | Need::Command(_) => {
                 unreachable!("decided without looking at keys")
             }
@@ -161,7 +161,11 @@ impl View {
     }
 
     fn can_write_lease(&self, access: &UserAccess, id: LeaseId) -> bool {
-        self.leases.keys(id).into_iter().all(|key| access.can_write(&KeyRange::Key(key)))
+        spans::cover_keys(access.roles().map(|role| &role.writes), |from| self.leases.first_key(id, from))
+    }
+
+    fn can_read_lease(&self, access: &UserAccess, id: LeaseId) -> bool {
+        spans::cover_keys(access.roles().map(|role| &role.reads), |from| self.leases.first_key(id, from))
     }
 }
 
@@ -187,6 +191,6 @@ impl UserAccess<'_> {
     fn roles(&self) -> impl Iterator<Item = &super::Role> + Clone {
         // Skip the root role. It may not exist, and the caller has already allowed everything for its users.
         let names = self.user.roles.iter().filter(|name| *name != ROOT);
-        names.filter_map(|name| self.auth.roles.get(name).map(|role| &**role))
+        names.filter_map(|name| self.auth.roles.get(name))
     }
 }

@@ -229,7 +229,7 @@ impl Builder<'_> {
     }
 
     fn find_role(&self, name: &str) -> Result<Role, Error> {
-        self.state().roles.get(name).map(|role| Role::clone(role)).ok_or(Error::RoleNotFound)
+        self.state().roles.get(name).cloned().ok_or(Error::RoleNotFound)
     }
 
     /// Stores a user, or returns an error if it is larger than `bytes_max`.
@@ -249,12 +249,12 @@ impl Builder<'_> {
         } else {
             self.write(key, Some(row));
         }
-        self.change().users.insert(name, Arc::new(user));
+        self.change().users.insert(name, user);
     }
 
     fn write_role(&mut self, name: String, role: Role) {
         self.write(rows::role(&name), Some(codec::encode(&role.row())));
-        self.change().roles.insert(name, Arc::new(role));
+        self.change().roles.insert(name, role);
     }
 
     /// Increments the auth revision after a change to users or roles.

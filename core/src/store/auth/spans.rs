@@ -76,6 +76,23 @@ pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a Spans> + Clone, range: &K
     }
 }
 
+/// Whether the union of `sets` contains every key of a sorted set. `first_key` returns the set's lowest key that is not
+/// below its argument. It is called once per span that contains keys, however many keys there are.
+pub(super) fn cover_keys<'a>(
+    sets: impl Iterator<Item = &'a Spans> + Clone,
+    first_key: impl Fn(&[u8]) -> Option<Blob>,
+) -> bool {
+    let mut from: &[u8] = &[];
+    while let Some(key) = first_key(from) {
+        match sets.clone().find_map(|set| set.around(&key)) {
+            None => return false,
+            Some((_, None)) => return true,
+            Some((_, Some(end))) => from = end,
+        }
+    }
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use std::vec;
@@ -106,6 +123,24 @@ mod tests {
         assert!(!covered(KeyRange::From("a".into())));
         assert!(covered(bounded("z", "b")), "empty, and starts where reading is allowed");
         assert!(!covered(bounded("m", "b")), "empty, and starts where it is not");
+    }
+
+    #[test]
+    fn a_set_of_keys_is_checked_with_one_lookup_per_span() {
+        let spans = [of(&[("a", "c"), ("x", "\0")]), of(&[("b", "d"), ("m", "")])];
+        let check = |keys: &[&'static str]| {
+            let lookups = core::cell::Cell::new(0);
+            let is_covered = cover_keys(spans.iter(), |from| {
+                lookups.set(lookups.get() + 1);
+                keys.iter().find(|key| key.as_bytes() >= from).map(|key| Blob::from(*key))
+            });
+            (is_covered, lookups.get())
+        };
+        assert_eq!(check(&[]), (true, 1));
+        assert_eq!(check(&["a", "a1", "a2", "b", "b1"]), (true, 2));
+        assert_eq!(check(&["a", "c", "m", "x", "y", "z"]), (true, 4));
+        assert_eq!(check(&["a", "d", "x"]), (false, 2), "the end of a span is exclusive");
+        assert_eq!(check(&["m", "m\0", "x"]), (false, 2));
     }
 
     #[test]
