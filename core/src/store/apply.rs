@@ -5,6 +5,8 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use super::allowance::Allowance;
 use super::hash::{Effect, StateHasher, digest};
 use super::rows::{self, LeaseRow, Put, Record, Totals};
@@ -17,6 +19,14 @@ use crate::format::codec;
 use crate::request::{Lease, Member, MemberChange};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, FeatureLevel, LeaseId, LogIndex, Revision, Ttl};
+
+/// The number of changes whose records share one buffer.
+const CHANGES_PER_BUFFER: usize = 32;
+
+/// Estimates the size of an event's record together with its row key.
+fn record_bytes(event: &Event) -> usize {
+    event.kv.key.len() + if event.deleted { 16 } else { 53 }
+}
 
 /// The result of a proposal.
 type Answer = (Origin, Result<Outcome, Error>);
@@ -238,16 +248,34 @@ impl Builder<'_> {
         }
         let removable = self.store.logical_size.removable();
         self.writes.reserve(events.len() + 2);
-        for event in &events {
-            self.write_change(main, event, removable);
+        for group in events.chunks(CHANGES_PER_BUFFER) {
+            self.write_changes(main, group, removable);
         }
         self.store.view.revision = main;
         self.events.push(RevisionEvents { revision: main, events });
         self.removable.push(removable);
     }
 
-    /// Writes the rows of one change.
-    fn write_change(&mut self, main: Revision, event: &Event, removable: u64) {
+    /// Writes the rows of some changes. Their records share one buffer, because separate allocations would take several
+    /// times the size of the records.
+    fn write_changes(&mut self, main: Revision, events: &[Event], removable: u64) {
+        let mut buffer = Vec::with_capacity(events.iter().map(record_bytes).sum());
+        let mut ends = [(0, 0); CHANGES_PER_BUFFER];
+        for (event, (key_end, end)) in events.iter().zip(&mut ends) {
+            rows::record_into(main, event.sub, &mut buffer);
+            *key_end = buffer.len();
+            self.write_value(main, event, removable).encode_into(&mut buffer);
+            *end = buffer.len();
+        }
+        let (buffer, mut start) = (Bytes::from(buffer), 0);
+        for &(key_end, end) in &ends[..events.len()] {
+            self.writes.push(rows::write(buffer.slice(start..key_end).into(), buffer.slice(key_end..end).into()));
+            start = end;
+        }
+    }
+
+    /// Adds a change to the hash, and writes its value if it has one. Returns its record.
+    fn write_value(&mut self, main: Revision, event: &Event, removable: u64) -> Record {
         let Event { kv, deleted, sub, .. } = event;
         let removable = if *sub == 0 { removable } else { 0 };
         let mut put = None;
@@ -262,8 +290,7 @@ impl Builder<'_> {
             self.hasher.effect(Effect::Put).bytes(&kv.key).i64(meta.create.0).i64(meta.version);
             self.hasher.i64(meta.lease.map_or(0, |lease| lease.0)).u64(digest);
         }
-        let record = Record { key: kv.key.clone(), put, removable };
-        self.writes.push(rows::write(rows::record(main, *sub), record.encode()));
+        Record { key: kv.key.clone(), put, removable }
     }
 
     /// Raises the floor to `revision`. `store::compact` deletes the rows later. (etcd: Compact)

@@ -126,20 +126,25 @@ impl Record {
     /// 4. The key.
     pub(super) fn encode(&self) -> Blob {
         let mut out = Vec::with_capacity(40 + self.key.len());
+        self.encode_into(&mut out);
+        Blob::from(out)
+    }
+
+    /// Appends the [encoded](Record::encode) record to `out`.
+    pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
         let lease = self.put.and_then(|put| put.meta.lease);
         out.push(FORMAT | if self.put.is_some() { FLAG_PUT } else { 0 } | if lease.is_some() { FLAG_LEASE } else { 0 });
-        leb128(self.removable, &mut out);
+        leb128(self.removable, out);
         if let Some(put) = &self.put {
-            leb128(put.meta.create.0.cast_unsigned(), &mut out);
-            leb128(put.meta.version.cast_unsigned(), &mut out);
-            leb128(u64::from(put.value_bytes), &mut out);
+            leb128(put.meta.create.0.cast_unsigned(), out);
+            leb128(put.meta.version.cast_unsigned(), out);
+            leb128(u64::from(put.value_bytes), out);
             out.extend_from_slice(&put.digest.to_le_bytes());
         }
         if let Some(lease) = lease {
             out.extend_from_slice(&lease.0.to_le_bytes());
         }
         out.extend_from_slice(&self.key);
-        Blob::from(out)
     }
 
     /// Decodes a record, or returns `None` if `row` is malformed. The record's key shares memory with `row`.
@@ -258,9 +263,14 @@ pub(super) fn downgrade() -> Blob {
 
 pub(super) fn record(main: Revision, sub: u32) -> Blob {
     let mut key = Vec::with_capacity(13);
-    key.push(RECORD);
-    revision(main, sub, &mut key);
+    record_into(main, sub, &mut key);
     Blob::from(key)
+}
+
+/// Appends the row key of the record at (`main`, `sub`) to `out`.
+pub(super) fn record_into(main: Revision, sub: u32, out: &mut Vec<u8>) {
+    out.push(RECORD);
+    revision(main, sub, out);
 }
 
 /// Returns the row key for the value of the put of `key` at (`main`, `sub`).
