@@ -2,8 +2,9 @@
 //! differently.
 
 pub(crate) mod any;
+pub(crate) mod attempts;
 mod members;
-mod model;
+pub(crate) mod model;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
@@ -95,9 +96,11 @@ impl Run {
                 let expected = model.readable(request.revision);
                 let expected = expected.map(|()| model.range(model.newest(), model.revision(), request));
                 assert_eq!(view.range(rows, request), expected, "{request:?}");
+                attempts::check_range(view, rows, request, &expected);
             }),
             Step::ReadTxn(txn) => self.each_view(|Kept { view, rows, model }| {
                 assert_eq!(view.txn(rows, txn), model.read_txn(txn), "{txn:?}");
+                attempts::check(rows, &model.read_txn(txn), |rows, allowance| view.txn_within(rows, txn, allowance));
             }),
             Step::History { from, bytes_max } => self.each_view(|kept| {
                 history(kept, *from, *bytes_max);

@@ -1,17 +1,18 @@
 //! Only the process that received a write builds its reply. Other members, and the same member when it replays its log,
-//! reach the same state without reading the values that the reply would contain.
+//! reach the same state without reading the values that the reply would contain. The limits on replies do not
+//! affect the state either.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Envelope, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
-use quorate_core::request::{CompareTarget, RequestOp, TxnRequest};
+use quorate_core::request::{CompareTarget, KeyValue, RequestOp, ResponseOp, SortTarget, TxnRequest};
 use quorate_core::rows::{MemRows, Rows};
-use quorate_core::store::{Batch, Store};
+use quorate_core::store::{Batch, PAIR_BYTES, ReplyLimits, Store};
 use quorate_core::{Blob, BootId, Incarnation, LogIndex, NodeId, Term};
 
 use crate::store_model::any::{Step, any_steps};
@@ -74,20 +75,60 @@ fn depends_on_rows(command: &Command) -> bool {
     }
 }
 
+/// Returns the entries for the commands of `steps`, as member 1 proposes them in its boot 7.
+fn entries(steps: Vec<Step>) -> impl Iterator<Item = (Command, Entry)> {
+    let commands = steps.into_iter().filter_map(|step| match step {
+        Step::Apply { command, .. } => Some(command),
+        _ => None,
+    });
+    commands.zip(1..).map(|(command, sequence)| {
+        let origin = Origin { member: NodeId(1), incarnation: Incarnation(7), sequence };
+        let payload =
+            Payload::Command(codec::encode(&Envelope { origin, command: command.clone(), author: Author::Nobody }));
+        (command, Entry { term: Term(1), index: LogIndex(sequence), payload })
+    })
+}
+
+/// Returns the bytes that the pairs of a reply count.
+fn reply_bytes(outcome: &Outcome) -> u64 {
+    fn pairs(kvs: &[KeyValue]) -> u64 {
+        kvs.iter().map(|kv| PAIR_BYTES + (kv.key.len() + kv.value.len()) as u64).sum()
+    }
+    fn response(op: &ResponseOp) -> u64 {
+        match op {
+            ResponseOp::Range(range) => pairs(&range.kvs),
+            ResponseOp::Put(put) => pairs(put.prev_kv.as_slice()),
+            ResponseOp::DeleteRange(delete) => pairs(&delete.prev_kvs),
+            ResponseOp::Txn(txn) => txn.responses.iter().map(response).sum(),
+        }
+    }
+    match outcome {
+        Outcome::Put(put) => pairs(put.prev_kv.as_slice()),
+        Outcome::DeleteRange(delete) => pairs(&delete.prev_kvs),
+        Outcome::Txn(txn) => txn.responses.iter().map(response).sum(),
+        _ => 0,
+    }
+}
+
+/// Whether the command has a range that is sorted by value, which needs more memory than its reply holds.
+fn sorts_by_value(command: &Command) -> bool {
+    fn txn(request: &TxnRequest) -> bool {
+        request.success.iter().chain(&request.failure).any(|op| match op {
+            RequestOp::Range(range) => range.sort_target == SortTarget::Value,
+            RequestOp::Txn(nested) => txn(nested),
+            RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+        })
+    }
+    matches!(command, Command::Txn(request) if txn(request))
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
     fn only_the_asked_process_reads_rows_for_a_reply(steps in any_steps()) {
         let (mut asked, mut other_member, mut replaying) = (Process::new(1, 7), Process::new(2, 7), Process::new(1, 8));
-        let commands = steps.into_iter().filter_map(|step| match step {
-            Step::Apply { command, .. } => Some(command),
-            _ => None,
-        });
-        for (command, sequence) in commands.zip(1..) {
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(7), sequence };
-            let envelope = Envelope { origin, command: command.clone(), author: Author::Nobody };
-            let entry = Entry { term: Term(1), index: LogIndex(sequence), payload: Payload::Command(codec::encode(&envelope)) };
+        for (command, entry) in entries(steps) {
             let (mut expected, _) = asked.apply(&entry);
             prop_assert_eq!(expected.applied.results.drain(..).count(), 1);
             for process in [&mut other_member, &mut replaying] {
@@ -95,6 +136,34 @@ proptest! {
                 prop_assert_eq!(&batch, &expected);
                 prop_assert!(reads == 0 || depends_on_rows(&command), "{} reads for {:?}", reads, command);
             }
+        }
+    }
+
+    #[test]
+    fn limits_drop_only_oversized_replies_and_change_nothing_else(
+        steps in any_steps(),
+        each in 0_u64..500,
+        batch in 0_u64..2000,
+    ) {
+        let (mut unlimited, mut limited) = (Process::new(1, 7), Process::new(1, 7));
+        limited.store.limit_replies(ReplyLimits { each, batch });
+        let (commands, entries): (Vec<_>, Vec<_>) = entries(steps).unzip();
+        for (commands, entries) in commands.chunks(5).zip(entries.chunks(5)) {
+            let [mut expected, found] = [&mut unlimited, &mut limited].map(|process| {
+                let batch = process.store.apply(entries, &process.rows);
+                process.rows.rows.write(&batch.writes);
+                batch
+            });
+            let mut left = batch;
+            for (at, (_, result)) in expected.applied.results.iter_mut().enumerate() {
+                let Ok(outcome) = result else { continue };
+                let is_dropped = found.applied.results[at].1 == Ok(Outcome::Done);
+                if reply_bytes(outcome) > each.max(left) || (is_dropped && sorts_by_value(&commands[at])) {
+                    *outcome = Outcome::Done;
+                }
+                left = left.saturating_sub(reply_bytes(outcome));
+            }
+            prop_assert_eq!(found, expected);
         }
     }
 }

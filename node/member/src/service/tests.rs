@@ -344,3 +344,5 @@ fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
     let sizes: Vec<usize> = chunks.map(|chunk| chunk.range_response.unwrap().kvs.len()).collect();
     assert_eq!((&sizes[..4], sizes.iter().sum::<usize>()), (&[10, 5, 2, 1][..], 30));
 }
+
+mod allowance;
