@@ -6,6 +6,7 @@ mod bench;
 mod certificates;
 mod cluster;
 mod comparison;
+mod cost;
 mod do_nothing;
 mod http2;
 mod kill9;
@@ -40,6 +41,8 @@ struct Arguments {
 enum Command {
     /// Measures Quorate, etcd, or both alternately, under the same load
     Bench(bench::Flags),
+    /// Measures the server's CPU time and memory for each call, at two sizes of the store
+    Cost(cost::Flags),
     /// Kills members with SIGKILL under load, and checks that no acknowledged write is lost
     Kill9(kill9::Flags),
     /// Measures how many Kubernetes nodes a cluster supports
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(async {
             match &command {
                 Command::Bench(flags) => bench::bench(flags).await,
+                Command::Cost(flags) => cost::cost(flags).await,
                 Command::Kill9(flags) => kill9::kill9(flags).await,
                 Command::Kubernetes(flags) => kubernetes::kubernetes(flags).await,
                 Command::Large(flags) => large::large(flags).await,

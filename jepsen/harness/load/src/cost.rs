@@ -1,0 +1,201 @@
+//! Measures the server's CPU time and memory for each call, on a store and on one that is ten times as large. A call's
+//! cost should follow the size of its answer, not the size of the store.
+
+mod calls;
+mod client;
+mod fixture;
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quorate_cli::failure::Failure;
+
+use self::calls::{Action, Row};
+use self::client::Client;
+use crate::Setup;
+use crate::cluster::{Cluster, cpu_micros};
+
+/// A repeatable call is repeated for this long.
+const ROW_TIME: Duration = Duration::from_millis(150);
+/// A row is marked if a cost grows this many times faster than the answer.
+const TOLERANCE: f64 = 3.0;
+/// Memory growth below this many bytes is noise from the allocator and the backend's cache.
+const NOISE_BYTES: f64 = 4e6;
+
+/// The flags of `quorate-load cost`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Each call is measured on a single member with --keys keys, and with ten times as many. The store also has one lease, user, role \
+and election candidate per 20 keys. --members is ignored. The server must run on Linux.")]
+pub(crate) struct Flags {
+    #[command(flatten)]
+    setup: Setup,
+    /// The quorate binary to measure
+    #[arg(long, required_unless_present = "etcd")]
+    quorate: Option<PathBuf>,
+    /// The etcd binary to measure
+    #[arg(long)]
+    etcd: Option<PathBuf>,
+    /// Number of keys in the smaller store
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(200..=1_000_000))]
+    keys: u32,
+    /// Measure only the calls whose name contains this text
+    #[arg(long, default_value = "", hide_default_value = true)]
+    only: String,
+}
+
+/// The cost of one call.
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    cpu_seconds: f64,
+    /// The growth of the server's peak resident memory.
+    memory_bytes: f64,
+    answer_bytes: f64,
+}
+
+/// Runs `quorate-load cost`.
+pub(crate) async fn cost(flags: &Flags) -> Result<(), Failure> {
+    for (server, binary) in [("quorate", &flags.quorate), ("etcd", &flags.etcd)] {
+        let Some(binary) = binary else { continue };
+        let mut costs = Vec::new();
+        for keys in [flags.keys, 10 * flags.keys] {
+            let dir = flags.setup.dir.join(format!("{server}-{keys}"));
+            let measured = measure_all(flags, binary, keys, &dir).await;
+            let _ = fs::remove_dir_all(&dir);
+            costs.push(measured?);
+        }
+        println!("{server}: cost of a call with N = {} and 10 N keys\n", flags.keys);
+        println!("| call | answer, N | 10 N | CPU, N | 10 N | memory, N | 10 N | grows faster than its answer |");
+        println!("|---|--:|--:|--:|--:|--:|--:|---|");
+        for ((row, small), (_, large)) in costs[0].iter().zip(&costs[1]) {
+            let answer = [small, large].map(|cost| format!("{:.1} kB", cost.answer_bytes / 1e3)).join(" | ");
+            let cpu = [small, large].map(|cost| format!("{:.2} ms", cost.cpu_seconds * 1e3)).join(" | ");
+            let memory = [small, large].map(|cost| format!("{:.0} MB", cost.memory_bytes / 1e6)).join(" | ");
+            println!("| {} | {answer} | {cpu} | {memory} | {} |", row.name, excess(row.changes_all, small, large));
+        }
+        println!();
+    }
+    Ok(())
+}
+
+/// Names the costs that have grown faster than the answer. A call that `changes_all` keys may grow with the store.
+fn excess(changes_all: bool, small: &Cost, large: &Cost) -> &'static str {
+    let answer = if changes_all { 10.0 } else { (large.answer_bytes / small.answer_bytes.max(1.0)).max(1.0) };
+    let time = large.cpu_seconds > TOLERANCE * answer * small.cpu_seconds;
+    let memory = large.memory_bytes > TOLERANCE * answer * small.memory_bytes.max(NOISE_BYTES / answer);
+    match (time, memory) {
+        (false, false) => "",
+        (true, false) => "CPU",
+        (false, true) => "memory",
+        (true, true) => "CPU, memory",
+    }
+}
+
+/// Measures the selected rows on a store of `keys` keys.
+async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Result<Vec<(Row, Cost)>, Failure> {
+    let mut cluster = Cluster::start_with(&flags.setup, binary, 1, dir, &[("bcrypt-cost", "4")]).await?;
+    let mut client = Client::open(&cluster.endpoints()[0]).await?;
+    let revision = fixture::fill(&client, keys).await?;
+    let (mut costs, mut needs_restart) = (Vec::new(), true);
+    for row in calls::rows(keys, revision) {
+        // A row that changes the store runs in any case, because the later rows depend on it.
+        let is_selected = row.name.contains(&flags.only);
+        if !is_selected && !matches!(row.action, Action::Once(_)) {
+            continue;
+        }
+        // The allocator keeps freed memory, which would hide the next call's use of it.
+        if needs_restart {
+            cluster.kill(0);
+            cluster.restart(0)?;
+            cluster.wait_until_serving(0, Duration::from_secs(60)).await?;
+            client = Client::open(&cluster.endpoints()[0]).await?;
+        }
+        let caller = if row.is_by_user { fixture::log_in(&client).await? } else { client.clone() };
+        let pid = cluster.pids().next().ok_or_else(|| Failure::error("the server has exited"))?;
+        let cost = measure(&row.action, &caller, pid).await;
+        let cost =
+            cost.map_err(|failure| Failure::error(format!("{}: {}", row.name, failure.message.unwrap_or_default())))?;
+        if row.is_by_user {
+            fixture::disable_auth(&client).await?;
+        }
+        needs_restart = cost.memory_bytes > NOISE_BYTES;
+        costs.extend(is_selected.then_some((row, cost)));
+    }
+    Ok(costs)
+}
+
+async fn measure(action: &Action, client: &Client, pid: u32) -> Result<Cost, Failure> {
+    let proc = |error: std::io::Error| Failure::error(format!("/proc/{pid}: {error}"));
+    // This resets the peak to the current resident memory.
+    fs::write(format!("/proc/{pid}/clear_refs"), "5").map_err(proc)?;
+    let (resident, mut cpu) = (peak_bytes(pid).map_err(proc)?, CpuTime::of(pid).map_err(proc)?);
+    let (answer_bytes, mut repeats) = (action.run(client).await?, 1);
+    if let Action::Repeated(_) = action {
+        // The first run has filled the caches.
+        let begun = Instant::now();
+        (cpu, repeats) = (CpuTime::of(pid).map_err(proc)?, 0);
+        while begun.elapsed() < ROW_TIME && repeats < 200 {
+            action.run(client).await?;
+            repeats += 1;
+        }
+    }
+    Ok(Cost {
+        cpu_seconds: CpuTime::of(pid).map_err(proc)?.seconds_since(&cpu) / f64::from(repeats),
+        memory_bytes: (peak_bytes(pid).map_err(proc)? - resident).max(0.0),
+        answer_bytes: answer_bytes as f64,
+    })
+}
+
+/// The CPU time that a process has used so far.
+struct CpuTime {
+    /// The exact seconds of each thread that is alive, by its directory in `/proc`.
+    threads: HashMap<PathBuf, f64>,
+    /// The seconds of the whole process, including threads that have exited. They are too coarse for short calls.
+    total: f64,
+}
+
+impl CpuTime {
+    /// The largest error of a difference between two totals, in seconds.
+    const TOTAL_ERROR: f64 = 0.02;
+
+    fn of(pid: u32) -> std::io::Result<Self> {
+        let thread = |task: fs::DirEntry| {
+            let line = fs::read_to_string(task.path().join("schedstat")).ok()?;
+            Some((task.path(), line.split(' ').next()?.parse::<f64>().ok()? / 1e9))
+        };
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(thread).collect();
+        Ok(Self { threads, total: cpu_micros(pid) as f64 / 1e6 })
+    }
+
+    fn seconds_since(&self, earlier: &Self) -> f64 {
+        let used = self.threads.iter().map(|(thread, now)| now - earlier.threads.get(thread).unwrap_or(&0.0));
+        used.sum::<f64>().max(self.total - earlier.total - Self::TOTAL_ERROR)
+    }
+}
+
+fn peak_bytes(pid: u32) -> std::io::Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<f64>().ok());
+    Ok(kib.ok_or(std::io::ErrorKind::InvalidData)? * 1024.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_marked_if_a_cost_outgrows_the_answer() {
+        let small = Cost { cpu_seconds: 1.0, memory_bytes: 5e6, answer_bytes: 100.0 };
+        let large = Cost { cpu_seconds: 10.0, memory_bytes: 50e6, ..small };
+        assert_eq!(excess(false, &small, &small), "");
+        assert_eq!(excess(false, &small, &large), "CPU, memory");
+        assert_eq!(excess(false, &small, &Cost { answer_bytes: 1000.0, ..large }), "");
+        assert_eq!(excess(true, &small, &large), "");
+        assert_eq!(excess(true, &small, &Cost { cpu_seconds: 100.0, ..large }), "CPU", "quadratic");
+        assert_eq!(excess(false, &Cost { memory_bytes: 0.0, ..small }, &small), "", "noise");
+    }
+}

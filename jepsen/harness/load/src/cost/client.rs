@@ -1,0 +1,124 @@
+//! A gRPC client for encoded messages, so that calls of every method fit in one table.
+
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use prost::Message;
+use quorate_cli::connection::{Channel, Pings};
+use quorate_cli::failure::Failure;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::{Request, Status, Streaming};
+
+/// A method and its only request.
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    path: String,
+    request: Bytes,
+}
+
+impl Call {
+    /// `method` is a service and a method, such as `KV/Range`.
+    pub(super) fn new(method: &str, request: impl Message) -> Self {
+        let package = match method.split('/').next() {
+            Some("Lock") => "v3lockpb",
+            Some("Election") => "v3electionpb",
+            _ => "etcdserverpb",
+        };
+        Self { path: format!("/{package}.{method}"), request: request.encode_to_vec().into() }
+    }
+}
+
+/// A connection to a server. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
+}
+
+impl Client {
+    /// Connects to `host:port`.
+    pub(super) async fn open(endpoint: &str) -> Result<Self, Failure> {
+        let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
+        let pings = Pings { interval: Duration::from_secs(30), timeout: Duration::from_secs(30) };
+        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings).await;
+        let channel = channel.map_err(|error| Failure::bad_connection(format!("{endpoint}: {error}")))?;
+        Ok(Self { channel, token: None })
+    }
+
+    /// Returns a client that sends `token` with its calls.
+    pub(super) fn with_token(&self, token: &str) -> Self {
+        Self { channel: self.channel.clone(), token: token.parse().ok() }
+    }
+
+    /// Makes a call and returns the size of its responses. Of a stream that never ends, reads only the first response.
+    pub(super) async fn run(&self, call: &Call) -> Result<usize, Status> {
+        let is_endless = call.path.ends_with("/Watch") || call.path.ends_with("/Observe");
+        let (mut responses, mut bytes) = (self.start(call).await?, 0);
+        while let Some(response) = responses.message().await? {
+            bytes += response.len();
+            if is_endless {
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Makes a unary call and decodes its response.
+    pub(super) async fn ask<R: Message + Default>(&self, call: &Call) -> Result<R, Status> {
+        let (mut responses, mut last) = (self.start(call).await?, Bytes::new());
+        while let Some(response) = responses.message().await? {
+            last = response;
+        }
+        R::decode(last).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn start(&self, call: &Call) -> Result<Streaming<Bytes>, Status> {
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut request = Request::new(call.request.clone());
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        let path = call.path.parse().expect("the name of a method is a valid path");
+        Ok(grpc.server_streaming(request, path, Encoded).await?.into_inner())
+    }
+}
+
+/// A codec that leaves messages encoded.
+#[derive(Clone, Copy)]
+struct Encoded;
+
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}
