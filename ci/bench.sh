@@ -4,6 +4,7 @@
 #   BENCH_SECONDS=3 BENCH_RUNS=5 BENCH_MEMBERS=1,3 BENCH_CLIENTS=1,64,512 BENCH_OPS=put,txn,get,sget,watch BENCH_KEYS=100000
 #   ci/bench.sh kubernetes [FLAGS]: prints how many Kubernetes nodes each supports; FLAGS go to `quorate-load kubernetes`
 #   ci/bench.sh large [FLAGS]: measures puts, memory and restarts of a large store; FLAGS go to `quorate-load large`
+#   ci/bench.sh cost [FLAGS]: measures the CPU time and memory of each call at two store sizes; FLAGS go to `quorate-load cost`
 #   ci/bench.sh production [FLAGS]: measures with etcd's Go client and mutual TLS; FLAGS go to `quorate-load production`
 #   ci/bench.sh neighbours [FLAGS]: measures how demanding clients affect a quiet one; FLAGS go to `quorate-load neighbours`
 #   Both take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
