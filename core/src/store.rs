@@ -69,7 +69,7 @@ use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
-pub use export::Change;
+pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member};
 
 /// The effects of a batch of entries that the [`Replica`](crate::replica::Replica) needs to know about.
@@ -376,13 +376,13 @@ impl Store {
         self.view.feature_level
     }
 
-    /// Runs the next step of physical compaction, visiting at most `keys` records. This does not change the replicated
-    /// state, so each member compacts at its own pace.
+    /// Runs the next step of physical compaction, which compacts at most `keys` keys. This does not change the
+    /// replicated state, so each member compacts at its own pace.
     ///
     /// `pin` is the oldest revision that is still being read. Its rows are kept, and compaction does not finish while
-    /// `pin` is below the compacted revision. `rows` must include the writes of all earlier batches and slices.
-    pub fn compact_slice(&mut self, rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
-        compact::slice(self, rows, keys, pin)
+    /// `pin` is below the compacted revision. No rows are read.
+    pub fn compact_slice(&mut self, _rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
+        compact::slice(self, keys, pin)
     }
 
     /// Updates [`View::logical_bytes`] after keys or leases have changed.

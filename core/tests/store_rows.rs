@@ -177,7 +177,7 @@ fn long_histories_are_read_at_any_revision_and_compaction_frees_them() {
     }
 }
 
-/// So many that their records are sorted and merged in parts. Some keys have several, in the same part and in others.
+/// So many that their records are sorted in several buckets. Some keys have several, in the same part and in others.
 #[test]
 fn many_keys_are_loaded_as_they_were() {
     const KEYS: u32 = 20_000;
@@ -203,11 +203,16 @@ fn many_keys_are_loaded_as_they_were() {
     for is_compacted in [false, true] {
         if is_compacted {
             member.apply(Command::Compact { revision: floor });
-            let slice = member.store.compact_slice(&member.rows, 2000, None);
+            let slice = member.store.compact_slice(&member.rows, 300, None);
             assert!(!slice.finished, "the rest of the records at or below the floor are still there");
             member.rows.write(&slice.writes);
         }
-        let loaded = Member { store: Store::load(NodeId(1), &member.rows).unwrap(), rows: member.rows.clone() };
+        let store = if is_compacted {
+            Store::load(NodeId(1), &member.rows)
+        } else {
+            Store::load(NodeId(1), &Undivided(member.rows.clone()))
+        };
+        let loaded = Member { store: store.unwrap(), rows: member.rows.clone() };
         loaded.store.check_deep(&loaded.rows);
         for revision in [Some(floor), Some(Revision(15_000)), None] {
             let list = |of: &Member| of.list(&of.rows, SortTarget::Key, revision);
@@ -498,7 +503,7 @@ fn a_store_is_loaded_through_a_reference_to_rows_that_cannot_be_divided() {
     assert_eq!(Rows::divide(&rows, &[0], &[0xff]), Vec::<Blob>::new());
 }
 
-/// Rows that [`Rows::divide`] splits in the middle, so that a load merges two runs of interleaved keys.
+/// Rows that [`Rows::divide`] splits in the middle, so that a load combines two ranges of interleaved keys.
 struct Halved(MemRows);
 
 impl Rows for Halved {
@@ -525,4 +530,52 @@ fn interleaved_keys_from_two_ranges_of_records_are_loaded_in_order() {
     let store = Store::load(NodeId(1), &Halved(member.rows.clone())).unwrap();
     store.check_deep(&member.rows);
     assert_eq!(store.view().keys(), 20_000);
+}
+
+#[test]
+fn compaction_reads_no_rows_and_takes_steps_only_for_the_revisions_that_it_removes() {
+    let mut member = Member::new();
+    let key = |n: u32| format!("/registry/object-{:08x}", n.wrapping_mul(0x9E37_79B1)).into_bytes();
+    (0..3000).chain(0..30).for_each(|n| member.put(&key(n), "v"));
+    let floor = member.store.view().revision();
+    (30..3000).for_each(|n| member.put(&key(n), "above the floor"));
+    member.apply(Command::Compact { revision: floor });
+    for is_last in [false, false, true] {
+        let rows = Counted::new(&member.rows);
+        let slice = member.store.compact_slice(&rows, 10, None);
+        assert_eq!((rows.gets.get(), rows.scanned.get(), slice.finished), (0, 0, is_last));
+        assert_eq!(slice.writes.iter().filter(|write| write.value.is_none()).count(), 2 * 10);
+        member.rows.write(&slice.writes);
+    }
+    member.store.check_deep(&member.rows);
+}
+
+/// An earlier version that receives these rows in a snapshot compacts only the keys of the records from the cursor on.
+#[test]
+fn the_compaction_cursor_never_passes_a_record_whose_key_is_not_compacted() {
+    let mut member = Member::new();
+    for n in (0..20_u8).rev().chain(0..20).chain((0..20).rev()) {
+        member.put(&[b'k', n], "v");
+        if n % 6 == 0 {
+            let range = KeyRange::Key(Blob::copy(&[b'k', n]));
+            member.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
+        }
+    }
+    let floor = member.store.view().revision();
+    member.apply(Command::Compact { revision: floor });
+    let (mut cursor, mut finished) = (Revision(0), false);
+    while !finished {
+        let slice = member.store.compact_slice(&member.rows, 1, None);
+        member.rows.write(&slice.writes);
+        finished = slice.finished;
+        let Some(row) = member.rows.get(&[0x02]) else { continue };
+        (_, cursor, _) = codec::decode_copying::<(Revision, Revision, u32)>(&row).unwrap();
+        let mut keys = std::collections::BTreeSet::new();
+        member.rows.scan(&[0x10], &[&[0x10], &cursor.0.to_be_bytes()[..]].concat(), &mut |_, record| {
+            let is_put = record[0] & 1 == 1;
+            assert!(is_put && keys.insert(record[record.len() - 1]), "{record:?} is left before {cursor}");
+            ControlFlow::Continue(())
+        });
+    }
+    assert_eq!(cursor, floor);
 }

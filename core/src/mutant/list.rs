@@ -123,7 +123,7 @@ mutants! {
     RefuseReadAtFloor "A28" "a range at exactly the compacted revision is rejected",
     KeepGenerationOnRestore "A29" "after restoring a snapshot, the applier still takes the previous directory for its state's directory",
     DeriveCountersAcrossDelete "A30" "a past revision's version and create revision are derived from the newest revision, although the key was deleted in between",
-    LeaveTombstonesOfFormerFloor "A31" "tombstones at the compacted revision are never removed if the next compaction arrives while they are being visited",
+    LeaveTombstonesOfFormerFloor "A31" "tombstones at the compacted revision are not removed by the next compaction",
     SkipChecksOfNestedTxns "A32" "operations in nested txns run without a check that their leases, keys and revisions exist",
     SkipWindowOfLateProposal "A33" "the deduplication window is not stored after a proposal that arrives out of order",
     StreamRangeAcrossRevisions "A34" "each chunk of a streamed range is read at the newest revision",

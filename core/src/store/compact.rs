@@ -4,22 +4,18 @@
 //! rows below the floor later, at its own pace. (etcd: scheduleCompaction)
 //!
 //! A change can be deleted if a later change to the same key is also at or below the floor. A tombstone can be deleted
-//! once it is below the floor. It is therefore enough to visit the records in order, from the last completed floor up
-//! to the current floor, and to compact the key of each record. The last completed floor is included because its own
-//! tombstones were kept.
+//! once it is below the floor. The index knows which keys have such changes, so a slice reads no rows, and the work
+//! depends only on the number of deleted changes. Keys are compacted in key order, and a key's changes oldest first.
 //!
-//! A cursor row records the progress. It is written together with the deletions, so compaction resumes at the same
-//! place after a restart. If the floor rises in the meantime, the tombstones at exactly the old floor are visited
-//! again, because they were kept the first time.
+//! After a restart, the rebuilt index shows what is left to delete. The cursor row is still advanced, because earlier
+//! versions, which may receive these rows in a snapshot, visit all records from the cursor on.
 
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
 
-use super::rows::{self, CompactionCursor, Record};
+use super::rows::{self, CompactionCursor};
 use super::{CompactionSlice, Store};
+use crate::Revision;
 use crate::format::codec;
-use crate::rows::Rows;
-use crate::{Blob, Revision};
 
 /// This member's progress in physical compaction.
 #[derive(Debug, Default)]
@@ -29,29 +25,16 @@ pub(super) struct Progress {
     pub(super) finished: Option<Revision>,
 }
 
-/// A slice deletes at most this many revisions per record that it may visit. The limit is needed because a single key
-/// may have a million revisions.
-const REMOVALS_PER_RECORD: usize = 4;
+/// A slice deletes at most this many revisions per key that it may compact. The limit is needed because a single key may
+/// have a million revisions.
+const REMOVALS_PER_KEY: usize = 4;
 
-pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Option<Revision>) -> CompactionSlice {
-    let floor = store.view.floor;
+pub(super) fn slice(store: &mut Store, keys: usize, pin: Option<Revision>) -> CompactionSlice {
+    let (floor, keys) = (store.view.floor, keys.max(1));
     let target = pin.map_or(floor, |pin| pin.min(floor));
-    let finished = store.compaction.finished.is_some_and(|finished| finished >= target);
-    if target.0 < 2 || target < store.compaction.cursor.main || finished {
-        return CompactionSlice { writes: Vec::new(), finished: target == floor };
-    }
-    let records = records.max(1);
-    let before = store.compaction.cursor;
-    let from = if before.floor == before.main && before.floor < target {
-        CompactionCursor { sub: 0, ..before }
-    } else {
-        before
-    };
-    let (visits, complete) = visits(rows, from, target, records);
-    let (mut writes, mut budget) = (Vec::new(), records * REMOVALS_PER_RECORD);
-    let mut reached = complete;
-    for (main, sub, key) in visits {
-        let removed = store.view.index.compact(&key, target, budget);
+    let (mut writes, mut budget) = (Vec::new(), keys.saturating_mul(REMOVALS_PER_KEY));
+    for _ in 0..keys {
+        let Some((key, removed)) = store.view.index.compact(target, budget) else { break };
         budget -= removed.len();
         for rev in removed {
             writes.push(rows::remove(rows::record(rev.main(), rev.sub())));
@@ -60,39 +43,18 @@ pub(super) fn slice(store: &mut Store, rows: &dyn Rows, records: usize, pin: Opt
             }
         }
         if budget == 0 {
-            reach!(CompactionSplitsKey);
-            // This key may have more revisions to delete, so the next slice starts with it.
-            store.compaction.cursor = CompactionCursor { floor: target, main, sub };
-            reached = false;
             break;
         }
-        store.compaction.cursor = CompactionCursor { floor: target, main, sub: sub + 1 };
     }
+    let done = store.view.index.compacted().min(target);
+    let reached = done == target;
     if reached {
-        store.compaction =
-            Progress { cursor: CompactionCursor { floor: target, main: target, sub: 0 }, finished: Some(target) };
+        store.compaction.finished = store.compaction.finished.max(Some(target));
     }
-    store.view.index.free(store.compaction.cursor.main);
-    if store.compaction.cursor != before || !writes.is_empty() {
+    store.view.index.free(done);
+    if done.0 >= 2 && done > store.compaction.cursor.main {
+        store.compaction.cursor = CompactionCursor { floor: done, main: done, sub: 0 };
         writes.push(rows::write(rows::compaction_cursor(), codec::encode(&store.compaction.cursor)));
     }
     CompactionSlice { writes, finished: reached && target == floor }
-}
-
-/// Returns the revision and key of up to `max` records from the cursor through revision `target`, and whether that was
-/// the last of them.
-fn visits(rows: &dyn Rows, from: CompactionCursor, target: Revision, max: usize) -> (Vec<(Revision, u32, Blob)>, bool) {
-    let (mut visits, mut complete) = (Vec::new(), true);
-    let range = [rows::record(from.main, from.sub), rows::record(target.next(), 0)];
-    rows.scan(&range[0], &range[1], &mut |key, row| {
-        if visits.len() == max {
-            complete = false;
-            return ControlFlow::Break(());
-        }
-        let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
-        let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
-        visits.push((main, sub, record.key));
-        ControlFlow::Continue(())
-    });
-    (visits, complete)
 }

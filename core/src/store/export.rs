@@ -25,6 +25,24 @@ pub struct Change {
     pub value_bytes: u32,
 }
 
+/// The properties of a [`Change`] that are known without reading its rows. They bound the size of its encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeSize {
+    /// The size of the key in bytes.
+    pub key_bytes: usize,
+    /// The size of the value in bytes.
+    pub value_bytes: u32,
+    /// The main revision. Neither the create revision nor the version is greater.
+    pub revision: Revision,
+    /// The version, if this is the key's newest change.
+    pub version: Option<i64>,
+    /// Whether the change is a put with a lease.
+    pub has_lease: bool,
+    /// Whether the change is a delete.
+    pub deleted: bool,
+}
+
 /// One call to [`View::changes`] stops after it has collected this many bytes of keys and values.
 const PIECE_BYTES: usize = 1 << 20;
 /// One call to [`View::changes`] returns at most this many changes.
@@ -51,6 +69,7 @@ impl View {
         if range[0] >= range[1] {
             return (Vec::new(), None);
         }
+        let is_compacted = self.index.compacted() >= self.floor;
         rows.scan(&range[0], &range[1], &mut |key, row| {
             let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
             if bytes >= PIECE_BYTES || found.len() == PIECE_CHANGES {
@@ -58,7 +77,7 @@ impl View {
                 return ControlFlow::Break(());
             }
             let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
-            if main <= self.floor {
+            if main <= self.floor && !is_compacted {
                 let versions = self.index.get(&record.key);
                 if !versions.is_some_and(|versions| versions.is_kept(main, sub, self.floor)) {
                     return ControlFlow::Continue(());
@@ -83,6 +102,24 @@ impl View {
         }
         let change = |(kv, sub, deleted, value_bytes)| Change { kv, sub, deleted, value_bytes };
         (found.into_iter().map(change).collect(), next)
+    }
+
+    /// Calls `visit` with the size of every change that [`View::changes`] returns, in no particular order. This reads
+    /// only the index in memory.
+    pub fn change_sizes(&self, mut visit: impl FnMut(ChangeSize)) {
+        for (key, versions) in self.index.all() {
+            for rev in versions.kept(self.floor) {
+                let meta = (rev == versions.last()).then(|| versions.meta());
+                visit(ChangeSize {
+                    key_bytes: key.len(),
+                    value_bytes: rev.value_bytes(),
+                    revision: rev.main(),
+                    version: meta.map(|meta| meta.version),
+                    has_lease: meta.map_or(rev.had_lease(), |meta| meta.lease.is_some()),
+                    deleted: rev.is_tombstone(),
+                });
+            }
+        }
     }
 
     /// Returns all leases, ordered by ID.

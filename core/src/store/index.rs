@@ -6,15 +6,18 @@ use core::ops::ControlFlow;
 
 use super::revisions::{Older, Replaced, Rev};
 use crate::request::KeyRange;
-use crate::tree::{Item, Key, Order, Run, Summary, Tree};
+use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Summary, TreeOf};
 use crate::{LeaseId, Revision};
 
 /// The retained revisions of every key. Cloning is O(1), and a clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    keys: Tree<Newest>,
+    keys: TreeOf<Entries>,
     replaced: Replaced,
 }
+
+/// The entries of one leaf of the index. An entry typically takes 8 to 20 bytes in this form.
+pub(super) type Entries = Packed<Newest, 9>;
 
 /// A key's entry in the index: its newest revision with metadata, and a handle to its older revisions. It contains no
 /// pointers, because it is copied whenever its leaf of the tree is copied.
@@ -28,12 +31,14 @@ pub(super) struct Newest {
     lease: LeaseId,
     /// The retained revisions before `last`.
     older: Older,
+    /// The lowest floor at which the oldest retained revision can be removed.
+    due: Revision,
 }
 
 /// All retained revisions of one key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Versions<'a> {
-    newest: &'a Newest,
+    newest: Newest,
     replaced: &'a Replaced,
 }
 
@@ -52,14 +57,52 @@ impl Meta {
 
 impl Item for Newest {
     /// 1 for a live key and 0 for a deleted one, so the weight of a range is its key count.
+    #[inline]
     fn weight(&self) -> u64 {
         u64::from(!self.last.is_tombstone())
     }
 
     /// The revision at which the key was created or deleted.
+    #[inline]
     fn since(&self) -> Revision {
         if self.last.is_tombstone() { self.last.main() } else { self.create }
     }
+
+    fn due(&self) -> Revision {
+        self.due
+    }
+}
+
+/// Revisions are stored as their distance from the newest revision, which is 0 or small for most keys.
+impl Numbers<9> for Newest {
+    #[inline]
+    fn to_numbers(&self) -> [u64; 9] {
+        let ([main, sub, size], [position, len]) = (self.last.to_numbers(), self.older.to_numbers());
+        let create = if self.last.is_tombstone() { 0 } else { main.wrapping_sub(self.create.0.cast_unsigned()) };
+        // `due` is at most `main + 1`, so 0 is free to mean "never".
+        let due = if self.due == NEVER { 0 } else { main.wrapping_add(2).wrapping_sub(self.due.0.cast_unsigned()) };
+        [main, sub, size, create, self.version.cast_unsigned(), self.lease.0.cast_unsigned(), position, len, due]
+    }
+
+    #[inline]
+    fn from_numbers([main, sub, size, create, version, lease, position, len, due]: [u64; 9]) -> Self {
+        let last = Rev::from_numbers([main, sub, size]);
+        Self {
+            last,
+            create: Revision(if last.is_tombstone() { 0 } else { main.wrapping_sub(create).cast_signed() }),
+            version: version.cast_signed(),
+            lease: LeaseId(lease.cast_signed()),
+            older: Older::from_numbers([position, len]),
+            due: if due == 0 { NEVER } else { Revision(main.wrapping_add(2).wrapping_sub(due).cast_signed()) },
+        }
+    }
+}
+
+/// Returns the lowest floor at which a key's `oldest` revision can be removed, given the revision that replaced it.
+fn due(oldest: Rev, next: Option<Rev>) -> Revision {
+    // A tombstone at exactly the floor is kept, because a watch that starts there must see it. (etcd#18089)
+    let own = if oldest.is_tombstone() { Revision(oldest.main().0.saturating_add(1)) } else { NEVER };
+    next.map_or(own, |next| own.min(next.main()))
 }
 
 impl Newest {
@@ -81,12 +124,19 @@ impl Newest {
     fn push(&mut self, next: Self, through: Revision, replaced: &mut Replaced) {
         assert!(self.last < next.last, "a key's revisions ascend: {:?}, {:?}", self.last, next.last);
         replaced.push(&mut self.older, self.last.replaced(self.lease.0 != 0), through);
-        *self = Self { older: self.older, ..next };
+        *self = Self { older: self.older, due: self.due.min(next.last.main()), ..next };
     }
 
     /// Creates the entry for a key that has a single revision.
     pub(super) fn new(last: Rev, Meta { create, version, lease }: Meta) -> Self {
-        Self { last, create, version, lease: lease.unwrap_or(LeaseId(0)), older: Older::default() }
+        Self {
+            last,
+            create,
+            version,
+            lease: lease.unwrap_or(LeaseId(0)),
+            older: Older::default(),
+            due: due(last, None),
+        }
     }
 }
 
@@ -150,8 +200,15 @@ impl Versions<'_> {
 
     /// Returns all retained revisions, oldest first.
     pub(super) fn iter(self) -> impl Iterator<Item = Rev> {
-        let Newest { last, older, .. } = *self.newest;
+        let Newest { last, older, .. } = self.newest;
         (0..older.len()).map(move |at| self.replaced.at(older, at)).chain([last])
+    }
+
+    /// Returns the revisions that are visible at `floor` or later, newest first.
+    pub(super) fn kept(self, floor: Revision) -> impl Iterator<Item = Rev> {
+        let Newest { last, older, due, .. } = self.newest;
+        let removable = if due <= floor { self.removable(floor) } else { 0 };
+        [last].into_iter().chain(self.replaced.newest_first(older)).take(older.len() + 1 - removable)
     }
 
     /// Returns how many of the oldest revisions are invisible to all readers at `floor` or later.
@@ -172,15 +229,15 @@ impl Versions<'_> {
 
 impl Index {
     /// Builds an index of keys that have one revision each. All keys of a run must be less than those of the next run.
-    pub(super) fn from_runs(runs: Vec<Run<Newest>>) -> Self {
-        Self { keys: Tree::from_runs(runs), replaced: Replaced::default() }
+    pub(super) fn from_runs(runs: Vec<Run<Entries>>) -> Self {
+        Self { keys: TreeOf::from_runs(runs), replaced: Replaced::default() }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Versions<'_>> {
         self.keys.get(key).map(|newest| self.versions(newest))
     }
 
-    fn versions<'a>(&'a self, newest: &'a Newest) -> Versions<'a> {
+    fn versions(&self, newest: Newest) -> Versions<'_> {
         Versions { newest, replaced: &self.replaced }
     }
 
@@ -201,7 +258,7 @@ impl Index {
     }
 
     /// Calls `visit` for the keys in `range` that have a retained revision, until it returns `Break`. The keys of a
-    /// subtree are left out if `skips` returns true for it. See [`Tree::search`].
+    /// subtree are left out if `skips` returns true for it. See [`TreeOf::search`].
     pub(super) fn search<'a>(
         &'a self,
         range: &'a KeyRange,
@@ -237,9 +294,9 @@ impl Index {
     /// Returns the number of keys in `range` that existed at `revision`. This must be fast, because each page of a
     /// paginated list counts the keys of all remaining pages.
     pub(super) fn count_at(&self, range: &KeyRange, revision: Revision) -> u64 {
-        let existed = |newest: &Newest| u64::from(self.versions(newest).at(revision).is_some());
+        let existed = |newest: &Newest| u64::from(self.versions(*newest).at(revision).is_some());
         match range {
-            KeyRange::Key(key) => self.keys.get(key).map_or(0, existed),
+            KeyRange::Key(key) => self.keys.get(key).as_ref().map_or(0, existed),
             KeyRange::Bounded { start, end } => self.keys.weight_at(start, Some(end), revision, existed),
             KeyRange::From(start) => self.keys.weight_at(start, None, revision, existed),
         }
@@ -288,26 +345,41 @@ impl Index {
         }
     }
 
-    /// Removes and returns up to `max` revisions of `key` that no reader at `floor` or later needs, oldest first. All
-    /// revisions above `floor` are kept. The newest revision at or below `floor` is also kept, unless it is a tombstone
-    /// below `floor`.
-    pub(super) fn compact(&mut self, key: &[u8], floor: Revision, max: usize) -> Vec<Rev> {
-        let Some(versions) = self.get(key) else { return Vec::new() };
-        let gone = versions.removable(floor);
-        if gone == 0 {
-            return Vec::new();
+    /// Compacts the first key that has revisions that no reader at `floor` or later needs. Removes up to `max` of them,
+    /// oldest first, and returns them with the key. Returns `None` if there is no such key.
+    ///
+    /// All revisions above `floor` are kept. The newest revision at or below `floor` is also kept, unless it is a
+    /// tombstone below `floor`.
+    pub(super) fn compact(&mut self, floor: Revision, max: usize) -> Option<(Vec<u8>, Vec<Rev>)> {
+        let (key, newest) = self.keys.first_due(floor)?;
+        let (key, removable) = (key.to_vec(), self.versions(newest).removable(floor));
+        assert!(removable > 0, "{key:?} is due at {}, but has nothing to remove at {floor}", newest.due);
+        let count = removable.min(max);
+        reach!(CompactionSplitsKey if count < removable);
+        // The two oldest revisions that remain determine when the key is due again.
+        let mut revisions = self.replaced.oldest(newest.older, count + 2);
+        revisions.push(newest.last);
+        match revisions.get(count) {
+            Some(oldest) => {
+                let due = due(*oldest, revisions.get(count + 1).copied());
+                self.keys.modify(&key, |newest| {
+                    newest.older.cut(count);
+                    newest.due = due;
+                });
+            }
+            None => _ = self.keys.remove(&key),
         }
-        let removed: Vec<Rev> = versions.iter().take(gone.min(max)).collect();
-        if removed.len() > versions.newest.older.len() {
-            self.keys.remove(key);
-        } else {
-            self.keys.modify(key, |newest| newest.older.cut(removed.len()));
-        }
-        removed
+        revisions.truncate(count);
+        Some((key, revisions))
     }
 
-    /// Frees the memory of the revisions that were replaced before `main`. Every key that changed before `main` must
-    /// have been passed to [`Index::compact`] with a floor of at least `main`.
+    /// Returns the highest floor for which [`Index::compact`] has nothing to remove.
+    pub(super) fn compacted(&self) -> Revision {
+        Revision(self.keys.due().0 - 1)
+    }
+
+    /// Frees the memory of the revisions that were replaced before `main`. `main` must not be above
+    /// [`Index::compacted`].
     pub(super) fn free(&mut self, main: Revision) {
         self.replaced.free(main);
     }
@@ -326,6 +398,52 @@ impl Index {
             let last = newest.last;
             assert_eq!(last.is_tombstone(), newest.version == 0, "{key:?} is deleted exactly if its version is 0");
             assert!(newest.create <= last.main(), "{key:?} was created after its last change {last:?}");
+            let mut revisions = self.versions(newest).iter();
+            let oldest = revisions.next().expect("a key has a revision");
+            assert_eq!(newest.due, due(oldest, revisions.next()), "the floor at which {key:?} is due");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::tree::Items as _;
+
+    /// Numbers of every width, up to `max`.
+    fn any_up_to(max: i64) -> impl Strategy<Value = i64> {
+        prop_oneof![Just(max), (0..=max, 0..63).prop_map(|(number, shift)| number >> shift)]
+    }
+
+    fn any_entry() -> impl Strategy<Value = Newest> {
+        let put = (any_up_to(i64::MAX), any_up_to(i64::MAX), any::<i64>(), 0_usize..1 << 30);
+        let replaced = proptest::option::of((any::<u32>(), 1..=u32::MAX, any_up_to(i64::MAX - 1)));
+        (any_up_to(i64::MAX), any::<u32>(), proptest::option::of(put), replaced).prop_map(
+            |(main, sub, put, replaced)| {
+                let mut entry = match put {
+                    Some((create, version, lease, bytes)) => {
+                        let meta = Meta { create: Revision(create.min(main)), version, lease: Some(LeaseId(lease)) };
+                        Newest::new(Rev::put(Revision(main), sub, bytes), meta)
+                    }
+                    None => Newest::new(Rev::tombstone(Revision(main), sub), Meta::TOMBSTONE),
+                };
+                if let Some((position, len, due)) = replaced {
+                    (entry.older, entry.due) =
+                        (Older::from_numbers([position.into(), len.into()]), Revision(due.min(main)));
+                }
+                entry
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn packing_loses_nothing(entries in proptest::collection::vec(any_entry(), 0..5)) {
+            prop_assert_eq!(format!("{:?}", Entries::of(&entries).unpack()), format!("{entries:?}"));
         }
     }
 }

@@ -88,7 +88,7 @@ fn load_rows(
         store.dedup.restore_retired(member, decode("retired boots", &row)?);
         Ok(())
     })?;
-    records::load(&mut store, rows, parallel)?;
+    records::load(&mut store, rows, totals.keys, parallel)?;
     let keys = store.view.index.len();
     if keys != totals.keys {
         return Err(Damage::KeyCount { found: keys, expected: totals.keys });

@@ -2,58 +2,71 @@
 //!
 //! A store can have millions of keys, and a single insert takes microseconds, so the index is built in two phases:
 //!
-//! 1. The oldest record of each key is bulk-loaded. Ranges of revisions are read and sorted, and then ranges of keys
-//!    are merged. Each range is an independent job, so the jobs can run on several threads.
+//! 1. The oldest record of each key is bulk-loaded. Ranges of revisions are read and distributed to buckets of
+//!    consecutive keys, and then the buckets are sorted. Each range and bucket is an independent job, so the jobs
+//!    can run on several threads.
 //! 2. The remaining records are added in batches of consecutive revisions. Each batch is added in key order, so that
 //!    every lookup lands close to the previous one.
+
+mod buckets;
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use self::buckets::{Bounds, Bucket, Piece};
 use super::Store;
 use super::damage::Damage;
-use super::index::{Index, Meta, Newest};
+use super::index::{Entries, Index, Meta, Newest};
 use super::revisions::Rev;
 use super::rows::{self, Record};
 use crate::parallel::Parallel;
 use crate::rows::Rows;
-use crate::tree::{Run, RunBuilder, divide, merge};
+use crate::tree::{Key, Run, RunBuilder, Sorter};
 use crate::{Blob, LeaseId, Revision};
 
 /// The main and sub revision of a record.
 type Place = (Revision, u32);
 
-/// The maximum number of records that are sorted at once.
-const CHUNK_RECORDS: usize = 1 << 15;
+/// The maximum number of records that the second phase sorts at once.
+const CHUNK_RECORDS: usize = 1 << 16;
 /// A chunk is also full when its keys reach this many bytes.
-const CHUNK_BYTES: usize = 1 << 21;
+const CHUNK_BYTES: usize = 1 << 22;
 
 /// The number of chunks that the second phase reads and sorts in parallel.
-const CHUNKS_AT_ONCE: usize = 8;
+const CHUNKS_AT_ONCE: usize = 4;
 
 /// If this many unwanted records lie between two wanted ones, starting a new scan is faster than continuing.
 const PASSED_MAX: usize = 64;
 
 /// Loads all records into the index of `store`. The store's revision, floor and leases must already be loaded.
-pub(super) fn load(store: &mut Store, rows: &(dyn Rows + Sync), parallel: &impl Parallel) -> Result<(), Damage> {
+/// `live` is the expected number of live keys, which only guides the division of the work.
+pub(super) fn load(
+    store: &mut Store,
+    rows: &(dyn Rows + Sync),
+    live: u64,
+    parallel: &impl Parallel,
+) -> Result<(), Damage> {
     let (revision, floor) = (store.view.revision, floor(store.view.floor));
-    let ranges = parallel.map(rows::record_ranges(rows), &|(from, to)| Range::read(rows, &from, &to, revision, floor));
+    let ranges = rows::record_ranges(rows, revision);
+    let bounds = Bounds::new(sample(rows, &ranges, buckets::samples_for(live)));
+    let ranges = parallel.map(ranges, &|(from, to)| Range::read(rows, &from, &to, &bounds, revision, floor));
     let mut last = (floor, u32::MAX);
-    let (mut runs, mut later) = (Vec::new(), Vec::new());
+    let (mut pieces, mut later) = (Vec::new(), Vec::new());
     for range in ranges {
         let range = range?;
         if let Some((first, end)) = range.complete {
             check_order(last, first)?;
             last = end;
         }
-        runs.extend(range.runs);
+        pieces.push(range.pieces);
         later.extend(range.later);
     }
     if last.0 < revision {
         return Err(Damage::MissingRecords { last: last.0, revision });
     }
     let mut keys = Vec::new();
-    for part in parallel.map(divide(runs), &Part::merge) {
+    let buckets = parallel.map(bounds.buckets(&[], pieces), &Bucket::divide).into_iter().flatten().collect();
+    for part in parallel.map(buckets, &Part::sort) {
         keys.push(part.keys);
         later.extend(part.later);
         part.leased.iter().for_each(|(key, lease)| store.view.leases.move_key(key, None, Some(*lease)));
@@ -74,11 +87,25 @@ fn floor(floor: Revision) -> Revision {
     floor.max(Revision(1))
 }
 
+/// Returns about `count` keys, from the start of each range of records. Malformed records are reported later.
+fn sample(rows: &dyn Rows, ranges: &[(Blob, Blob)], count: usize) -> Vec<Vec<u8>> {
+    /// Only the start of a long key is sampled, which limits the memory for the sample.
+    const KEY_BYTES_MAX: usize = 1024;
+    let mut keys = Vec::new();
+    for (from, to) in ranges.iter().filter(|_| count > 0) {
+        let end = keys.len() + count.div_ceil(ranges.len());
+        rows.scan(from, to, &mut |_, row| {
+            keys.extend(Record::decode(row).map(|Record { key, .. }| key[..key.len().min(KEY_BYTES_MAX)].to_vec()));
+            if keys.len() < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+    }
+    keys
+}
+
 /// The records of a range of revisions.
-#[derive(Default)]
 struct Range {
-    /// Sorted runs of the records that may be the oldest of their key.
-    runs: Vec<Run<Newest>>,
+    /// The records that may be the oldest of their key, by bucket.
+    pieces: Vec<Piece>,
     /// The records that are known to have an older record of the same key.
     later: Vec<Place>,
     /// The first and the last record above the floor.
@@ -86,8 +113,15 @@ struct Range {
 }
 
 impl Range {
-    fn read(rows: &dyn Rows, from: &[u8], to: &[u8], revision: Revision, floor: Revision) -> Result<Self, Damage> {
-        let (mut range, mut chunk, mut result) = (Self::default(), Chunk::default(), Ok(()));
+    fn read(
+        rows: &dyn Rows,
+        from: &[u8],
+        to: &[u8],
+        bounds: &Bounds,
+        revision: Revision,
+        floor: Revision,
+    ) -> Result<Self, Damage> {
+        let (mut range, mut result) = (Self { pieces: bounds.pieces(), later: Vec::new(), complete: None }, Ok(()));
         let mut add = |key: &[u8], row| {
             let (place, record) = parse(key, row)?;
             check_revision(place.0, revision)?;
@@ -106,10 +140,7 @@ impl Range {
             if !may_begin(place.0, record.put.map(|put| put.meta), is_complete) {
                 return Err(contradiction(place, &record.key));
             }
-            chunk.push(&record.key, newest(place, &record));
-            if chunk.is_full() {
-                range.runs.push(chunk.take_sorted(&mut range.later));
-            }
+            bounds.add(&mut range.pieces, &record.key, &newest(place, &record));
             Ok(())
         };
         rows.scan(from, to, &mut |key, row| {
@@ -117,86 +148,40 @@ impl Range {
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         result?;
-        range.runs.push(chunk.take_sorted(&mut range.later));
         Ok(range)
     }
 }
 
 /// A group of records that is sorted by key in one step.
-#[derive(Default)]
-struct Chunk {
-    keys: Vec<u8>,
-    /// For each record, the start and end of its key in `keys`, and its index in `items`.
-    order: Vec<(u32, u32, u32)>,
-    items: Vec<Newest>,
-}
+type Chunk = Sorter<Newest>;
 
-impl Chunk {
-    fn push(&mut self, key: &[u8], item: Newest) {
-        let number = |len: usize| u32::try_from(len).expect("a chunk is small, and so is a key");
-        let start = number(self.keys.len());
-        self.keys.extend_from_slice(key);
-        self.order.push((start, number(self.keys.len()), number(self.items.len())));
-        self.items.push(item);
-    }
-
-    fn is_full(&self) -> bool {
-        self.items.len() >= CHUNK_RECORDS || self.keys.len() >= CHUNK_BYTES
-    }
-
-    fn sort(&mut self) {
-        let key = |(start, end, _): (u32, u32, u32)| &self.keys[start as usize..end as usize];
-        self.order.sort_unstable_by(|a, b| key(*a).cmp(key(*b)).then(a.2.cmp(&b.2)));
-    }
-
-    fn iter(&self) -> impl Iterator<Item = (&[u8], Newest)> {
-        self.order.iter().map(|&(start, end, at)| (&self.keys[start as usize..end as usize], self.items[at as usize]))
-    }
-
-    /// Empties the chunk. Returns the first record of each key, and appends the other records to `later`.
-    fn take_sorted(&mut self, later: &mut Vec<Place>) -> Run<Newest> {
-        let mut run = RunBuilder::default();
-        self.sort();
-        for (key, item) in self.iter() {
-            add_first(&mut run, key, item, later);
-        }
-        self.keys.clear();
-        self.order.clear();
-        self.items.clear();
-        run.finish()
-    }
-}
-
-/// Adds `item` to `run` if it is the first record of its key, and otherwise to `later`. Returns whether it is the
-/// first.
-fn add_first(run: &mut RunBuilder<Newest>, key: &[u8], item: Newest, later: &mut Vec<Place>) -> bool {
-    let is_first = run.last() != Some(key);
-    if is_first {
-        run.push(key, item);
-    } else {
-        later.push((item.last().main(), item.last().sub()));
-    }
-    is_first
+fn is_full(chunk: &Chunk) -> bool {
+    chunk.items().len() >= CHUNK_RECORDS || chunk.key_bytes() >= CHUNK_BYTES
 }
 
 /// The oldest records of a range of keys.
 struct Part {
-    keys: Run<Newest>,
+    keys: Run<Entries>,
     /// Records that are not the oldest of their keys.
     later: Vec<Place>,
     leased: Vec<(Blob, LeaseId)>,
 }
 
 impl Part {
-    fn merge(runs: Vec<Run<Newest>>) -> Self {
-        let (mut keys, mut later, mut leased) = (RunBuilder::default(), Vec::new(), Vec::new());
-        merge(runs, |key, item: Newest| {
-            if add_first(&mut keys, key, item, &mut later)
-                && let Some(lease) = item.meta().lease
-            {
-                leased.push((Blob::copy(key), lease));
+    fn sort(mut bucket: Bucket) -> Self {
+        let mut entries = Sorter::default();
+        bucket.drain(|rest, entry| entries.push(rest, entry));
+        entries.sort();
+        let (mut keys, mut later, mut leased, mut last) = (RunBuilder::default(), Vec::new(), Vec::new(), None);
+        for (rest, entry) in entries.iter() {
+            if last.replace(rest) == Some(rest) {
+                later.push((entry.last().main(), entry.last().sub()));
+                continue;
             }
-        });
+            let key = Key::new(&bucket.prefix, rest);
+            keys.push(key, *entry);
+            leased.extend(entry.meta().lease.map(|lease| (key.to_blob(), lease)));
+        }
         Self { keys: keys.finish(), later, leased }
     }
 }
@@ -214,8 +199,8 @@ fn add_later(
             // With long keys, a chunk fills up before it has read all its records.
             loop {
                 let (chunk, rest) = read?;
-                let Some(through) = chunk.items.last().map(|item| item.last().main()) else { break };
-                chunk.iter().try_for_each(|(key, next)| add(store, key, next, through, floor))?;
+                let Some(through) = chunk.items().last().map(|item| item.last().main()) else { break };
+                chunk.iter().try_for_each(|(key, next)| add(store, key, *next, through, floor))?;
                 read = read_sorted(rows, rest);
             }
         }
@@ -226,7 +211,7 @@ fn add_later(
 /// Reads as many of the records at `later` as fit in a chunk, sorted by key. Also returns the places that did not fit.
 fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), Damage> {
     let mut chunk = Chunk::default();
-    while let Some(first) = later.first().filter(|_| !chunk.is_full()) {
+    while let Some(first) = later.first().filter(|_| !is_full(&chunk)) {
         let (mut passed, mut result) = (0, Ok(()));
         let left = later.len();
         rows::records_from(rows, *first, &mut |key, row| {
@@ -238,7 +223,7 @@ fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'
                 (later, passed) = (&later[1..], 0);
                 chunk.push(&record.key, newest(place, &record));
             });
-            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !chunk.is_full();
+            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !is_full(&chunk);
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         result?;

@@ -37,6 +37,7 @@ impl Rev {
         Self { main: main.0, sub, size: TOMBSTONE }
     }
 
+    #[inline]
     pub(super) fn main(self) -> Revision {
         Revision(self.main)
     }
@@ -45,6 +46,7 @@ impl Rev {
         self.sub
     }
 
+    #[inline]
     pub(super) fn is_tombstone(self) -> bool {
         self.size & TOMBSTONE != 0
     }
@@ -59,10 +61,28 @@ impl Rev {
         Self { size: self.size | if had_lease { LEASED } else { 0 }, ..self }
     }
 
+    /// Returns the main revision, the sub revision and the size. The flags are in the lowest bits, so that the last number
+    /// is small.
+    #[inline]
+    pub(super) fn to_numbers(self) -> [u64; 3] {
+        [self.main.cast_unsigned(), self.sub.into(), self.size.rotate_left(2).into()]
+    }
+
+    #[inline]
+    pub(super) fn from_numbers([main, sub, size]: [u64; 3]) -> Self {
+        Self { main: main.cast_signed(), sub: narrow(sub), size: narrow(size).rotate_right(2) }
+    }
+
     /// Whether this [replaced](Rev::replaced) revision had a lease.
     pub(super) fn had_lease(self) -> bool {
         self.size & LEASED != 0
     }
+}
+
+#[allow(clippy::cast_possible_truncation, reason = "the number was widened from 32 bits")]
+#[inline]
+fn narrow(number: u64) -> u32 {
+    number as u32
 }
 
 /// The number of elements in a chunk, and of chunks in a chunk of the next level. An append copies at most one chunk
@@ -126,6 +146,17 @@ impl Older {
         self.len as usize
     }
 
+    /// Returns two numbers, which are both 0 if there are no revisions.
+    #[inline]
+    pub(super) fn to_numbers(self) -> [u64; 2] {
+        if self.len == 0 { [0, 0] } else { [self.newest.into(), self.len.into()] }
+    }
+
+    #[inline]
+    pub(super) fn from_numbers([newest, len]: [u64; 2]) -> Self {
+        Self { newest: narrow(newest), len: narrow(len) }
+    }
+
     /// Drops the `count` oldest revisions.
     pub(super) fn cut(&mut self, count: usize) {
         let left = self.len().checked_sub(count).unwrap_or_else(|| panic!("cut {count} of {}", self.len));
@@ -153,15 +184,16 @@ impl Replaced {
         }
     }
 
-    /// Returns the newest revision in `older` that satisfies `is_found`, and the number of revisions up to and
-    /// including it. `is_found` receives the same two values. If it is true for a revision, it must be true for all
-    /// older ones.
-    fn find(&self, older: Older, is_found: impl Fn(Rev, u32) -> bool) -> Option<(Rev, u32)> {
+    /// Returns the newest revision in `older` that satisfies `is_found`, and a handle to the revisions up to and
+    /// including it. `is_found` receives a revision and the length of such a handle. If it is true for a revision, it
+    /// must be true for all older ones.
+    fn find(&self, older: Older, is_found: impl Fn(Rev, u32) -> bool) -> Option<(Rev, Older)> {
         let (mut distance, mut count) = (self.end.wrapping_sub(older.newest) as usize, older.len);
         while count > 0 {
             let element = self.get(distance).expect("a kept revision is in the list");
             if is_found(element.rev, count) {
-                return Some((element.rev, count));
+                let newest = self.end.wrapping_sub(narrow(distance as u64));
+                return Some((element.rev, Older { newest, len: count }));
             }
             let far = distance + element.far as usize;
             let is_before_far = |far: &Element| !is_found(far.rev, count - element.skipped);
@@ -174,17 +206,34 @@ impl Replaced {
         None
     }
 
+    /// Returns the revisions in `older`, newest first. Each takes one step, however long the history is.
+    pub(super) fn newest_first(&self, older: Older) -> impl Iterator<Item = Rev> {
+        let mut distance = self.end.wrapping_sub(older.newest) as usize;
+        (0..older.len).map(move |_| {
+            let element = self.get(distance).expect("a kept revision is in the list");
+            distance += element.previous as usize;
+            element.rev
+        })
+    }
+
+    /// Returns the `count` oldest revisions in `older`, oldest first.
+    pub(super) fn oldest(&self, older: Older, count: usize) -> Vec<Rev> {
+        let Some((_, part)) = self.find(older, |_, len| len as usize <= count) else { return Vec::new() };
+        let mut revisions: Vec<Rev> = self.newest_first(part).collect();
+        revisions.reverse();
+        revisions
+    }
+
     /// The revision at position `at` of `older`, counted from the oldest.
     pub(super) fn at(&self, older: Older, at: usize) -> Rev {
-        let found =
-            self.find(older, |_, count| count as usize <= at + 1).filter(|(_, count)| *count as usize == at + 1);
+        let found = self.find(older, |_, count| count as usize <= at + 1).filter(|(_, part)| part.len() == at + 1);
         found.unwrap_or_else(|| panic!("revision {at} of {}", older.len)).0
     }
 
     /// Returns the newest revision in `older` that satisfies `is_before`, and the number of revisions up to and
     /// including it.
     pub(super) fn newest(&self, older: Older, is_before: impl Fn(Rev) -> bool) -> Option<(Rev, usize)> {
-        self.find(older, |rev, _| is_before(rev)).map(|(rev, count)| (rev, count as usize))
+        self.find(older, |rev, _| is_before(rev)).map(|(rev, part)| (rev, part.len()))
     }
 
     /// Frees the chunks whose elements were all replaced before revision `by`. No key may still refer to those
@@ -306,6 +355,10 @@ mod tests {
             for (older, naive) in lists {
                 assert_eq!(older.len(), naive.len());
                 assert!((0..naive.len()).all(|at| replaced.at(older, at) == naive[at]));
+                assert!(replaced.newest_first(older).eq(naive.iter().rev().copied()));
+                for count in [0, 1, 17, naive.len(), naive.len() + 1] {
+                    assert_eq!(replaced.oldest(older, count), naive[..count.min(naive.len())]);
+                }
                 for pivot in (0..60_000).step_by(501).map(Revision) {
                     let count = naive.partition_point(|rev| rev.main() <= pivot);
                     let expected = count.checked_sub(1).map(|at| (naive[at], count));

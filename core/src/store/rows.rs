@@ -174,6 +174,7 @@ impl Record {
     }
 }
 
+#[inline]
 pub(super) fn leb128(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
@@ -182,7 +183,8 @@ pub(super) fn leb128(mut number: u64, out: &mut Vec<u8>) {
     out.push(number.to_le_bytes()[0]);
 }
 
-fn take_leb128(from: &mut &[u8]) -> Option<u64> {
+#[inline]
+pub(super) fn take_leb128(from: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = from.try_get_u8().ok()?;
@@ -353,10 +355,17 @@ pub(super) fn all(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob
     rows.scan(&[from], &[to], &mut |key, value| visit(&key[1..], value));
 }
 
-/// Splits the records into consecutive row key ranges of roughly equal size.
-pub(super) fn record_ranges(rows: &dyn Rows) -> Vec<(Blob, Blob)> {
+/// Splits the records into consecutive row key ranges. They have roughly equal sizes if the backend can divide its rows,
+/// and otherwise cover equally many revisions up to `newest`.
+pub(super) fn record_ranges(rows: &dyn Rows, newest: Revision) -> Vec<(Blob, Blob)> {
+    const PARTS: i64 = 16;
+    /// A part with fewer revisions is not worth a job of its own.
+    const PART_MIN: i64 = 1000;
     let (from, to) = ([RECORD], [RECORD + 1]);
     let mut bounds = rows.divide(&from, &to);
+    if bounds.is_empty() && newest.0 >= PARTS * PART_MIN {
+        bounds = (1..PARTS).map(|part| record(Revision(newest.0 / PARTS * part), 0)).collect();
+    }
     bounds.insert(0, Blob::copy(&from));
     bounds.push(Blob::copy(&to));
     bounds.windows(2).map(|range| (range[0].clone(), range[1].clone())).collect()

@@ -60,7 +60,7 @@ impl<'a> Selection<'a> {
         allowance: &mut Allowance,
         mut visit: impl FnMut(Found<'a>, &mut Allowance) -> ControlFlow<()>,
     ) {
-        let skips = |Summary { weight, oldest, since }| {
+        let skips = |Summary { weight, oldest, since, .. }| {
             // A summary describes the newest state. It holds for a past revision if no key was created or deleted since.
             let (min, max) = created.get();
             self.at.is_none_or(|at| since <= at) && (weight == 0 || since < min || max < oldest)

@@ -28,6 +28,11 @@ pub(crate) struct Key<'a> {
 }
 
 impl<'a> Key<'a> {
+    /// Wraps the key that consists of `shared` followed by `rest`.
+    pub(crate) fn new(shared: &'a [u8], rest: &'a [u8]) -> Self {
+        Self { shared, rest }
+    }
+
     /// Wraps a contiguous key.
     pub(crate) fn whole(key: &'a [u8]) -> Self {
         Self { shared: &[], rest: key }
@@ -44,8 +49,7 @@ impl<'a> Key<'a> {
     /// Replaces the contents of `buffer` with the key.
     pub(crate) fn copy_into(self, buffer: &mut Vec<u8>) {
         buffer.clear();
-        buffer.extend_from_slice(self.shared);
-        buffer.extend_from_slice(self.rest);
+        self.append_to(buffer);
     }
 
     pub(crate) fn len(self) -> usize {
@@ -157,9 +161,9 @@ impl Keys {
     pub(super) fn insert(&mut self, at: usize, key: &[u8]) {
         let Some(rest) = key.strip_prefix(self.shared()) else {
             let mut keys = Packer::default();
-            (0..at).for_each(|at| keys.push(&self.get(at).to_vec()));
-            keys.push(key);
-            (at..self.len()).for_each(|at| keys.push(&self.get(at).to_vec()));
+            (0..at).for_each(|at| keys.push(self.get(at)));
+            keys.push(Key::whole(key));
+            (at..self.len()).for_each(|at| keys.push(self.get(at)));
             *self = keys.take();
             return;
         };
@@ -176,7 +180,7 @@ impl Keys {
     pub(super) fn split_off(&mut self, at: usize) -> Self {
         let pack = |range: Range<usize>| {
             let mut keys = Packer::default();
-            range.for_each(|at| keys.push(&self.get(at).to_vec()));
+            range.for_each(|at| keys.push(self.get(at)));
             keys.take()
         };
         let (left, right) = (pack(0..at), pack(at..self.len()));
@@ -188,7 +192,7 @@ impl Keys {
     pub(super) fn append(&mut self, other: &Self) {
         let mut keys = Packer::default();
         for from in [&*self, other] {
-            (0..from.len()).for_each(|at| keys.push(&from.get(at).to_vec()));
+            (0..from.len()).for_each(|at| keys.push(from.get(at)));
         }
         *self = keys.take();
     }
@@ -215,13 +219,13 @@ impl Packer {
     }
 
     /// The last key.
-    pub(super) fn last(&self) -> Option<&[u8]> {
+    fn last(&self) -> Option<&[u8]> {
         let start = self.ends.iter().rev().nth(1).copied().unwrap_or(0);
         (!self.ends.is_empty()).then(|| &self.bytes[start..])
     }
 
-    pub(super) fn push(&mut self, key: &[u8]) {
-        self.bytes.extend_from_slice(key);
+    pub(super) fn push(&mut self, key: Key<'_>) {
+        key.append_to(&mut self.bytes);
         self.ends.push(self.bytes.len());
     }
 
@@ -247,7 +251,7 @@ impl Packer {
 }
 
 /// Returns the length of the common prefix of `a` and `b`.
-pub(super) fn common(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

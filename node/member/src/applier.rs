@@ -59,7 +59,7 @@ pub struct Slices {
     pub chunk_bytes: usize,
     /// The maximum number of entries applied in one batch.
     pub batch_entries: usize,
-    /// The number of records that one slice of physical compaction visits. Other inputs wait until the slice is done.
+    /// The number of keys that one slice of physical compaction compacts. Other inputs wait until the slice is done.
     pub compaction_keys: usize,
 }
 

@@ -1,0 +1,162 @@
+//! Distributes index entries to buckets of consecutive keys, so that each bucket can be sorted on its own, within the
+//! processor's cache. The boundaries between buckets come from a sample of the keys.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::super::index::Newest;
+use super::super::rows::{leb128, take_leb128};
+use crate::tree::{Numbers as _, common};
+
+/// The number of entries that a bucket should have.
+const ENTRIES: u64 = 4096;
+/// A bucket with more entries is divided again, because its entries take several times more memory while they are sorted.
+const ENTRIES_MAX: u64 = 8 * ENTRIES;
+/// The number of buckets that are filled at once is limited, because the end of each should stay in the cache.
+const BUCKETS_MAX: u64 = 1024;
+const SAMPLES_PER_BUCKET: usize = 8;
+
+/// Returns the number of keys to sample for this many entries, or 0 if one bucket is enough.
+pub(super) fn samples_for(entries: u64) -> usize {
+    let buckets = usize::try_from((entries / ENTRIES).min(BUCKETS_MAX)).expect("it is small");
+    if buckets < 2 { 0 } else { buckets * SAMPLES_PER_BUCKET }
+}
+
+/// The boundaries between buckets: every key in bucket `i` < key `i` <= every key in bucket `i + 1`.
+pub(super) struct Bounds {
+    keys: Vec<Vec<u8>>,
+    /// For each bucket, the length of the prefix that all its keys share.
+    shared: Vec<usize>,
+}
+
+/// The entries that one job has added to a bucket. Each consists of the length of its key without the bucket's prefix,
+/// those bytes, and the entry's numbers.
+#[derive(Clone, Default)]
+pub(super) struct Piece {
+    bytes: Vec<u8>,
+    entries: u64,
+}
+
+/// The entries of a range of keys, in the order in which they were added.
+pub(super) struct Bucket {
+    /// The prefix that all keys share.
+    pub(super) prefix: Vec<u8>,
+    pieces: Vec<Piece>,
+}
+
+impl Bounds {
+    pub(super) fn new(mut samples: Vec<Vec<u8>>) -> Self {
+        samples.sort_unstable();
+        let mut keys: Vec<Vec<u8>> = samples.into_iter().step_by(SAMPLES_PER_BUCKET).skip(1).collect();
+        keys.dedup();
+        let inner = keys.windows(2).map(|pair| common(&pair[0], &pair[1]));
+        let shared = [0].into_iter().chain(inner).chain([0]).take(keys.len() + 1).collect();
+        Self { keys, shared }
+    }
+
+    /// Returns an empty piece for each bucket.
+    pub(super) fn pieces(&self) -> Vec<Piece> {
+        vec![Piece::default(); self.shared.len()]
+    }
+
+    /// Adds an entry to the piece of its bucket.
+    pub(super) fn add(&self, pieces: &mut [Piece], key: &[u8], entry: &Newest) {
+        let bucket = self.keys.partition_point(|bound| **bound <= *key);
+        let (Piece { bytes, entries }, rest) = (&mut pieces[bucket], &key[self.shared[bucket]..]);
+        leb128(rest.len() as u64, bytes);
+        bytes.extend_from_slice(rest);
+        for number in entry.to_numbers() {
+            leb128(number, bytes);
+        }
+        *entries += 1;
+    }
+
+    /// Combines the pieces of all `jobs` into buckets. The added keys were preceded by `prefix`.
+    pub(super) fn buckets(&self, prefix: &[u8], jobs: Vec<Vec<Piece>>) -> Vec<Bucket> {
+        let bucket = |(at, shared): (usize, &usize)| {
+            let shared = self.keys.get(at).map_or(&[][..], |key| &key[..*shared]);
+            Bucket { prefix: [prefix, shared].concat(), pieces: Vec::new() }
+        };
+        let mut buckets: Vec<Bucket> = self.shared.iter().enumerate().map(bucket).collect();
+        for pieces in jobs {
+            buckets.iter_mut().zip(pieces).for_each(|(bucket, piece)| bucket.pieces.push(piece));
+        }
+        buckets
+    }
+}
+
+impl Piece {
+    fn visit(&self, visit: &mut impl FnMut(&[u8], Newest)) {
+        let number = |bytes: &mut &[u8]| take_leb128(bytes).expect("a piece holds whole entries");
+        let mut bytes = &self.bytes[..];
+        while !bytes.is_empty() {
+            let len = usize::try_from(number(&mut bytes)).expect("it was a length");
+            let rest = bytes.split_off(..len).expect("a piece holds whole entries");
+            visit(rest, Newest::from_numbers(core::array::from_fn(|_| number(&mut bytes))));
+        }
+    }
+}
+
+impl Bucket {
+    /// Calls `visit` for each entry, with its key without [`Bucket::prefix`]. Frees the memory as it proceeds.
+    pub(super) fn drain(&mut self, mut visit: impl FnMut(&[u8], Newest)) {
+        self.pieces.drain(..).for_each(|piece| piece.visit(&mut visit));
+    }
+
+    /// Divides the bucket if it is too large, using a sample of its own keys. The first sample may not be representative,
+    /// for example if keys were created in ascending order.
+    pub(super) fn divide(mut self) -> Vec<Self> {
+        let entries: u64 = self.pieces.iter().map(|piece| piece.entries).sum();
+        if entries <= ENTRIES_MAX {
+            return vec![self];
+        }
+        let (mut samples, mut seen, step) = (Vec::new(), 0_u64, entries / samples_for(entries) as u64);
+        for piece in &self.pieces {
+            piece.visit(&mut |key, _| {
+                if seen.is_multiple_of(step) {
+                    samples.push(key.to_vec());
+                }
+                seen += 1;
+            });
+        }
+        let bounds = Bounds::new(samples);
+        let mut pieces = bounds.pieces();
+        self.drain(|key, entry| bounds.add(&mut pieces, key, &entry));
+        bounds.buckets(&self.prefix, vec![pieces])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+
+    use super::*;
+    use crate::Revision;
+    use crate::store::index::Meta;
+    use crate::store::revisions::Rev;
+
+    #[test]
+    fn buckets_stay_small_and_in_order_despite_a_poor_sample() {
+        let key = |n: i64| format!("/registry/{}", n % 70_000).into_bytes();
+        let bounds = Bounds::new((0..24).map(|n| key([0, 10, 9][n / 8])).collect());
+        let job = |numbers: core::ops::Range<i64>| {
+            let mut pieces = bounds.pieces();
+            for n in numbers {
+                bounds.add(&mut pieces, &key(n), &Newest::new(Rev::tombstone(Revision(n), 0), Meta::TOMBSTONE));
+            }
+            pieces
+        };
+        let mut found = Vec::new();
+        for mut bucket in
+            bounds.buckets(&[], vec![job(0..50_000), job(50_000..80_000)]).into_iter().flat_map(Bucket::divide)
+        {
+            let (start, prefix) = (found.len(), bucket.prefix.clone());
+            bucket.drain(|rest, entry| found.push(([&prefix[..], rest].concat(), entry.last().main().0)));
+            found[start..].sort_by(|a, b| a.0.cmp(&b.0));
+            assert!((found.len() - start) as u64 <= ENTRIES_MAX);
+        }
+        let mut expected: Vec<_> = (0..80_000).map(|n| (key(n), n)).collect();
+        expected.sort_unstable();
+        assert!(found == expected);
+    }
+}

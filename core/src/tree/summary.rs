@@ -1,0 +1,35 @@
+//! The facts about a subtree that are known without visiting it.
+
+use super::{Item, NEVER};
+use crate::Revision;
+
+/// The totals of the items in a subtree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Summary {
+    /// The sum of the weights.
+    pub(crate) weight: u64,
+    /// An upper bound on [`Item::since`].
+    pub(crate) since: Revision,
+    /// The lowest [`Item::since`] of the items that have a weight, or [`NEVER`] if there is none.
+    pub(crate) oldest: Revision,
+    /// The lowest [`Item::due`].
+    pub(super) due: Revision,
+}
+
+impl Summary {
+    pub(super) const EMPTY: Self = Self { weight: 0, since: Revision(0), oldest: NEVER, due: NEVER };
+
+    pub(super) fn of(item: &impl Item) -> Self {
+        let (weight, since) = (item.weight(), item.since());
+        Self { weight, since, oldest: if weight > 0 { since } else { NEVER }, due: item.due() }
+    }
+
+    pub(super) fn and(self, other: Self) -> Self {
+        Self {
+            weight: self.weight + other.weight,
+            since: self.since.max(other.since),
+            oldest: self.oldest.min(other.oldest),
+            due: self.due.min(other.due),
+        }
+    }
+}
