@@ -22,6 +22,7 @@ mod writer;
 
 pub use copy::{Edit, copy};
 pub use reader::{Bucket, Cursor, Reader, Source};
+pub(crate) use writer::Bound;
 pub use writer::{Plan, Writer};
 
 const MAGIC: u32 = 0xED0C_DAED;

@@ -99,6 +99,34 @@ proptest! {
         }
     }
 
+    /// Runs of equal sizes include the worst cases, such as values of just over half a page.
+    #[test]
+    fn a_bounded_bucket_fits_in_its_pages_whatever_its_values_are(
+        runs in vec((prop_oneof![0_usize..100, 2000_usize..2100, 4000_usize..4200, 0_usize..20_000, Just(70_000_usize)], 0_usize..200), 0..5),
+        overestimate in 0_usize..2,
+    ) {
+        let sizes = runs.into_iter().flat_map(|(size, count)| std::iter::repeat_n(size, count));
+        let keys: BTreeMap<_, _> = (0_u128..).zip(sizes).map(|(n, size)| (n.to_be_bytes().to_vec(), vec![7; size])).collect();
+        let mut bound = Bound::default();
+        keys.iter().for_each(|(key, value)| bound.add(key.len(), value.len() + overestimate * 50));
+        let write = |mut writer: Writer, keys: &BTreeMap<Vec<u8>, Vec<u8>>| {
+            writer.bounded_bucket(b"key", bound);
+            keys.iter().for_each(|(key, value)| writer.put(key, value));
+            while !writer.leave_free(3) {}
+            writer.bucket(b"meta");
+            writer.put(b"a", b"b");
+            (writer.finish(), Bytes::from(writer.take()))
+        };
+        let (plan, _) = write(Writer::planning(), &BTreeMap::new());
+        let (_, file) = write(Writer::new(plan), &keys);
+        prop_assert_eq!(file.len() as u64, plan.bytes());
+        let data: usize = keys.values().map(|value| 32 + value.len() + overestimate * 50).sum();
+        prop_assert!(file.len() <= data + data / 13 + 8 * 4096, "{} bytes for {}", file.len(), data);
+        prop_assert!(branches(&file).iter().all(|children| *children >= 2));
+        let meta = BTreeMap::from([(b"a".to_vec(), b"b".to_vec())]);
+        prop_assert!(read(&file).unwrap() == Content::from([(b"key".to_vec(), keys), (b"meta".to_vec(), meta)]));
+    }
+
     #[test]
     fn a_cut_or_altered_file_gives_an_error_or_ends(
         content in any_content(),

@@ -1,8 +1,11 @@
-//! Writes a bbolt file sequentially from sorted buckets of sorted keys. No page is rewritten or left free.
+//! Writes a bbolt file sequentially from sorted buckets of sorted keys. No page is rewritten.
 //!
 //! The caller makes two passes over the data, because the file's header contains the root's position and the total
 //! size. The first pass plans the layout from sizes alone, and the second writes the data. The writer holds one page
 //! per level of one tree in memory.
+//!
+//! The first pass can skip the keys of a large bucket if the caller knows a [`Bound`] on their total size. The pages
+//! that such a bucket does not need are left free.
 
 use super::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, IS_BUCKET, LEAF, MAGIC, META, META_BYTES, PAGE_HEADER_BYTES,
@@ -14,12 +17,78 @@ const PAGE_BYTES: usize = 4096;
 const FIRST_PAGE: u64 = 3;
 /// bbolt's own deletes rely on a branch having two children at least.
 const BRANCH_MIN: usize = 2;
+/// The leaves of a bounded bucket waste at most one byte per this many bytes of elements. A leaf that would waste more
+/// continues on overflow pages until it ends closer to the end of a page.
+const BYTES_PER_WASTED: u64 = 16;
+/// The freelist page ID of a file that stores no freelist, as etcd's own files do. bbolt then treats every page that is
+/// not in a tree as free.
+const NO_FREELIST: u64 = u64::MAX;
+
+/// An upper bound on the size of a bucket.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bound {
+    /// The total size of the elements, with their keys and values.
+    bytes: u64,
+    key_bytes_max: usize,
+}
+
+impl Bound {
+    /// Counts a key and a value of at most these sizes.
+    pub(crate) fn add(&mut self, key_bytes: usize, value_bytes: usize) {
+        self.bytes += (ELEMENT_BYTES + key_bytes + value_bytes) as u64;
+        self.key_bytes_max = self.key_bytes_max.max(key_bytes);
+    }
+
+    /// Returns the highest number of pages that the bucket can need.
+    fn pages(self) -> u64 {
+        if self.bytes == 0 {
+            return 0;
+        }
+        // A full branch passes its last child on to the next branch.
+        let children = (PAGE_BYTES - PAGE_HEADER_BYTES) / (ELEMENT_BYTES + self.key_bytes_max);
+        assert!(children > BRANCH_MIN, "a bounded bucket has a key of {} bytes", self.key_bytes_max);
+        let leaves = (with_waste(self.bytes) + PAGE_HEADER_BYTES as u64).div_ceil(PAGE_BYTES as u64);
+        let above = |nodes: &u64| (*nodes > 1).then(|| nodes.div_ceil(children as u64 - 1));
+        std::iter::successors(Some(leaves), above).sum()
+    }
+}
+
+/// Returns the space that the leaves of a bounded bucket may take for this many bytes of elements.
+fn with_waste(bytes: u64) -> u64 {
+    bytes + bytes / BYTES_PER_WASTED
+}
+
+/// The pages that are reserved for a bounded bucket, and their use so far.
+#[derive(Clone, Copy, Debug)]
+struct Reserved {
+    /// The first page after the bucket.
+    end: u64,
+    /// The number of pages in the finished leaves.
+    leaf_pages: u64,
+    /// The total size of the elements in the finished leaves.
+    element_bytes: u64,
+}
+
+impl Reserved {
+    /// Counts `leaf` as finished and returns `true`, unless the leaves would then waste too much space.
+    fn finish(&mut self, leaf: &Node) -> bool {
+        let leaf_pages = self.leaf_pages + leaf.bytes.div_ceil(PAGE_BYTES) as u64;
+        let element_bytes = self.element_bytes + (leaf.bytes - PAGE_HEADER_BYTES) as u64;
+        let fits = leaf_pages * PAGE_BYTES as u64 <= with_waste(element_bytes);
+        if fits {
+            *self = Self { leaf_pages, element_bytes, ..*self };
+        }
+        fits
+    }
+}
 
 /// The layout of a file, computed by the first pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     pages: u64,
     root: u64,
+    /// Whether the file has a bounded bucket, and so may have free pages.
+    is_bounded: bool,
 }
 
 impl Plan {
@@ -41,6 +110,9 @@ pub struct Writer {
     bucket: Option<(Vec<u8>, Vec<Node>)>,
     /// The root page of each bucket that has been ended; `None` if it is empty.
     buckets: Vec<(Vec<u8>, Option<u64>)>,
+    /// The pages of the current bucket, if it is bounded.
+    reserved: Option<Reserved>,
+    is_bounded: bool,
 }
 
 /// A page under construction.
@@ -68,7 +140,15 @@ impl Writer {
     /// Creates a writer for the first pass, which only computes the layout.
     #[must_use]
     pub fn planning() -> Self {
-        Self { plan: None, rendered: Vec::new(), next_page: FIRST_PAGE, bucket: None, buckets: Vec::new() }
+        Self {
+            plan: None,
+            rendered: Vec::new(),
+            next_page: FIRST_PAGE,
+            bucket: None,
+            buckets: Vec::new(),
+            reserved: None,
+            is_bounded: false,
+        }
     }
 
     /// Creates a writer for the second pass, which must receive exactly the same data as the first.
@@ -88,10 +168,31 @@ impl Writer {
     /// # Panics
     /// If bucket names are not in ascending order.
     pub fn bucket(&mut self, name: &[u8]) {
-        self.end_bucket();
+        self.leave_free(u64::MAX);
         let last = self.buckets.last().map(|(last, _)| last);
         assert!(last.is_none_or(|last| **last < *name), "bucket {name:?} after {last:?}");
         self.bucket = Some((name.to_vec(), vec![Node::new(LEAF)]));
+    }
+
+    /// Begins a bucket whose keys and values stay within `bound`. The first pass must not add its keys.
+    pub(crate) fn bounded_bucket(&mut self, name: &[u8], bound: Bound) {
+        self.bucket(name);
+        self.reserved = Some(Reserved { end: self.next_page + bound.pages(), leaf_pages: 0, element_bytes: 0 });
+        self.is_bounded = true;
+    }
+
+    /// Ends the open bucket, and writes up to `max` of the pages that were reserved for it but not needed. Returns
+    /// whether all of them have been written. Beginning a bucket or finishing the file writes the rest at once.
+    pub(crate) fn leave_free(&mut self, max: u64) -> bool {
+        self.end_bucket();
+        let Some(Reserved { end, .. }) = self.reserved else { return true };
+        let pages = end.checked_sub(self.next_page).expect("a bucket stays within its bound").min(max);
+        self.next_page += pages;
+        if self.plan.is_some() {
+            let bytes = usize::try_from(pages).expect("pages in memory") * PAGE_BYTES;
+            self.rendered.resize(self.rendered.len() + bytes, 0);
+        }
+        self.reserved.take_if(|_| self.next_page == end).is_some()
     }
 
     /// Adds a key to the open bucket.
@@ -123,7 +224,7 @@ impl Writer {
     /// # Panics
     /// If the layout differs from the plan.
     pub fn finish(&mut self) -> Plan {
-        self.end_bucket();
+        self.leave_free(u64::MAX);
         let mut root = Node::new(LEAF);
         for (name, page) in std::mem::take(&mut self.buckets) {
             let mut value = Vec::with_capacity(BUCKET_BYTES + PAGE_HEADER_BYTES);
@@ -136,7 +237,7 @@ impl Writer {
             root.push(element, &name, &value, true);
         }
         let root = self.write(&root);
-        let plan = Plan { pages: self.next_page, root };
+        let plan = Plan { pages: self.next_page, root, is_bounded: self.is_bounded };
         assert!(self.plan.is_none_or(|planned| planned == plan), "planned {:?}, written {plan:?}", self.plan);
         plan
     }
@@ -157,11 +258,12 @@ impl Writer {
         let node = &mut nodes[level];
         let is_full = node.bytes + ELEMENT_BYTES + element.key_bytes + element.value_bytes > PAGE_BYTES;
         let mut moved = None;
-        let splits = match node.kind {
-            BRANCH => node.elements.len() > BRANCH_MIN,
-            _ => !node.elements.is_empty(),
-        };
-        if is_full && splits {
+        let splits = is_full
+            && match node.kind {
+                BRANCH => node.elements.len() > BRANCH_MIN,
+                _ => !node.elements.is_empty() && self.reserved.as_mut().is_none_or(|reserved| reserved.finish(node)),
+            };
+        if splits {
             if node.kind == BRANCH {
                 moved = Some(node.pop());
             }
@@ -226,8 +328,9 @@ impl Writer {
         for number in [MAGIC, VERSION, small(PAGE_BYTES), 0] {
             out.extend_from_slice(&number.to_le_bytes());
         }
+        let freelist = if plan.is_bounded { NO_FREELIST } else { 2 };
         // Transaction n belongs in page n % 2. Both meta pages describe the same tree, so either may be lost.
-        for number in [plan.root, 0, 2, plan.pages, 2 + page] {
+        for number in [plan.root, 0, freelist, plan.pages, 2 + page] {
             out.extend_from_slice(&number.to_le_bytes());
         }
         let checksum = fnv1a(&out[start..]);
@@ -273,7 +376,7 @@ impl Node {
     }
 
     fn render(&self, id: u64, overflow: usize, out: &mut Vec<u8>) {
-        let count = u16::try_from(self.elements.len()).expect("elements take 16 bytes of a page of 4096");
+        let count = u16::try_from(self.elements.len()).expect("a node that has 70 kB ends before its next element");
         page_header(out, id, self.kind, count, small(overflow));
         let mut position = self.elements.len() * ELEMENT_BYTES;
         for element in &self.elements {

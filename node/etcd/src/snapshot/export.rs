@@ -1,9 +1,10 @@
 //! Writes a published state as a snapshot file, piece by piece, as fast as the receiver takes it.
 //!
-//! The state is read twice, because the file's first page contains its total length. The first pass lays out the pages
-//! from sizes alone, and the second reads the values. Spooling to a temporary file would need only one pass, but it
-//! would need as much disk space as the backup, possibly when the disk is full. Rows that compaction removes stay on
-//! disk until the last piece has been taken.
+//! The file's first page contains its total length, and reading every record to compute that would take many seconds in
+//! a large store. The length is therefore an upper bound that is computed from the index in memory, and the pages that
+//! the keys do not need are left free. Spooling to a temporary file would give an exact length, but it would need as much
+//! disk space as the backup, possibly when the disk is full. Rows that compaction removes stay on disk until the last
+//! piece has been taken.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,13 @@ use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{Permission, local_hash};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
-use quorate_core::store::{AuthState, Change, LeaseRecord, User, View};
+use quorate_core::store::{AuthState, Change, ChangeSize, LeaseRecord, User, View};
 use quorate_core::{LogIndex, NodeId, Revision, Term};
 use quorate_member::wire::response;
 use sha2::{Digest as _, Sha256};
 
 use super::{LeaseValue, names, revision_key};
-use crate::bolt::{Plan, Writer};
+use crate::bolt::{Bound, Plan, Writer};
 
 /// A snapshot file that is being written.
 pub struct Export<R> {
@@ -37,6 +38,7 @@ type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Keys(Revision, u32),
+    FreePages,
     Checksum,
     End,
 }
@@ -53,26 +55,19 @@ pub struct RaftPosition {
 }
 
 impl<R: Rows> Export<R> {
-    /// Plans the file's layout. This is slow, because it reads every record. `rows` must be the rows that `view` was
-    /// published with.
+    /// Plans the file's layout. This reads no rows, but visits every key in the index. `rows` must be the rows that
+    /// `view` was published with.
     #[must_use]
     pub fn new(view: View, rows: R, position: &RaftPosition) -> Self {
         let buckets = buckets(&view, position);
+        let mut bound = Bound::default();
+        view.change_sizes(|size| bound.add(REVISION_KEY_BYTES + usize::from(size.deleted), value_bytes_max(size)));
         let mut writer = Writer::planning();
-        before_keys(&mut writer, &buckets);
-        let mut next = Some(FIRST);
-        while let Some(from) = next {
-            let (changes, then) = view.changes(&rows, from, false);
-            for change in &changes {
-                let (main, sub) = (change.kv.mod_revision, change.sub);
-                writer.plan(&revision_key(main, sub, change.deleted), value_bytes(change));
-            }
-            next = then;
-        }
+        before_keys(&mut writer, &buckets, bound);
         after_keys(&mut writer, &buckets);
         let plan = writer.finish();
         let mut writer = Writer::new(plan);
-        before_keys(&mut writer, &buckets);
+        before_keys(&mut writer, &buckets, bound);
         let phase = Phase::Keys(FIRST.0, FIRST.1);
         Self { view, rows, buckets, plan, writer, phase, digest: Sha256::new() }
     }
@@ -87,26 +82,26 @@ impl<R: Rows> Export<R> {
     /// checksum.
     pub fn next_piece(&mut self) -> Option<Vec<u8>> {
         loop {
-            let from = match self.phase {
-                Phase::Keys(main, sub) => (main, sub),
+            self.phase = match self.phase {
+                Phase::Keys(main, sub) => {
+                    let (changes, next) = self.view.changes(&self.rows, (main, sub), true);
+                    for change in changes {
+                        let key = revision_key(change.kv.mod_revision, change.sub, change.deleted);
+                        self.writer.put(&key, &value(change));
+                    }
+                    next.map_or(Phase::FreePages, |(main, sub)| Phase::Keys(main, sub))
+                }
+                Phase::FreePages if !self.writer.leave_free(PIECE_PAGES) => Phase::FreePages,
+                Phase::FreePages => {
+                    after_keys(&mut self.writer, &self.buckets);
+                    self.writer.finish();
+                    Phase::Checksum
+                }
                 Phase::Checksum => {
                     self.phase = Phase::End;
                     return Some(self.digest.finalize_reset().to_vec());
                 }
                 Phase::End => return None,
-            };
-            let (changes, next) = self.view.changes(&self.rows, from, true);
-            for change in changes {
-                let key = revision_key(change.kv.mod_revision, change.sub, change.deleted);
-                self.writer.put(&key, &value(change));
-            }
-            self.phase = match next {
-                Some((main, sub)) => Phase::Keys(main, sub),
-                None => {
-                    after_keys(&mut self.writer, &self.buckets);
-                    self.writer.finish();
-                    Phase::Checksum
-                }
             };
             let piece = self.writer.take();
             if !piece.is_empty() {
@@ -118,10 +113,14 @@ impl<R: Rows> Export<R> {
 }
 
 const FIRST: (Revision, u32) = (Revision(0), 0);
+/// The number of free pages in one piece.
+const PIECE_PAGES: u64 = 256;
+/// The length of the [`revision_key`] of a put.
+const REVISION_KEY_BYTES: usize = 17;
 
-fn before_keys(writer: &mut Writer, buckets: &Buckets) {
+fn before_keys(writer: &mut Writer, buckets: &Buckets, keys: Bound) {
     buckets.range(..names::KEY).for_each(|(name, keys)| bucket(writer, name, keys));
-    writer.bucket(names::KEY);
+    writer.bounded_bucket(names::KEY, keys);
 }
 
 fn after_keys(writer: &mut Writer, buckets: &Buckets) {
@@ -202,7 +201,7 @@ fn auth(view: &View, buckets: &mut Buckets) {
     buckets.insert(names::AUTH_ROLES, roles.into_iter().map(role).collect());
 }
 
-fn key_value(change: Change) -> mvccpb::KeyValue {
+pub(super) fn value(change: Change) -> Vec<u8> {
     let kv = change.kv;
     let number = |revision: Revision| if change.deleted { 0 } else { revision.0 };
     mvccpb::KeyValue {
@@ -213,15 +212,20 @@ fn key_value(change: Change) -> mvccpb::KeyValue {
         value: kv.value.0,
         lease: kv.lease.map_or(0, |lease| lease.0),
     }
+    .encode_to_vec()
 }
 
-fn value(change: Change) -> Vec<u8> {
-    key_value(change).encode_to_vec()
-}
-
-/// How long [`value`] of the same change with its value is.
-fn value_bytes(change: &Change) -> usize {
-    let bytes = change.value_bytes as usize;
-    let value = if bytes == 0 { 0 } else { 1 + prost::length_delimiter_len(bytes) + bytes };
-    key_value(change.clone()).encoded_len() + value
+/// Returns an upper bound on the length of a change's [`value`]. Each field that is present has a tag of one byte.
+pub(super) fn value_bytes_max(size: ChangeSize) -> usize {
+    /// The length of a negative number's encoding.
+    const NUMBER_BYTES_MAX: usize = 10;
+    let number = |number: u64| 1 + (number | 1).ilog2() as usize / 7 + 1;
+    let bytes = |len: usize| number(len as u64) + len;
+    if size.deleted {
+        return bytes(size.key_bytes);
+    }
+    let revisions = 2 * number(size.revision.0.cast_unsigned());
+    let version = number(size.version.unwrap_or(size.revision.0).cast_unsigned());
+    let lease = if size.has_lease { 1 + NUMBER_BYTES_MAX } else { 0 };
+    bytes(size.key_bytes) + revisions + version + bytes(size.value_bytes as usize) + lease
 }

@@ -40,7 +40,7 @@ impl<S: Rows> Rows for Pinned<S> {
 }
 
 impl<S: Rows> SnapshotStream<S> {
-    /// Prepares a snapshot of `published` for `author`. This is slow.
+    /// Prepares a snapshot of `published` for `author`. This visits every key in the index.
     ///
     /// # Errors
     /// [`Error::Stopped`] if the member's state has diverged, or an authorization error if the author lacks the root

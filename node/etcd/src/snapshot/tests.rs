@@ -217,6 +217,62 @@ fn a_state_survives_its_file() {
 }
 
 #[test]
+fn the_length_of_a_file_is_known_without_reading_a_row() {
+    let member = sample();
+    let position = RaftPosition { applied: member.store.applied().0, term: Term(3), voters: Vec::new() };
+    let without_rows = Export::new(member.store.view(), MemRows::default(), &position);
+    assert_eq!(without_rows.bytes(), member.file().0.len() as u64);
+}
+
+/// The sizes of the numbers matter most if keys and values are tiny.
+#[test]
+fn no_change_is_longer_than_its_bound() {
+    let mut member = Member::new();
+    member.apply(Command::LeaseGrant(Lease { id: LeaseId(-3), ttl: Ttl(60) }));
+    for n in 0..900 {
+        let key = ["a", "b", &"c".repeat(127), &"d".repeat(128)][n % 4].to_owned();
+        member.put(&key, &vec![1; [0, 1, 127, 128, 20_000][n % 5]], (n % 3 == 0).then_some(-3));
+        if n % 200 == 199 {
+            member.delete(&key);
+        }
+    }
+    member.apply(Command::Compact { revision: Revision(202) });
+    let (view, mut bounds) = (member.store.view(), std::collections::BTreeMap::new());
+    view.change_sizes(|size| assert_eq!(bounds.insert(size.revision, export::value_bytes_max(size)), None));
+    let mut next = Some((Revision(0), 0));
+    while let Some(from) = next {
+        let changes;
+        (changes, next) = view.changes(&member.rows, from, true);
+        for change in changes {
+            let bound = bounds.remove(&change.kv.mod_revision).unwrap();
+            let bytes = export::value(change).len();
+            assert!((bytes..bytes + 5).contains(&bound), "a bound of {bound} for {bytes} bytes");
+        }
+    }
+    assert!(bounds.is_empty(), "{bounds:?} were counted but not exported");
+}
+
+/// `etcdutl snapshot status` runs bbolt's own check of all pages. `QUORATE_ETCD` names the tool's directory.
+#[test]
+fn etcdutl_accepts_free_pages_and_long_leaves() {
+    let tool = std::env::var_os("QUORATE_ETCD").map(|dir| std::path::Path::new(&dir).join("etcdutl"));
+    let Some(tool) = tool.filter(|tool| tool.exists()) else { return eprintln!("skipped: no etcdutl in QUORATE_ETCD") };
+    let mut member = Member::new();
+    for n in 0..6000 {
+        member.put(&format!("k{}", n % 4000), &vec![b'v'; if n < 300 { 2100 } else { 30 }], None);
+    }
+    let (file, checksum) = member.file();
+    assert!(file.chunks(4096).any(|page| page.iter().all(|byte| *byte == 0)), "the file has a free page");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup.db");
+    std::fs::write(&path, [&file[..], &checksum].concat()).unwrap();
+    let output =
+        std::process::Command::new(tool).args(["snapshot", "status", "-w", "json"]).arg(path).output().unwrap();
+    let expected = format!("{{\"hash\":{},\"revision\":6001,", status(Bytes::from(file)).unwrap().hash);
+    assert!(output.status.success() && output.stdout.starts_with(expected.as_bytes()), "{output:?}");
+}
+
+#[test]
 fn an_empty_state_has_a_file_too() {
     let (done, _) = restored(&Member::new().file().0.into()).unwrap();
     assert_eq!((done.revision, done.floor, done.keys), (Revision(1), Revision(-1), 0));
