@@ -208,6 +208,11 @@ impl Cluster {
         self.resident_bytes().max().unwrap_or(0)
     }
 
+    /// Returns the highest resident memory that a running member has had since it started.
+    pub(crate) fn peak_bytes_max(&self) -> u64 {
+        self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.peak_bytes).max().unwrap_or(0)
+    }
+
     fn resident_bytes(&self) -> impl Iterator<Item = u64> {
         self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.resident_bytes)
     }

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_api::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest};
 use quorate_cli::client::Client;
 use quorate_cli::failure::Failure;
@@ -37,6 +37,9 @@ Puts are sent at a constant rate while the store is empty, while it is full, and
 defragmentation. Then all members are killed under load and restarted. With three or more members, one member is killed once more, \
 and catches up from a snapshot.
 
+The summary shows the highest resident memory of a member in any step, the duration of the compaction, and the time until the first \
+megabyte of the snapshot arrived.
+
 Each member needs --objects times --object-bytes of disk space, and temporarily 50% more.")]
 pub(crate) struct Flags {
     #[command(flatten)]
@@ -62,6 +65,18 @@ pub(crate) struct Flags {
     /// Timeout of the snapshot download and of the defragmentation, in seconds
     #[arg(long, default_value_t = STEP_TIMEOUT.as_secs())]
     seconds_max: u64,
+    /// Comma-separated steps to leave out
+    #[arg(long, value_enum, value_delimiter = ',')]
+    skip: Vec<Step>,
+}
+
+/// A step that can be left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Step {
+    Compaction,
+    Snapshot,
+    Defragmentation,
+    Follower,
 }
 
 /// Runs `quorate-load large`.
@@ -97,25 +112,38 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     puts.fill(flags.objects / REWRITTEN).await?;
     cluster.settle().await;
     let client = cluster.client(&everyone, STEP_TIMEOUT)?;
-    let revision = puts.connections[0].revision().await?;
-    let compaction = async { Ok(client.compact(CompactionRequest { revision, physical: true }).await?) };
-    let (measured, _) = puts.during(compaction).await?;
-    measured.print("compaction", &cluster);
-    let (limit, mut bytes) = (Duration::from_secs(flags.seconds_max), 0);
-    let (measured, ()) = puts.during(within(limit, "snapshot", read_snapshot(&client, &mut bytes))).await?;
-    measured.print("snapshot", &cluster);
+    let runs = |step| !flags.skip.contains(&step);
+    let (limit, mut compacted, mut download) = (Duration::from_secs(flags.seconds_max), None, Download::default());
+    if runs(Step::Compaction) {
+        let revision = puts.connections[0].revision().await?;
+        let compaction = async {
+            let begun = Instant::now();
+            client.compact(CompactionRequest { revision, physical: true }).await?;
+            Ok(begun.elapsed())
+        };
+        let (measured, time) = puts.during(compaction).await?;
+        measured.print("compaction", &cluster);
+        compacted = Some(time);
+    }
+    if runs(Step::Snapshot) {
+        let (measured, ()) = puts.during(within(limit, "snapshot", download.read(&client))).await?;
+        measured.print("snapshot", &cluster);
+    }
     // Defragmentation comes last, because the server continues it after a timeout.
-    let defragmentation = async {
-        for &member in &everyone {
-            cluster.client(&[member], STEP_TIMEOUT)?.defragment(DefragmentRequest {}).await?;
-        }
-        Ok(())
-    };
-    let (measured, ()) = puts.during(within(limit, "defragmentation", defragmentation)).await?;
-    measured.print("defragmentation", &cluster);
+    if runs(Step::Defragmentation) {
+        let defragmentation = async {
+            for &member in &everyone {
+                cluster.client(&[member], STEP_TIMEOUT)?.defragment(DefragmentRequest {}).await?;
+            }
+            Ok(())
+        };
+        let (measured, ()) = puts.during(within(limit, "defragmentation", defragmentation)).await?;
+        measured.print("defragmentation", &cluster);
+    }
 
     // Keep the members under load until they are killed.
     puts.during(async { Ok(()) }).await?;
+    let peak_before = cluster.peak_bytes_max();
     everyone.iter().for_each(|&member| cluster.kill(member));
     everyone.iter().try_for_each(|&member| cluster.restart(member))?;
     let restart = cluster.wait_until_serving(0, STEP_TIMEOUT).await?;
@@ -125,9 +153,10 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     let puts = Puts::open(flags, cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("restarted", &cluster);
+    let (bytes, mut peak_after) = (download.bytes, cluster.peak_bytes_max());
     println!("snapshot of {} MB; served {:.1} s after SIGKILL and start", bytes / 1_000_000, restart.as_secs_f64());
 
-    if members > 2 {
+    if members > 2 && runs(Step::Follower) {
         let last = members - 1;
         cluster.kill(last);
         let puts = Puts::open(flags, cluster.endpoints()[..last].to_vec()).await?;
@@ -136,6 +165,13 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
         let (measured, taken) = puts.during(cluster.wait_until_serving(last, STEP_TIMEOUT)).await?;
         measured.print("follower", &cluster);
         println!("a follower that got a snapshot served after {:.1} s", taken.as_secs_f64());
+        peak_after = peak_after.max(cluster.peak_bytes_max());
+    }
+    println!("peak memory: {} MB before SIGKILL, {} MB after", peak_before / 1_000_000, peak_after / 1_000_000);
+    for (name, time) in [("physical compaction", compacted), ("first megabyte of the snapshot", download.first)] {
+        if let Some(time) = time {
+            println!("{name}: {:.1} s", time.as_secs_f64());
+        }
     }
     Ok(())
 }
@@ -148,13 +184,27 @@ async fn within(limit: Duration, name: &str, step: impl Future<Output = Result<(
     })
 }
 
-/// Reads a snapshot as `quoratectl snapshot save` does, and counts its bytes.
-async fn read_snapshot(client: &Client, bytes: &mut u64) -> Result<(), Failure> {
-    let mut stream = client.snapshot_stream().await?;
-    while let Some(piece) = stream.message().await? {
-        *bytes += piece.blob.len() as u64;
+/// The progress of a snapshot's download.
+#[derive(Default)]
+struct Download {
+    bytes: u64,
+    /// The time from the request until a megabyte had arrived.
+    first: Option<Duration>,
+}
+
+impl Download {
+    /// Reads a snapshot as `quoratectl snapshot save` does.
+    async fn read(&mut self, client: &Client) -> Result<(), Failure> {
+        let begun = Instant::now();
+        let mut stream = client.snapshot_stream().await?;
+        while let Some(piece) = stream.message().await? {
+            self.bytes += piece.blob.len() as u64;
+            if self.bytes >= 1_000_000 {
+                self.first.get_or_insert_with(|| begun.elapsed());
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Sends puts at a constant rate, regardless of how fast the servers respond.
