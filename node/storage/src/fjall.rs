@@ -28,6 +28,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use quorate_system::fd_limits;
 
 use self::damage::failed;
 use self::engine::Engine;
@@ -48,6 +49,7 @@ mod pacing;
 mod progress;
 mod scrub;
 mod shared;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -165,7 +167,7 @@ impl Backends for FjallBackends {
                 remove(old).map_err(failed)?;
             }
         }
-        let engine = Engine::open(&path, self.options, None).map_err(failed)?;
+        let engine = Engine::open(&path, self.options, fd_limits::budget().tables, None).map_err(failed)?;
         Ok(FjallFilling { engine, path, target, rows: Vec::new(), bytes: 0 })
     }
 

@@ -12,7 +12,6 @@ use fjall::config::{
     BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
 };
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
-use quorate_system::fd_limits;
 
 use super::Options;
 use super::folder::TableFiles;
@@ -34,13 +33,19 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Opens or creates the database at `path`. `merges` is called for every row that fjall merges.
-    pub(super) fn open(path: &Path, options: Options, merges: Option<Arc<dyn Factory>>) -> fjall::Result<Self> {
+    /// Opens or creates the database at `path`, which keeps at most `open_tables` files open. `merges` is called for
+    /// every row that fjall merges.
+    pub(super) fn open(
+        path: &Path,
+        options: Options,
+        open_tables: usize,
+        merges: Option<Arc<dyn Factory>>,
+    ) -> fjall::Result<Self> {
         let database = Database::builder(path)
             // With several workers, the first one spins while a merge is waiting for one of the others.
             .worker_threads(1)
             .cache_size(options.cache_bytes)
-            .max_cached_files(Some(fd_limits::budget().tables))
+            .max_cached_files(Some(open_tables))
             .manual_journal_persist(true)
             .with_compaction_filter_factories(Arc::new(move |_| merges.clone()))
             .open()?;

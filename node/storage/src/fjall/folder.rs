@@ -12,9 +12,11 @@ use crate::file_disk::{free_in_background, sync_dir};
 
 /// The directory in a generation that receives files which fjall would refuse.
 const STRAY: &str = "stray";
+/// The directory in a generation that holds temporary copies of old snapshots.
+pub(super) const COPIES: &str = "copies";
 const JOURNAL: &str = "0.jnl";
 
-/// The directory of an open generation.
+/// The directory of an open database.
 #[derive(Debug)]
 pub(super) struct Folder {
     pub(super) path: PathBuf,
@@ -80,7 +82,8 @@ impl HeldTables {
     /// allows.
     pub(super) fn update(&mut self) {
         let listed = self.files.list();
-        free_in_background(self.held.extract_if(.., |id, _| !listed.contains(id)).map(|(_, file)| file).collect());
+        let deleted: Vec<u64> = self.held.keys().filter(|id| !listed.contains(id)).copied().collect();
+        free_in_background(deleted.iter().filter_map(|id| self.held.remove(id)).collect());
         for id in listed {
             if self.held.len() < fd_limits::budget().removed_tables
                 && !self.held.contains_key(&id)
@@ -129,6 +132,7 @@ pub(super) fn clean(path: &Path) -> io::Result<()> {
         }
     }
     File::create(path.join(JOURNAL))?;
+    remove(&path.join(COPIES))?;
     clear_strays(path, path, |entry| {
         let is_journal = entry.path().extension().is_some_and(|extension| extension.eq_ignore_ascii_case("jnl"));
         entry.file_name().to_str().is_some_and(|name| name == JOURNAL || !is_journal)

@@ -4,11 +4,12 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
 use quorate_core::rows::RowWrite;
+use quorate_system::fd_limits;
 
 use super::buffer::Buffer;
 use super::cache::RowCache;
@@ -17,7 +18,8 @@ use super::engine::Engine;
 use super::folder::{Folder, TableFiles, free_space};
 use super::pacing::Merges;
 use super::progress::Progress;
-use super::view::{Frozen, Stored, View};
+use super::stored::Stored;
+use super::view::{Frozen, View};
 use super::{BackendError, Options, scrub};
 
 /// Commits wait while this many write buffers are waiting to be flushed.
@@ -44,7 +46,9 @@ pub(super) struct Shared {
     pub(super) progress: Arc<Progress>,
     /// Has one more reference for each open snapshot of fjall.
     snapshots: Arc<()>,
-    buffer_bytes_max: u64,
+    /// The states of fjall that views have used, oldest first.
+    history: Mutex<Vec<Weak<Stored>>>,
+    pub(super) buffer_bytes_max: u64,
     durable: AtomicU64,
     disk_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
@@ -72,11 +76,12 @@ impl Shared {
     pub(super) fn open(path: &Path, options: Options) -> Result<Self, BackendError> {
         let progress = Arc::new(Progress::default());
         let merges = Merges { progress: Arc::clone(&progress), files: TableFiles::of_generation(path) };
-        let engine = Engine::open(path, options, Some(Arc::new(merges))).map_err(failed)?;
+        let engine = Engine::open(path, options, fd_limits::budget().tables, Some(Arc::new(merges))).map_err(failed)?;
         let snapshots = Arc::new(());
-        let snapshot = (engine.rows.approximate_len() > 0).then(|| engine.database.snapshot());
-        let stored = Arc::new(Stored { snapshot, flushes: 0, _counted: Arc::clone(&snapshots) });
+        let has_rows = engine.rows.approximate_len() > 0;
+        let stored = Arc::new(if has_rows { Stored::of(&engine, 0, &snapshots) } else { Stored::empty() });
         let shared = Self {
+            history: Mutex::new(vec![Arc::downgrade(&stored)]),
             view: RwLock::new(Arc::new(View { buffer: Buffer::default(), frozen: Vec::new(), stored })),
             writer: Mutex::new(Writer { buffer: Buffer::default(), applied: LogIndex(0), begun: Instant::now() }),
             cache: RowCache::new(options.cache_bytes / ROW_CACHE_PART),
@@ -186,8 +191,21 @@ impl Shared {
     /// Takes a snapshot of fjall, which never waits for the disk. The caller holds the view's lock, because a snapshot
     /// from before a flush must not replace one from after it.
     fn stored(&self, flushes: u64) -> Arc<Stored> {
-        let snapshot = Some(self.engine.database.snapshot());
-        Arc::new(Stored { snapshot, flushes, _counted: Arc::clone(&self.snapshots) })
+        let stored = Arc::new(Stored::of(&self.engine, flushes, &self.snapshots));
+        let mut history = self.history.lock().expect("no holder panics");
+        history.retain(|stored| stored.strong_count() > 0);
+        history.push(Arc::downgrade(&stored));
+        stored
+    }
+
+    /// Returns the oldest state that still holds a snapshot of fjall.
+    pub(super) fn oldest_snapshot(&self) -> Option<Arc<Stored>> {
+        self.history
+            .lock()
+            .expect("no holder panics")
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|stored| stored.is_snapshot())
     }
 
     /// Whether a reader uses an older snapshot of fjall than the latest view does.

@@ -370,6 +370,25 @@ fn replaced_tables_are_deleted_once_their_last_reader_has_finished() {
     eventually(|| (!table.exists()).then_some(()));
 }
 
+#[test]
+fn a_stalled_reader_does_not_keep_later_tables_on_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model) = (backend(folder.path(), SMALL), MemRows::default());
+    commit(&mut backend, &mut model, &[put(1, vec![1]), put(2, vec![1]), put(3, vec![1])]);
+    flush(&mut backend, 1);
+    commit(&mut backend, &mut model, &[RowWrite { value: None, ..put(3, Vec::new()) }, put(4, vec![1])]);
+    let (reader, expected, table) = (backend.snapshot(), rows(&model), table_paths(&backend).remove(0));
+    eventually(|| {
+        commit(&mut backend, &mut model, &[put(1, vec![2; 2000]), put(5, vec![2; 2000])]);
+        (!table.exists()).then_some(())
+    });
+    assert_eq!(rows(&reader), expected);
+    let copies = || fs::read_dir(folder.path().join("1").join(folder::COPIES)).unwrap().count();
+    assert_eq!(copies(), 1);
+    drop(reader);
+    eventually(|| (copies() == 0).then_some(()));
+}
+
 /// A tombstone must survive every merge above the level that has the row.
 #[test]
 fn removed_rows_stay_removed_while_their_tombstones_move_down_the_levels() {

@@ -3,12 +3,13 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use fjall::{Keyspace, Readable as _, Snapshot};
+use fjall::Keyspace;
 use quorate_core::rows::ROW_KEY_BYTES_MAX;
 use quorate_core::{Blob, LogIndex};
 
 use super::buffer::{Buffer, Write};
 use super::merge::Merge;
+use super::stored::Stored;
 
 /// [`View::divide`] makes one part per this many rows in the generation.
 const PART_ROWS: usize = 1 << 17;
@@ -31,17 +32,6 @@ pub(super) struct Frozen {
     pub(super) applied: LogIndex,
 }
 
-/// The rows in fjall. They may already include those of the oldest frozen buffer.
-pub(super) struct Stored {
-    /// `None` if fjall has no rows. Its sequence number may then be 0, and an open snapshot with that number can make
-    /// fjall discard the tables of other snapshots.
-    pub(super) snapshot: Option<Snapshot>,
-    /// The number of write buffers that were flushed since the generation was opened.
-    pub(super) flushes: u64,
-    /// Counts the snapshots of fjall that are open.
-    pub(super) _counted: Arc<()>,
-}
-
 impl View {
     fn buffers(&self) -> impl Iterator<Item = &Buffer> {
         std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
@@ -54,10 +44,10 @@ impl View {
 
     /// Reads the value of `key` from fjall, ignoring the write buffers.
     pub(super) fn read(&self, rows: &Keyspace, key: &[u8]) -> fjall::Result<Option<Blob>> {
-        let Some(snapshot) = self.stored.snapshot.as_ref().filter(|_| key.len() <= ROW_KEY_BYTES_MAX) else {
+        if key.len() > ROW_KEY_BYTES_MAX {
             return Ok(None);
-        };
-        Ok(snapshot.get(rows, key)?.map(|value| Blob(value.into())))
+        }
+        Ok(self.stored.get(rows, key)?.map(|value| Blob(value.into())))
     }
 
     /// Calls `visit` for each row in `from..to`, which must not be empty, until it returns `Break`.
@@ -110,7 +100,7 @@ impl View {
             Some((longest, [_, ..])) => Bound::Included(longest),
             _ => Bound::Excluded(to),
         };
-        Some(self.stored.snapshot.as_ref()?.range::<&[u8], _>(rows, (start, end)))
+        self.stored.range(rows, (start, end))
     }
 }
 
