@@ -22,7 +22,8 @@
 //! per stream. A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as
 //! [`Input::Taken`]. Each of its watchers then falls behind at the first event that does not fit, and resumes once the
 //! outstanding bytes have dropped to half the limit. Replies to a client's own requests are always sent, so the driver
-//! must stop reading requests from a full stream.
+//! must stop reading requests from a full stream. A stream is also full while the member's [`Room`] has no memory for
+//! its next response.
 //!
 //! # Invariants
 //!
@@ -213,6 +214,14 @@ pub trait Previous {
     fn previous(&self, event: &Event) -> Option<KeyValue>;
 }
 
+/// Limits the memory of all streams together. See [`WatchHub::limit_by`].
+pub trait Room: core::fmt::Debug + Send + Sync {
+    /// Reserves memory for the next response with events on `stream`, which has this many [`Response::bytes`]. After
+    /// returning `false`, the driver must send [`Input::Taken`] for the stream when the hub should ask again. Zero bytes
+    /// are enough for that.
+    fn reserve(&self, stream: StreamId, bytes: u64) -> bool;
+}
+
 /// Identifies a watcher on this member by its stream and its ID within that stream.
 type WatcherId = (StreamId, WatchId);
 
@@ -244,6 +253,7 @@ pub struct WatchHub {
     ring_next: Revision,
     /// The progress timers, ordered by deadline.
     timers: BTreeSet<(Instant, WatcherId)>,
+    room: Option<Arc<dyn Room>>,
 }
 
 /// The numbers of streams and watchers in a hub, for metrics.
@@ -278,8 +288,14 @@ impl WatchHub {
             history_next: Revision(0),
             ring_next: Revision(0),
             timers: BTreeSet::new(),
+            room: None,
             config,
         }
+    }
+
+    /// Makes the hub reserve memory in `room` before it sends events.
+    pub fn limit_by(&mut self, room: Arc<dyn Room>) {
+        self.room = Some(room);
     }
 
     /// Handles one input at time `now`, and appends the resulting actions to `out`.
@@ -402,10 +418,15 @@ impl Response {
     /// Estimates the response's memory use in bytes. [`Config::stream_bytes_max`] limits the sum of these estimates.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let events = self.events.iter().map(|delivered| {
-            let previous = delivered.prev_kv.as_ref().map_or(0, |_| delivered.event.previous_cost());
-            ring::event_bytes(&delivered.event) + previous
-        });
-        128 + self.cancel_reason.len() as u64 + events.sum::<u64>()
+        self.cancel_reason.len() as u64 + response_bytes(&self.events)
     }
+}
+
+/// Estimates the memory use of a response with these events.
+fn response_bytes(events: &[Delivered]) -> u64 {
+    let events = events.iter().map(|delivered| {
+        let previous = delivered.prev_kv.as_ref().map_or(0, |_| delivered.event.previous_cost());
+        ring::event_bytes(&delivered.event) + previous
+    });
+    128 + events.sum::<u64>()
 }

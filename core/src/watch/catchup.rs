@@ -41,7 +41,7 @@ impl WatchHub {
     ) {
         for (id, events) in self.match_events(&self.index, revisions, previous) {
             let [first, last] = [0, events.len() - 1].map(|at| events[at].event.kv.mod_revision);
-            if self.streams[&id.0].is_full() {
+            if !self.reserve(id.0, &events) {
                 reach!(WatcherFallsBehind);
                 self.set_state(id, WatcherState::Blocked, first);
             } else {
@@ -205,7 +205,7 @@ impl WatchHub {
         let mut collected: BTreeMap<_, _> = self.match_events(&index, revisions, previous).into_iter().collect();
         for id in group {
             if let Some(events) = collected.remove(&id) {
-                if self.streams[&id.0].is_full() {
+                if !self.reserve(id.0, &events) {
                     reach!(WatcherFallsBehindAgain);
                     self.set_state(id, WatcherState::Blocked, events[0].event.kv.mod_revision);
                     continue;

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::{Output, Response, WatchHub, WatcherId};
+use super::{Delivered, Output, Response, WatchHub, WatcherId, response_bytes};
 use crate::{Revision, StreamId, WatchId};
 
 /// The state of one watch stream.
@@ -15,6 +15,9 @@ pub(super) struct Stream {
     /// While this is set, no events are sent. It is set when `untaken` reaches the limit, and cleared when `untaken`
     /// drops to half the limit.
     full: bool,
+    /// While this is set, no events are sent. It is set when the hub's room refuses a response, and cleared by the next
+    /// report of consumed bytes.
+    lacks_room: bool,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
 }
@@ -22,7 +25,7 @@ pub(super) struct Stream {
 impl Stream {
     /// Whether events have to wait.
     pub(super) fn is_full(&self) -> bool {
-        self.full
+        self.full || self.lacks_room
     }
 }
 
@@ -46,13 +49,25 @@ impl WatchHub {
         };
         assert!(bytes <= stream.untaken, "{bytes} bytes taken of {}", stream.untaken);
         stream.untaken -= bytes;
+        stream.lacks_room = false;
         if stream.full && stream.untaken <= self.config.stream_bytes_max / 2 {
             reach!(StreamHasRoomAgain);
             stream.full = false;
+        }
+        if !stream.full {
             for (next, watch) in core::mem::take(&mut stream.blocked) {
                 self.unblock((id, watch), next);
             }
         }
+    }
+
+    /// Reserves memory for a response with `events`. Returns `false` if the stream is full.
+    pub(super) fn reserve(&mut self, id: StreamId, events: &[Delivered]) -> bool {
+        let stream = self.streams.get_mut(&id).expect("only open streams are sent to");
+        if !stream.is_full() {
+            stream.lacks_room = self.room.as_ref().is_some_and(|room| !room.reserve(id, response_bytes(events)));
+        }
+        !stream.is_full()
     }
 
     /// Sends `response` to the client. Replies to the client's own requests are sent even if the stream is full. This

@@ -373,6 +373,13 @@ impl<B: Backends> Applier<B> {
         &self.backend
     }
 
+    /// Makes the watch hub reserve memory in `room` before it sends events.
+    #[must_use]
+    pub fn limiting_watches(mut self, room: Arc<dyn watch::Room>) -> Self {
+        self.hub.limit_by(room);
+        self
+    }
+
     /// Returns the watch hub, for invariant checks.
     #[must_use]
     pub fn hub(&self) -> &WatchHub {

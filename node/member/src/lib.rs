@@ -12,13 +12,14 @@
 //! 4. [`applier`] applies the committed entry, publishes the new state and notifies watchers.
 //!
 //! [`boot`] recovers a member from its disk, and [`lifecycle`] decides when it starts and stops serving clients. [`proxy`] holds
-//! the state machines of the gRPC proxy.
+//! the state machines of the gRPC proxy. [`budget`] bounds the memory that clients can occupy, and gives them fair turns.
 
 #[cfg(not(feature = "mutants"))]
 pub mod applier;
 pub mod backend;
 #[cfg(not(feature = "mutants"))]
 pub mod boot;
+pub mod budget;
 pub mod disk;
 pub mod driver;
 pub mod lifecycle;
