@@ -7,6 +7,7 @@
 mod applier;
 mod auth;
 mod backend_crash;
+mod budget;
 mod certificates;
 mod damage;
 mod datadir;

@@ -12,6 +12,7 @@ mod help;
 mod host;
 mod invocation;
 mod legacy;
+mod memory_budget;
 pub(crate) mod table;
 mod tls;
 mod yaml;
@@ -28,6 +29,7 @@ use quorate_member::wire::Limits;
 
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::invocation::Invocation;
+pub use self::memory_budget::MemoryBudget;
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
 use crate::http::HttpOptions;

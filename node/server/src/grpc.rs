@@ -4,15 +4,18 @@ mod admission;
 mod any_call;
 mod awaited;
 mod caller;
+mod calls;
 mod catch_up;
 mod election;
 mod election_observer;
 pub mod exchange;
+mod format;
 mod health;
 mod lock;
 mod message;
 mod queue;
 mod reflection;
+mod resources;
 mod status;
 mod stream;
 mod stream_metrics;
@@ -20,34 +23,31 @@ mod timed;
 mod unary;
 mod watch;
 
-use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use prometheus::IntGauge;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::replica::{Request, Response};
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
 use quorate_member::service::authenticate::{AUTHENTICATE, AuthenticateCall};
-use quorate_member::service::call::{Event, MethodCall, Step};
 use quorate_member::service::subject::Subject;
 use quorate_member::service::{MemberStatus, Method, ServerState, Settings};
 use quorate_member::status::{Code, Status};
-use tokio::sync::Semaphore;
 use tonic::codec::{Codec, CompressionEncoding};
 use tonic::server::Grpc;
 
-use self::any_call::{AnyCall, decode};
+use self::any_call::decode;
 pub use self::caller::Caller;
 pub use self::catch_up::CatchUp;
+pub(crate) use self::format::Format;
 pub use self::message::Reply;
+pub(crate) use self::resources::Resources;
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
-use self::timed::Timed;
 use crate::auth::Authenticator;
-use crate::listener::{leave_connection, not_found};
+use crate::listener::not_found;
 use crate::runtime::Member;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
@@ -68,6 +68,9 @@ pub struct Server<S> {
     pub spans: Option<Spans>,
     /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
+    pub(crate) resources: Resources,
+    /// The server itself, for work on other threads.
+    pub(crate) this: Weak<Self>,
 }
 
 /// A consistent view of the member's state at one point in time.
@@ -144,10 +147,6 @@ methods! {
     watch::WATCH => "bidi_stream",
 }
 
-/// Limits the number of concurrent long reads. Each occupies a thread, and each thread retains the memory that it
-/// frees.
-static LONG_READS: Semaphore = Semaphore::const_new(16);
-
 /// Returns the index of `path` in [`METHODS`].
 ///
 /// # Panics
@@ -205,104 +204,6 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot<'_, S> {
         StateSnapshot { settings: &self.settings, status: self.member.status(), published: self.member.published() }
-    }
-
-    /// Handles a unary call from `caller`.
-    ///
-    /// # Errors
-    /// Returns the status that etcd would return.
-    pub async fn call<M: Method>(&self, caller: &Caller, request: M) -> Result<M::Reply, Status> {
-        let (method, subject) = (const { method_index(M::PATH) }, request.subject());
-        let call = Box::new(MethodCall::new(request, caller.is_anonymous()));
-        let reply: Box<dyn Any> = self.answer(caller, method, subject, call).await?;
-        Ok(*reply.downcast().expect("a method has one type of replies"))
-    }
-
-    /// Handles and measures a unary call. `method` is an index into [`METHODS`].
-    async fn answer(
-        &self,
-        caller: &Caller,
-        method: usize,
-        subject: Subject,
-        call: Box<dyn AnyCall>,
-    ) -> Result<Box<dyn Reply>, Status> {
-        let mut timed = Timed::start(&self.metrics, &self.slow, method, subject, caller);
-        let result = self.run(caller, call, &mut timed).await;
-        timed.finish(&result);
-        result
-    }
-
-    /// Performs the steps of `call` until it has a reply. Rare steps are boxed to keep the future of every call small.
-    async fn run(
-        &self,
-        caller: &Caller,
-        mut call: Box<dyn AnyCall>,
-        timed: &mut Timed<'_>,
-    ) -> Result<Box<dyn Reply>, Status> {
-        let (mut event, mut snapshot) = (Event::Received, self.snapshot());
-        loop {
-            let step = call.step(event, &snapshot.state(), &|| self.author(caller, &snapshot))?;
-            if let Step::Reply = step {
-                break;
-            }
-            // Release the snapshot, so that a waiting call does not keep old state in memory.
-            drop(snapshot);
-            event = match step {
-                Step::Request(request) => {
-                    timed.asks(&request);
-                    let answer = self.request(request).await;
-                    timed.answered();
-                    Event::Answered(answer)
-                }
-                Step::HashPassword => Event::Hashed(Box::pin(self.authenticator.hash(call.password())).await?),
-                Step::Authenticate { user, hash, revision } => {
-                    let token =
-                        Box::pin(self.authenticator.authenticate(&user, call.password(), hash, revision)).await?;
-                    Event::Authenticated(token)
-                }
-                Step::AwaitCompaction(revision) => {
-                    Box::pin(self.member.compacted(revision)).await;
-                    Event::Done
-                }
-                Step::Defragment => {
-                    Box::pin(self.defragment()).await?;
-                    Event::Done
-                }
-                Step::Reply => unreachable!("it has ended the loop"),
-            };
-            // Take a new snapshot, because an earlier one may not include the state that consensus has just confirmed.
-            snapshot = self.snapshot();
-        }
-        let reply = |call: Box<dyn AnyCall>| call.reply(&snapshot.state(), &|| self.author(caller, &snapshot));
-        if !call.is_long() {
-            return reply(call);
-        }
-        leave_connection().await;
-        let _turn = LONG_READS.acquire().await.expect("it is never closed");
-        tokio::task::block_in_place(|| reply(call))
-    }
-
-    async fn defragment(&self) -> Result<(), Status> {
-        let _inflight = GaugeGuard::new(&self.metrics.defrag_inflight);
-        let _timer = self.metrics.defrag.start_timer();
-        self.member.defragment().await.map_err(|error| Status::new(Code::Unknown, error.to_string()))
-    }
-
-    /// Submits a request to consensus, and counts failures in the metrics.
-    pub(crate) async fn request(&self, request: Request) -> Result<Response, Status> {
-        let is_proposal = matches!(request, Request::Command(_) | Request::CommandBy(..));
-        let is_read = matches!(request, Request::ReadIndex);
-        // The future is dropped if the client disconnects. The gauge is decremented then, too.
-        let _pending = is_proposal.then(|| GaugeGuard::new(&self.metrics.proposals_pending));
-        let answer = self.member.request(request).await.map_err(Status::from);
-        if let Err(Status { code: Code::Unavailable | Code::Unknown, .. }) = &answer {
-            if is_proposal {
-                self.metrics.proposals_failed.inc();
-            } else if is_read {
-                self.metrics.read_indexes_failed.inc();
-            }
-        }
-        answer
     }
 
     pub(crate) fn message_bytes_max(&self) -> usize {

@@ -71,7 +71,11 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     let mut router = metrics_router(server).route("/version", get(version));
     router = router.merge(debug::routes(server, options.debug_pages));
     if options.has_gateway {
-        let gateway = json_gateway::routes(grpc::router(Arc::clone(server)), server.message_bytes_max());
+        let gateway = json_gateway::routes(
+            grpc::router(Arc::clone(server)),
+            server.message_bytes_max(),
+            server.resources.clone(),
+        );
         router = router.merge(gateway.layer(from_fn_with_state(Arc::clone(server), refuse_certificates)));
     }
     router

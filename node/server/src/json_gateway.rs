@@ -17,28 +17,33 @@ use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Extensions, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use http_body_util::{BodyExt as _, Limited};
-use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use futures_util::{StreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use quorate_member::budget::Charge;
 use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::exchange::Exchange;
+use self::json::Converter;
 use self::split::Splitter;
-use crate::listener::{ConnectionInfo, fallback};
+use crate::grpc::Resources;
+use crate::listener::fallback;
 use crate::task;
+use crate::telemetry::metrics::refusals::Limit;
 
 /// How many times larger than the protobuf message its JSON form may be, to allow for base64, escapes and field names.
 const JSON_FACTOR_MAX: usize = 4;
 
 /// Returns routes that forward JSON requests to the `grpc` router, which accepts messages of up to `message_bytes_max`.
-pub(crate) fn routes(grpc: Router, message_bytes_max: usize) -> Router {
-    let gateway = Arc::new(Gateway { grpc, message_bytes_max });
+pub(crate) fn routes(grpc: Router, message_bytes_max: usize, resources: Resources) -> Router {
+    let gateway = Arc::new(Gateway { grpc, message_bytes_max, resources });
     let serve = |State(gateway): State<Arc<Gateway>>, request: Request| async move { gateway.serve(request).await };
     let add_slash = async |request: Request| fallback::redirect_to(request.method(), "/v3/");
     Router::new()
@@ -53,6 +58,7 @@ pub(crate) fn routes(grpc: Router, message_bytes_max: usize) -> Router {
 struct Gateway {
     grpc: Router,
     message_bytes_max: usize,
+    resources: Resources,
 }
 
 /// The method for each path. It is built on first use to save memory, because most members never need it.
@@ -114,8 +120,7 @@ impl Gateway {
         if let Some(status) = exchange.next().await.err() {
             return Err(status);
         }
-        let body = json::encode(&method.output(), reply)?;
-        Ok((HEADERS, body).into_response())
+        Ok((HEADERS, reply).into_response())
     }
 
     async fn server_stream(
@@ -125,7 +130,7 @@ impl Gateway {
         framing: Framing,
     ) -> Result<Response, Status> {
         let exchange = self.send_one(method, request, framing).await?;
-        Ok(self.replies(method, exchange).await)
+        Ok(replies(exchange).await)
     }
 
     /// Sends the one message in the request's body. An empty body is a message with default fields.
@@ -136,32 +141,60 @@ impl Gateway {
         framing: Framing,
     ) -> Result<Exchange, Status> {
         let (parts, body) = request.into_parts();
-        let message = match framing {
+        let converter = self.converter(method, &parts.extensions);
+        let (message, charge) = match framing {
             Framing::Http => {
-                let limit = self.json_bytes_max();
-                let body = Limited::new(body, limit).collect().await.map_err(|_| {
-                    let text =
-                        format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
-                    Status::new(Code::ResourceExhausted, text)
-                })?;
-                json::decode(&method.input(), &body.to_bytes())?
+                let (text, charge) = self.read_body(body, &parts.extensions).await?;
+                (converter.decode(text).await?, charge)
             }
             Framing::WebSocket => {
-                self.messages(method, body).next().await?.ok_or_else(|| Status::new(Code::Cancelled, "gone"))?
+                let message = self.messages(converter.clone(), body).next().await?;
+                (message.ok_or_else(|| Status::new(Code::Cancelled, "gone"))?, None)
             }
         };
-        let connection = parts.extensions.get::<ConnectionInfo>();
-        Exchange::open(&self.grpc, method, &parts.headers, connection, exchange::frame(&message).into()).await
+        let frame = exchange::frame(&message);
+        drop(message);
+        let exchange = Exchange::open(&self.grpc, converter, &parts, frame.into()).await;
+        drop(charge);
+        exchange
     }
 
-    fn messages(&self, method: &MethodDescriptor, body: Body) -> Messages {
-        Messages { body, splitter: Splitter::new(self.json_bytes_max()), input: method.input() }
+    /// Reads a whole body. Once it turns out to be large, it is charged before more of it is read.
+    async fn read_body(&self, mut body: Body, extensions: &Extensions) -> Result<(Bytes, Option<Charge>), Status> {
+        let (limit, client) = (self.json_bytes_max(), self.resources.client(extensions));
+        let stated = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+        let (mut text, mut charge) = (Vec::new(), None);
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
+            text.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+            if text.len() > limit {
+                Limit::RequestBytes.count();
+                let text = format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
+                return Err(Status::new(Code::ResourceExhausted, text));
+            }
+            if charge.is_none() && text.len() as u64 > self.resources.budget.limits().small_bytes {
+                let charged = self.resources.charge_request(client, stated.unwrap_or(limit).min(limit)).await;
+                charge = charged.inspect_err(|status| Limit::count_error(&status.message))?;
+            }
+        }
+        charge.iter_mut().for_each(Charge::conceal);
+        Ok((text.into(), charge))
+    }
+
+    fn converter(&self, method: &MethodDescriptor, extensions: &Extensions) -> Converter {
+        let (workers, client) = (self.resources.workers.clone(), self.resources.client(extensions).clone());
+        Converter { method: method.clone(), workers, client }
+    }
+
+    fn messages(&self, converter: Converter, body: Body) -> Messages {
+        Messages { body, splitter: Splitter::new(self.json_bytes_max()), converter }
     }
 
     /// Handles a client-streaming call, whose body is a sequence of JSON objects.
     async fn stream(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
-        let mut messages = self.messages(method, body);
+        let converter = self.converter(method, &parts.extensions);
+        let mut messages = self.messages(converter.clone(), body);
         // Read the first message before responding, so that an error in it can set the HTTP status.
         let mut next = messages.next().await?;
         let (sender, frames) = mpsc::channel(1);
@@ -175,56 +208,40 @@ impl Gateway {
             }
         });
         let frames = Body::from_stream(ReceiverStream::new(frames));
-        let connection = parts.extensions.get::<ConnectionInfo>();
-        let exchange = Exchange::open(&self.grpc, method, &parts.headers, connection, frames).await?;
-        Ok(self.replies(method, exchange).await)
+        Ok(replies(Exchange::open(&self.grpc, converter, &parts, frames).await?).await)
     }
+}
 
-    /// Responds with one line for each reply. An error is the last line, and also the status if there is no reply
-    /// before it.
-    async fn replies(&self, method: &MethodDescriptor, mut exchange: Exchange) -> Response {
-        let output = method.output();
-        let mut next = match exchange.next().await {
-            Err(status) => return (http_status(status.code), HEADERS, json::error_line(&status)).into_response(),
-            Ok(first) => first,
-        };
-        let (sender, lines) = mpsc::channel(1);
-        task::spawn(async move {
-            while let Some(reply) = next {
-                let line = json::result_line(&output, reply);
-                let reply = async {
-                    sender.send(Ok::<_, Infallible>(line?)).await.map_err(|_| Status::new(Code::Cancelled, "gone"))?;
-                    exchange.next().await
-                };
-                next = tokio::select! {
-                    reply = reply => match reply {
-                        Ok(reply) => reply,
-                        Err(status) => {
-                            let _ = sender.send(Ok(json::error_line(&status))).await; // The client may have gone.
-                            return;
-                        }
-                    },
-                    () = sender.closed() => return,
-                };
-            }
-        });
-        (HEADERS, Body::from_stream(ReceiverStream::new(lines))).into_response()
-    }
+/// Responds with one line for each reply. An error is the last line, and also the status if there is no reply before it.
+async fn replies(mut exchange: Exchange) -> Response {
+    let first = match exchange.next().await {
+        Err(status) => return (http_status(status.code), HEADERS, json::error_line(&status)).into_response(),
+        Ok(Some(first)) => first,
+        Ok(None) => return (HEADERS, Body::empty()).into_response(),
+    };
+    let rest = stream::unfold(Some(exchange), async |exchange| {
+        let mut exchange = exchange?;
+        match exchange.next().await {
+            Ok(lines) => Some((lines?, Some(exchange))),
+            Err(status) => Some((json::error_line(&status), None)),
+        }
+    });
+    (HEADERS, Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>))).into_response()
 }
 
 /// The messages in a request's body.
 struct Messages {
     body: Body,
     splitter: Splitter,
-    input: MessageDescriptor,
+    converter: Converter,
 }
 
 impl Messages {
     /// Returns the next message as protobuf, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(text) = self.splitter.next()? {
-                return json::decode(&self.input, &text).map(Some);
+            if let Some(text) = self.splitter.next().inspect_err(count_oversized)? {
+                return self.converter.decode(text).await.map(Some);
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => self.splitter.push(frame.data_ref().map_or(&[][..], |data| data)),
@@ -232,6 +249,12 @@ impl Messages {
                 Some(Err(_)) | None => return Ok(None),
             }
         }
+    }
+}
+
+fn count_oversized(status: &Status) {
+    if status.code == Code::ResourceExhausted {
+        Limit::RequestBytes.count();
     }
 }
 

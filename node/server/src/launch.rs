@@ -29,8 +29,8 @@ use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
 use crate::auth::{Authenticator, Jwt, Tokens};
-use crate::config::{AuthToken, ClusterState, Config, Tls};
-use crate::grpc::{self, Server, SlowRequests};
+use crate::config::{AuthToken, ClusterState, Config, MemoryBudget, Tls};
+use crate::grpc::{self, Resources, Server, SlowRequests};
 use crate::listener::{self, Listener, Security, Tuning};
 use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Member, Parts};
@@ -114,10 +114,22 @@ pub struct Running {
 /// # Errors
 /// See [`LaunchError`]. Ports are bound before the data directory is modified.
 pub fn launch(config: &Config, is_excluded: bool) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
-    Box::pin(start(config, is_excluded))
+    launch_with_budget(config, MemoryBudget::default(), is_excluded)
 }
 
-async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchError> {
+/// Starts a member as [`launch`] does, with this memory budget instead of the default.
+///
+/// # Errors
+/// See [`LaunchError`].
+pub fn launch_with_budget(
+    config: &Config,
+    budget: MemoryBudget,
+    is_excluded: bool,
+) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
+    Box::pin(start(config, budget, is_excluded))
+}
+
+async fn start(config: &Config, budget: MemoryBudget, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     let found;
     let config = match &config.discovery {
@@ -179,10 +191,14 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
     };
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
+    let resources = Resources::new(budget.bytes());
+    let applier = resources.limit(applier);
     let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
 
     let (settings, slow) = (settings(config), SlowRequests::new(config.slow));
-    let server = Arc::new(Server {
+    let server = Arc::new_cyclic(|this| Server {
+        this: this.clone(),
+        resources,
         member: member.clone(),
         settings,
         metrics,
@@ -196,6 +212,7 @@ async fn start(config: &Config, is_excluded: bool) -> Result<Running, LaunchErro
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
+        task::spawn(server.resources.evict_stalled_clients()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
         background_tasks.push(task::spawn(defragment(Arc::clone(&server), threshold)).abort_handle());

@@ -31,3 +31,4 @@ pub mod proxy;
 pub mod runtime;
 mod task;
 pub mod telemetry;
+mod workers;

@@ -10,6 +10,7 @@ mod gate;
 mod normalize;
 mod opening;
 mod ping_limit;
+mod refusals;
 mod rejections;
 mod socket;
 mod streams;
@@ -17,10 +18,11 @@ mod upgrade;
 mod wakeup;
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
+use quorate_member::budget::Client;
 use quorate_member::lifecycle::Gate;
 use quorate_system::fd_limits::ConnectionLimit;
 use quorate_tls::{Acceptor, Rejected, Stream};
@@ -49,9 +52,10 @@ use self::rejections::Rejections;
 use self::socket::Accepted;
 pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
-pub(crate) use self::streams::{after_neighbours, has_neighbours, leave_connection, spawn_neighbour};
+pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
 use crate::task;
+use crate::telemetry::metrics::refusals::Limit;
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -123,7 +127,7 @@ impl Security {
             && self.allows_plain
         {
             let first = tokio::time::timeout(opening::LIMIT, stream.first_byte()).await;
-            let first = first.map_err(|_| opening::overdue())??;
+            let first = first.inspect_err(|_| Limit::FirstRequest.count()).map_err(|_| opening::overdue())??;
             return Ok(Some(tls).filter(|_| first == Some(HANDSHAKE)));
         }
         Ok(self.tls.as_ref())
@@ -267,6 +271,7 @@ impl Slots {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return slot;
         }
+        Limit::Connections.count();
         warn!(local_addr = self.local_addr, "too many connections: not accepting new ones until some are closed");
         Arc::clone(&self.free).acquire_owned().await.expect("never closed")
     }
@@ -311,7 +316,8 @@ impl Connections {
             RemoteAddress::Unix => None,
         };
         let accepted = self.gate.unless_late(acceptor.accept(stream.into_stream(), ip)).await;
-        let Some(accepted) = accepted.transpose()? else { return Ok(()) };
+        let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
+        let Some(accepted) = accepted? else { return Ok(()) };
         let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
         self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name).await
     }
@@ -325,7 +331,9 @@ impl Connections {
         let Some(stream) = self.gate.hold(stream).await else { return Ok(()) };
         let (stream, drain) = self.gate.watch(stream);
         let successor = Successor::default();
-        let service = Connection { routes: self.routes.clone(), info, name, successor: successor.clone() };
+        let client = new_client();
+        let (routes, address) = (self.routes.clone(), info.address);
+        let service = Connection { routes, info, client: client.clone(), name, successor: successor.clone() };
         let stream = match self.ping_min.filter(|_| !info.is_secure || self.security.limits_pings_over_tls) {
             Some(interval) => Box::new(PingLimit::new(stream, interval)),
             None => stream,
@@ -338,7 +346,8 @@ impl Connections {
             Normalized::keeping_frames(stream)
         } else {
             Normalized::new(stream)
-        });
+        })
+        .reporting_to(client.clone());
         let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
         let http = drain.run(http, |http| http.graceful_shutdown(), stream.clone());
         let connection = stream.run(async {
@@ -351,10 +360,22 @@ impl Connections {
             // Connection errors are not reported, because the client sees them itself.
             () = streams.run(connection) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
+                Limit::FirstRequest.count();
                 Err(Rejected::new(&opening::overdue()))
+            }
+            () = poll_fn(|context| client.poll_evicted(context)) => {
+                Limit::UnreadReplies.count();
+                warn!(remote_addr = %address, "closed a connection that holds memory and does not read its replies");
+                Ok(())
             }
         }
     }
+}
+
+/// Returns the identity of a new connection. Each request has it as an extension.
+pub(crate) fn new_client() -> Client {
+    static LAST_ID: AtomicU64 = AtomicU64::new(0);
+    Client::new(LAST_ID.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Configures hyper for one connection.
@@ -397,6 +418,7 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
 struct Connection {
     routes: Routes,
     info: ConnectionInfo,
+    client: Client,
     name: Option<CommonName>,
     successor: Successor,
 }
@@ -408,6 +430,7 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
 
     fn call(&self, mut request: hyper::Request<hyper::body::Incoming>) -> ResponseFuture {
         request.extensions_mut().insert(self.info);
+        request.extensions_mut().insert(self.client.clone());
         if let Some(name) = &self.name {
             request.extensions_mut().insert(name.clone());
         }

@@ -8,6 +8,7 @@ pub mod argv;
 pub mod bounded;
 pub mod dns;
 pub mod fd_limits;
+pub mod memory;
 pub mod priority;
 pub mod service_manager;
 pub mod signals;

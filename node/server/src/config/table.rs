@@ -108,11 +108,15 @@ pub(crate) const GROUPS: &[Group] = &[
         served("memory-mlock", Bool, "false",
             "Lock the server's memory, so that it is not swapped out."),
     ]),
-    group("Client requests and connections", "See docs/reference/connections.md for the other connection limits.", &[
+    group("Client requests and connections", "See docs/reference/limits.md for all limits.", &[
         served("max-request-bytes", Uint, "1572864",
             "The maximum size of a client request, in bytes. A value above 256 MiB is lowered to 256 MiB."),
         served("max-txn-ops", Uint, "128",
             "The maximum number of operations in each list of a transaction: compare, success and failure."),
+        served("memory-budget-bytes", Uint, "0",
+            "The memory for replies and watch events that are being built or have not been read, in bytes. Calls wait \
+             for their share. 0 means a quarter of the cgroup's limit or of the machine's memory. The minimum is \
+             1 MiB. etcd does not have this flag."),
         served("max-concurrent-streams", Uint32, "4294967295",
             "The maximum number of concurrent calls on one client connection. 0 means no limit."),
         served("watch-progress-notify-interval", Duration, "0s",

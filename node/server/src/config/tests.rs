@@ -7,7 +7,7 @@ use crate::http::BrowserAccess;
 fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let env = env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Invocation::parse_with(&args, &env, |_, _| false, || None)
+    Invocation::parse_with(&args, &env, |_, _| false, || None).map(|(invocation, _)| invocation)
 }
 
 fn config(args: &[&str]) -> Config {
@@ -112,6 +112,7 @@ fn this_machines_address_is_advertised_for_all() {
     let lookups: [DefaultHost; 2] = [|| Some(Ipv4Addr::new(192, 0, 2, 7)), || None];
     for default_host in lookups {
         let invocation = Invocation::parse_with(&args, &std::collections::BTreeMap::new(), |_, _| false, default_host);
+        let invocation = invocation.map(|(invocation, _)| invocation);
         let Ok(Invocation::Serve(config)) = invocation else { panic!("refused") };
         let (peer, client) = match default_host() {
             Some(host) => (format!("http://{host}:7"), format!("http://{host}:8")),
@@ -339,4 +340,15 @@ fn large_requests_are_taken_with_a_warning() {
         assert!(config.warnings.concat().starts_with(warning), "{:?}", config.warnings);
         assert_eq!(config.warnings.len(), usize::from(!warning.is_empty()));
     }
+}
+
+#[test]
+fn the_memory_budget_has_a_default_and_a_minimum() {
+    let budget = |flag: &str| {
+        let parsed = Invocation::parse_with(&[flag.to_owned()], &Default::default(), |_, _| false, || None);
+        parsed.map(|(_, budget)| budget)
+    };
+    assert_eq!(budget("--memory-budget-bytes=0"), Ok(MemoryBudget::default()));
+    assert_eq!(budget("--memory-budget-bytes=1048576").map(MemoryBudget::bytes), Ok(1 << 20));
+    assert!(budget("--memory-budget-bytes=1048575").unwrap_err().message.contains("at least 1048576"));
 }

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
+use quorate_core::store::Allowance;
 use quorate_member::service::ServerState;
-use quorate_member::service::call::{Call, Event, Step};
+use quorate_member::service::call::{Attempt, Call, Event, Step};
 use quorate_member::status::Status;
 
 use super::message::Reply;
@@ -12,6 +13,8 @@ use super::status::unreadable;
 
 /// Resolves the caller's identity.
 type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
+
+type AnyAttempt = Attempt<Box<dyn Reply>, Box<dyn AnyCall>>;
 
 /// A [`Call`] whose reply may be of any type.
 pub(super) trait AnyCall: Send {
@@ -24,11 +27,16 @@ pub(super) trait AnyCall: Send {
     /// See [`Call::is_long`].
     fn is_long(&self) -> bool;
 
-    /// See [`Call::reply`].
-    fn reply(self: Box<Self>, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Box<dyn Reply>, Status>;
+    /// See [`Call::try_reply`].
+    fn try_reply(
+        self: Box<Self>,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<AnyAttempt, Status>;
 }
 
-impl<C: Call<Reply: prost::Message + 'static> + Send> AnyCall for C {
+impl<C: Call<Reply: prost::Message + 'static> + Send + 'static> AnyCall for C {
     fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
         Call::step(self, event, state, author)
     }
@@ -41,8 +49,16 @@ impl<C: Call<Reply: prost::Message + 'static> + Send> AnyCall for C {
         Call::is_long(self)
     }
 
-    fn reply(self: Box<Self>, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Box<dyn Reply>, Status> {
-        Ok(Box::new(Call::reply(*self, state, author)?))
+    fn try_reply(
+        self: Box<Self>,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<AnyAttempt, Status> {
+        Ok(match Call::try_reply(*self, state, author, allowance)? {
+            Attempt::Built(reply) => Attempt::Built(Box::new(reply)),
+            Attempt::Short(shortfall, call) => Attempt::Short(shortfall, Box::new(call)),
+        })
     }
 }
 

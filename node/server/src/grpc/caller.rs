@@ -6,6 +6,7 @@ use axum::http::Extensions;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::budget::Client;
 use quorate_member::service::Access;
 use quorate_member::service::authorization::{Authorization, Authorizer, Next, session_author};
 use quorate_member::status::Status;
@@ -24,6 +25,8 @@ pub struct Caller {
     common_name: Option<String>,
     /// The client's network address.
     address: Option<RemoteAddress>,
+    /// The connection that is charged for the caller's memory.
+    client: Option<Client>,
     /// The content of a signed token. The signature is verified once, and the expiry on every use.
     signed: OnceLock<Option<Signed>>,
 }
@@ -40,6 +43,7 @@ impl Caller {
             token: text("token").or_else(|| text("authorization").map(bearer)),
             common_name: common_name.map(|name| name.0.clone()),
             address: extensions.get::<ConnectionInfo>().map(|connection| connection.address),
+            client: extensions.get().cloned(),
             signed: OnceLock::new(),
         }
     }
@@ -48,6 +52,10 @@ impl Caller {
     #[must_use]
     pub fn from<T>(request: &tonic::Request<T>) -> Self {
         Self::of(request.metadata(), request.extensions())
+    }
+
+    pub(super) fn client(&self) -> Option<&Client> {
+        self.client.as_ref()
     }
 
     pub(super) fn address(&self) -> Option<RemoteAddress> {

@@ -1,55 +1,120 @@
-//! A fast path that reads a unary request from HTTP/2 and writes its reply.
+//! Reads the request of a call from HTTP/2.
 //!
-//! Nearly every request is one uncompressed message in one frame. tonic would copy it into an 8 KiB buffer, allocate
-//! another buffer for the reply, and treat both as streams. This module handles such calls directly and leaves all
-//! others to tonic.
+//! Nearly every unary request is one uncompressed message in one frame. tonic would copy it into an 8 KiB buffer and
+//! treat it as a stream. This module reads such requests directly and leaves all others to tonic.
 
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::future::ready;
 
-use axum::body::{Body, HttpBody};
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use hyper::body::Frame;
-use tonic::Status;
+use quorate_member::budget::{Charge, Cost};
+use tonic::codec::Codec;
 use tonic::metadata::MetadataMap;
 use tonic::server::UnaryService;
+use tonic::{Status, Streaming};
 
+use super::format::{Format, PREFIX_BYTES};
 use super::message::{AnyCodec, Reply};
-use super::messages;
-
-/// The size of a gRPC message's prefix, which holds the compression flag and the length.
-const PREFIX_BYTES: usize = 5;
+use super::{Resources, messages};
 
 /// Calls `method` with the message in `request`, and encodes the reply. Rejects messages larger than `bytes_max`.
 pub async fn answer<M>(mut method: M, request: Request, bytes_max: usize) -> Response
 where
     M: UnaryService<Bytes, Response = Box<dyn Reply>>,
 {
+    let format = Format::of(request.headers(), request.extensions());
+    let request = match receive(request, bytes_max, None).await {
+        Ok((request, _)) => request,
+        Err(response) => return *response,
+    };
+    let mut frame = Vec::new();
+    let encoded = method.call(request).await.and_then(|reply| Ok(format.append(&**reply.get_ref(), &mut frame)?));
+    encoded.map_or_else(Status::into_http, |_| format.unary_response(frame.into()))
+}
+
+/// Reads the only message of `request`, which may have up to `bytes_max` bytes. A large message is charged to
+/// `resources` before it is read. The error is the response to the call.
+pub(super) async fn receive(
+    request: Request,
+    bytes_max: usize,
+    resources: Option<&Resources>,
+) -> Result<(tonic::Request<Bytes>, Option<Charge>), Box<Response>> {
     let (head, body) = request.into_parts();
     let mut body = body.into_data_stream();
-    let mut frames = [None, None];
-    if !head.headers.contains_key("grpc-encoding") {
-        frames[0] = body.next().await;
-    }
-    if let Some(Ok(first)) = &frames[0]
-        && let Some(message) = whole_message(first).filter(|message| message.len() <= bytes_max)
+    let mut frames = [body.next().await, None];
+    let first = frames[0].as_ref().and_then(|first| first.as_ref().ok());
+    let stated = first.and_then(|first| first.first_chunk::<PREFIX_BYTES>());
+    let stated = stated.map(|&[_, length @ ..]| u32::from_be_bytes(length) as usize);
+    if !head.headers.contains_key("grpc-encoding")
+        && let Some(message) = first.and_then(whole_message).filter(|message| message.len() <= bytes_max)
     {
         frames[1] = body.next().await;
         // Some clients end their request with an empty frame.
         if frames[1].as_ref().is_none_or(|next| next.as_ref().is_ok_and(Bytes::is_empty) && body.is_end_stream()) {
             let request = tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
-            let reply = method.call(request).await;
-            return reply.and_then(|reply| response(&**reply.get_ref())).unwrap_or_else(Status::into_http);
+            return Ok((request, None));
         }
     }
-    let mut grpc = messages(AnyCodec, bytes_max, &head.headers);
     let body = Body::from_stream(stream::iter(frames.into_iter().flatten()).chain(body));
-    Box::pin(grpc.unary(method, Request::from_parts(head, body))).await.map(Body::new)
+    let request = Request::from_parts(head, body);
+    match resources {
+        Some(resources) => Box::pin(read_charged(request, bytes_max, stated, resources)).await,
+        None => Ok((Box::pin(read(request, bytes_max)).await?, None)),
+    }
+}
+
+/// Reads a message whose prefix has `stated` its length, unless the prefix was cut.
+async fn read_charged(
+    request: Request,
+    bytes_max: usize,
+    stated: Option<usize>,
+    resources: &Resources,
+) -> Result<(tonic::Request<Bytes>, Option<Charge>), Box<Response>> {
+    let refusal = |status| Box::new(Status::from(status).into_http());
+    let client = resources.client(request.extensions()).clone();
+    // tonic refuses an oversized message when it sees the prefix.
+    let expected = stated.map_or(bytes_max, |stated| if stated > bytes_max { 0 } else { stated });
+    let mut charge = resources.charge_request(&client, expected).await.map_err(refusal)?;
+    let request = match request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip") {
+        true => resources.workers.drive(&client, Cost::Short, Box::pin(read(request, bytes_max))).await?,
+        false => read(request, bytes_max).await?,
+    };
+    // The message was compressed, or its length was unknown.
+    if request.get_ref().len() != expected {
+        drop(charge);
+        charge = resources.charge_request(&client, request.get_ref().len()).await.map_err(refusal)?;
+    }
+    charge.iter_mut().for_each(Charge::conceal);
+    Ok((request, charge))
+}
+
+/// Lets tonic read the only message of `request`.
+async fn read(request: Request, bytes_max: usize) -> Result<tonic::Request<Bytes>, Box<Response>> {
+    let mut read = None;
+    let keep = tower::service_fn(|request| {
+        read = Some(request);
+        ready(Err::<tonic::Response<Box<dyn Reply>>, _>(Status::ok("")))
+    });
+    let refusal = messages(AnyCodec, bytes_max, request.headers()).unary(keep, request).await;
+    read.ok_or_else(|| Box::new(refusal.map(Body::new)))
+}
+
+/// Returns the stream of messages in `request`, each of up to `bytes_max` bytes. The error is the response to the call.
+pub(super) async fn open<C: Codec<Encode = ()>>(
+    codec: C,
+    request: Request,
+    bytes_max: usize,
+) -> Result<tonic::Request<Streaming<C::Decode>>, Box<Response>> {
+    let mut opened = None;
+    let keep = tower::service_fn(|request| {
+        opened = Some(request);
+        ready(Err::<tonic::Response<stream::Empty<Result<(), Status>>>, _>(Status::ok("")))
+    });
+    let refusal = messages(codec, bytes_max, request.headers()).streaming(keep, request).await;
+    opened.ok_or_else(|| Box::new(refusal.map(Body::new)))
 }
 
 /// Returns the message if `frame` contains exactly one uncompressed message.
@@ -58,51 +123,11 @@ fn whole_message(frame: &Bytes) -> Option<Bytes> {
     (u32::from_be_bytes(length) as usize == message.len()).then(|| frame.slice(PREFIX_BYTES..))
 }
 
-fn response(reply: &dyn Reply) -> Result<Response, Status> {
-    let length = reply.encoded_len();
-    let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({length} bytes)"));
-    let stated = u32::try_from(length).map_err(too_large)?;
-    let mut message = Vec::with_capacity(PREFIX_BYTES + length);
-    message.put_u8(0);
-    message.put_u32(stated);
-    reply.encode(&mut message);
-    let mut response = Response::new(Body::new(ReplyBody::Message(message.into())));
-    response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") });
-    Ok(response)
-}
-
-/// The next part to send of a successful response.
-enum ReplyBody {
-    Message(Bytes),
-    Trailers,
-    End,
-}
-
-impl HttpBody for ReplyBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(match std::mem::replace(&mut *self, Self::End) {
-            Self::Message(message) => {
-                *self = Self::Trailers;
-                Some(Ok(Frame::data(message)))
-            }
-            Self::Trailers => {
-                let ok = (Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-                Some(Ok(Frame::trailers(HeaderMap::from_iter([ok]))))
-            }
-            Self::End => None,
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        matches!(self, Self::End)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use axum::http::HeaderMap;
     use http_body_util::BodyExt as _;
 
     use super::*;

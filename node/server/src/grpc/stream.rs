@@ -6,14 +6,19 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::Author;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_etcd::snapshot::stream::SnapshotStream;
+use quorate_member::budget::{Built, Charge, Cost, Place, Progress, Ticket};
 use quorate_member::lifecycle::StreamKind;
+use quorate_member::service::call::Attempt;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::service::{Access, Method as _};
 use quorate_member::status::{Code, Status};
@@ -24,9 +29,11 @@ use tonic::Streaming;
 use tonic::server::{ServerStreamingService, StreamingService};
 use tonic_prost::ProstCodec;
 
+use super::any_call::decode;
+use super::format::{Encoded, Format};
 use super::status::transport_error;
-use super::{Caller, GaugeGuard, Server, messages, wants_leader};
-use crate::listener::{leave_connection, spawn_neighbour};
+use super::{Caller, GaugeGuard, Server, exchange, messages, wants_leader};
+use crate::listener::spawn_neighbour;
 use crate::telemetry::metrics::MethodMetrics;
 
 pub(super) const KEEP_ALIVE: &str = pb::LeaseKeepAliveRequest::PATH;
@@ -61,9 +68,7 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
         .route(
             RANGE_STREAM,
             post(move |request: Request| async move {
-                let codec = ProstCodec::<pb::RangeStreamResponse, pb::RangeRequest>::default();
-                let mut grpc = messages(codec, range_stream.message_bytes_max(), request.headers());
-                grpc.server_streaming(Ranges(range_stream), request).await.into_response()
+                range_stream.open_range(request).await.unwrap_or_else(|status| tonic::Status::from(status).into_http())
             }),
         )
         .route(
@@ -90,30 +95,6 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::LeaseKeepAliveRequest
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
             Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.keep_alive(&caller, request.into_inner(), &sender, &metrics).await
-            }))
-        })
-    }
-}
-
-struct Ranges<S>(Arc<Server<S>>);
-
-impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::RangeRequest> for Ranges<S> {
-    type Response = pb::RangeStreamResponse;
-    type ResponseStream = Replies<pb::RangeStreamResponse>;
-    type Future = StreamFuture<pb::RangeStreamResponse>;
-
-    fn call(&mut self, request: tonic::Request<pb::RangeRequest>) -> Self::Future {
-        let server = Arc::clone(&self.0);
-        Box::pin(async move {
-            let metrics = server.metrics.method(RANGE_STREAM);
-            let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
-            let (consensus_request, range) = RangeStream::start(request.into_inner(), &server.settings)?;
-            if let Some(request) = consensus_request {
-                server.request(request).await?;
-            }
-            server.authorize(&caller, range.access()).await?;
-            Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
-                server.range_stream(&caller, range, &sender, &metrics).await
             }))
         })
     }
@@ -183,6 +164,33 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             }
         }));
         tonic::Response::new(ReceiverStream::new(replies))
+    }
+
+    /// Checks the request of a `RangeStream` call, and starts to send its chunks.
+    async fn open_range(self: Arc<Self>, request: Request) -> Result<Response, Status> {
+        let format = Format::of(request.headers(), request.extensions());
+        let (request, charge) = match exchange::receive(request, self.message_bytes_max(), Some(&self.resources)).await
+        {
+            Ok(received) => received,
+            Err(response) => return Ok(*response),
+        };
+        let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
+        let (consensus_request, range) = RangeStream::start(decode(request.into_inner())?, &self.settings)?;
+        if let Some(request) = consensus_request {
+            self.request(request).await?;
+        }
+        self.authorize(&caller, range.access()).await?;
+        let chunks = self.run_stream_of(StreamKind::Finite, wanted, 1, |server, sender| {
+            let format = format.clone();
+            async move {
+                let _charge = charge;
+                tokio::select! {
+                    end = server.range_stream(&caller, range, &format, &sender) => end,
+                    () = sender.closed() => Ok(()),
+                }
+            }
+        });
+        Ok(format.stream_response(chunks.into_inner().into_inner()))
     }
 
     /// Streams this member's state as a snapshot file.
@@ -255,20 +263,67 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         &self,
         caller: &Caller,
         mut range: RangeStream,
-        replies: &Sender<pb::RangeStreamResponse>,
-        metrics: &MethodMetrics,
+        format: &Format,
+        frames: &Sender<Bytes>,
     ) -> Result<(), Status> {
-        leave_connection().await;
-        let mut snapshot = self.snapshot();
-        let author = self.author(caller, &snapshot)?;
-        loop {
-            let next = tokio::task::block_in_place(|| range.next(&author, &snapshot.state()))?;
-            let Some(reply) = next else { return Ok(()) };
-            metrics.sent(reply.encoded_len());
-            if replies.send(Ok(reply)).await.is_err() {
-                return Ok(());
-            }
-            snapshot = self.snapshot();
+        let metrics = self.metrics.method(RANGE_STREAM);
+        let author = self.author(caller, &self.snapshot())?;
+        let mut ticket: Option<Ticket> = None;
+        // Waiting for the client first keeps a slow client from holding a share that it cannot use.
+        while let Ok(slot) = frames.reserve().await {
+            let charge = OptionFuture::from(ticket.take()).await.transpose()?;
+            let (author, format) = (author.clone(), format.clone());
+            let read = move |server: &Self, caller: &Caller| server.read_chunk(caller, &author, range, &format, charge);
+            range = match self.offload(caller, Cost::Long, read).await? {
+                Chunk::Read(range, Encoded { frame, length }) => {
+                    metrics.sent(length);
+                    slot.send(Ok(frame));
+                    range
+                }
+                Chunk::Wait(range, share) => {
+                    ticket = Some(share);
+                    range
+                }
+                Chunk::End => break,
+            };
         }
+        Ok(())
     }
+
+    /// Reads and encodes the next chunk of `range`. This may wait for the disk.
+    fn read_chunk(
+        &self,
+        caller: &Caller,
+        author: &Author,
+        range: RangeStream,
+        format: &Format,
+        charge: Option<Charge>,
+    ) -> Result<Chunk, Status> {
+        let snapshot = self.snapshot();
+        // A chunk shrinks to this size, so that one stream does not need the whole budget.
+        let chunk_bytes_max = self.resources.budget.limits().reply_bytes_max(format.copies()) / 4;
+        let progress = self.builder(caller, format).build(Place::Blocking, charge, range, |mut range, allowance| {
+            *allowance = allowance.clone().up_to(chunk_bytes_max);
+            Ok(match range.try_next(author, &snapshot.state(), allowance)? {
+                Ok(reply) => Attempt::Built(reply.map(|reply| (range, reply))),
+                Err(shortfall) => Attempt::Short(shortfall, range),
+            })
+        })?;
+        Ok(match progress {
+            Progress::Built(Built { reply: Some((range, reply)), charge, .. }) => {
+                Chunk::Read(range, format.encode(Box::new(reply), charge)?)
+            }
+            Progress::Built(Built { reply: None, .. }) => Chunk::End,
+            Progress::Wait(range, ticket) => Chunk::Wait(range, ticket),
+            Progress::Unpaid(_) | Progress::WouldBlock(_) => unreachable!("a read on this thread fits its allowance"),
+        })
+    }
+}
+
+/// The result of [`Server::read_chunk`].
+enum Chunk {
+    Read(RangeStream, Encoded),
+    /// The chunk must wait for its share.
+    Wait(RangeStream, Ticket),
+    End,
 }

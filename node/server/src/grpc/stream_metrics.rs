@@ -12,6 +12,7 @@ use http_body_util::BodyExt as _;
 use quorate_member::status::Code;
 
 use crate::listener::deadline::Deadline;
+use crate::telemetry::metrics::refusals::Limit;
 use crate::telemetry::metrics::{Metrics, StartedCall};
 
 /// Wraps `routes` to count calls of the measured methods, including rejected and cancelled calls.
@@ -25,7 +26,10 @@ pub(super) fn measured(routes: Router, metrics: &Arc<Metrics>) -> Router {
             let response = next.run(request).await;
             match started {
                 Some(started) => until_end(response, started),
-                None => response,
+                None => {
+                    status_code(response.headers());
+                    response
+                }
             }
         }
     }))
@@ -50,7 +54,9 @@ fn until_end(response: Response, started: StartedCall) -> Response {
     })
 }
 
-/// The code of the call's status, if these headers or trailers have it.
+/// The code of the call's status, if these headers or trailers have it. Counts the status if it is a refusal.
 fn status_code(headers: &HeaderMap) -> Option<Code> {
-    tonic::Status::from_header_map(headers).map(|status| Code::from(status.code()))
+    let status = tonic::Status::from_header_map(headers)?;
+    Limit::count_error(status.message());
+    Some(Code::from(status.code()))
 }

@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tracing::{Level, debug, warn};
 
-use super::message::Reply;
+use super::calls::Answer;
 use super::{Caller, METHODS};
 use crate::listener::RemoteAddress;
 use crate::telemetry::metrics::{Metrics, observe};
@@ -91,10 +91,11 @@ impl<'a> Timed<'a> {
         self.is_waiting = false;
     }
 
-    pub(super) fn finish(mut self, result: &Result<Box<dyn Reply>, Status>) {
+    pub(super) fn finish(mut self, result: &Result<Answer, Status>) {
         self.is_finished = true;
         match result {
-            Ok(reply) => self.end(None, &|| reply.encoded_len()),
+            Ok(Answer::Message(reply)) => self.end(None, &|| reply.encoded_len()),
+            Ok(Answer::Encoded(encoded)) => self.end(None, &|| encoded.length),
             Err(status) => self.end(Some(&status.message), &|| 0),
         }
     }

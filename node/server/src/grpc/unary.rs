@@ -1,7 +1,5 @@
 //! The routes of unary methods.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
@@ -11,19 +9,20 @@ use axum::routing::post_service;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_core::rows::Rows;
+use quorate_member::budget::{Charge, Cost};
 use quorate_member::service::Method;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::subject::Subject;
 use quorate_member::status::{Code, Status};
 
 use super::any_call::{AnyCall, decode};
-use super::message::Reply;
+use super::calls::{Answer, Incoming};
+use super::format::Format;
 use super::status::transport_error;
 use super::{Caller, METHODS, Server, exchange, method_index, wants_leader};
 use crate::listener::deadline::Deadline;
 use crate::telemetry::metrics::MethodMetrics;
-
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+use crate::telemetry::metrics::refusals::Limit;
 
 /// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous.
 type Decode = fn(Bytes, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
@@ -70,43 +69,52 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
     async fn serve(self, request: Request) -> Response {
         let bytes_max = self.server.message_bytes_max();
         self.server.metrics.client_versions.count(request.headers(), false);
-        let metrics = Arc::clone(&self.metrics);
-        let started = metrics.start(Deadline::from_extensions(request.extensions()));
-        let response = exchange::answer(self, request, bytes_max).await;
-        // Only a failed call has its status in the headers.
-        let Some(status) = tonic::Status::from_header_map(response.headers()) else {
-            started.handled(Code::Ok);
-            return response;
+        let started = self.metrics.start(Deadline::from_extensions(request.extensions()));
+        let format = Format::of(request.headers(), request.extensions());
+        let status = match exchange::receive(request, bytes_max, Some(&self.server.resources)).await {
+            Ok((request, charge)) => match self.answer(request, charge, &format).await {
+                Ok(frame) => {
+                    started.handled(Code::Ok);
+                    return format.unary_response(frame);
+                }
+                Err(status) => status,
+            },
+            Err(response) => {
+                let status = tonic::Status::from_header_map(response.headers()).expect("a refusal has a status");
+                let Some(status) = transport_error(&status) else {
+                    Limit::count_error(status.message());
+                    started.handled(Code::from(status.code()));
+                    return *response;
+                };
+                status
+            }
         };
-        match transport_error(&status) {
-            Some(status) => {
-                started.handled(status.code);
-                tonic::Status::from(status).into_http::<axum::body::Body>()
-            }
-            None => {
-                started.handled(Code::from(status.code()));
-                response
-            }
-        }
+        Limit::count_error(&status.message);
+        started.handled(status.code);
+        tonic::Status::from(status).into_http()
     }
-}
 
-impl<S: Rows + Send + Sync + 'static> tonic::server::UnaryService<Bytes> for Unary<S> {
-    type Response = Box<dyn Reply>;
-    type Future = Boxed<Result<tonic::Response<Box<dyn Reply>>, tonic::Status>>;
-
-    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
-        let Self { server, metrics, method, decode } = self.clone();
-        Box::pin(async move {
-            let caller = Caller::from(&request);
-            let admitted = server.pass_gate(wants_leader(request.metadata().as_ref())).await;
-            let request = request.into_inner();
-            metrics.received(request.len());
-            admitted.map_err(Status::from)?;
-            let (call, subject) = decode(request, caller.is_anonymous())?;
-            let reply = server.answer(&caller, method, subject, call).await?;
-            metrics.sent(reply.encoded_len());
-            Ok(tonic::Response::new(reply))
-        })
+    /// Returns the encoded reply to `request`, whose memory is covered by `charge`.
+    async fn answer(
+        &self,
+        request: tonic::Request<Bytes>,
+        charge: Option<Charge>,
+        format: &Format,
+    ) -> Result<Bytes, Status> {
+        let Self { ref server, ref metrics, method, decode } = *self;
+        let caller = Caller::from(&request);
+        let admitted = server.pass_gate(wants_leader(request.metadata().as_ref())).await;
+        let request = request.into_inner();
+        let bytes = request.len();
+        metrics.received(bytes);
+        admitted?;
+        let (call, subject) = match server.is_heavy(method, bytes) {
+            true => server.offload(&caller, Cost::Short, move |_, caller| decode(request, caller.is_anonymous())).await,
+            false => decode(request, caller.is_anonymous()),
+        }?;
+        let answer = server.answer(&caller, Incoming { method, subject, call, bytes, charge }, Some(format)).await?;
+        let Answer::Encoded(encoded) = answer else { unreachable!("there is a format") };
+        metrics.sent(encoded.length);
+        Ok(encoded.frame)
     }
 }

@@ -1,58 +1,91 @@
 //! The `Watch` method. Each stream runs a loop that relays messages between the client and the watch hub.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::response::IntoResponse as _;
 use axum::routing::post;
+use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::Term;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
+use quorate_core::watch::{Input, Response};
+use quorate_member::budget::Charge;
 use quorate_member::service::Access;
-use quorate_member::service::watch::{self, Encoder, REPLIES_AHEAD, Stream, WatchReply};
+use quorate_member::service::watch::{self, Encoder, Stream};
 use quorate_member::status::{Code, Status};
 use tonic::Streaming;
-use tonic::server::StreamingService;
 use tonic_prost::ProstCodec;
 
+use super::format::{Format, charged};
 use super::status::transport_error;
-use super::stream::{Replies, Sender, StreamFuture};
-use super::{Caller, GaugeGuard, Server, messages, wants_leader};
+use super::stream::Sender;
+use super::{Caller, GaugeGuard, Server, exchange, wants_leader};
 use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
+/// The hub's responses are encoded together until they have this many bytes.
+const BATCH_BYTES: u64 = 128 << 10;
+/// The number of encoded batches that may wait for the connection.
+const BATCHES_AHEAD: usize = 2;
+
 pub(super) fn route<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let server = Arc::clone(server);
     let serve = move |request: Request| async move {
-        let codec = ProstCodec::<WatchReply, pb::WatchRequest>::default();
-        let mut grpc = messages(codec, server.message_bytes_max(), request.headers());
-        grpc.streaming(Watches(server), request).await.into_response()
+        let format = Format::of(request.headers(), request.extensions());
+        let codec = ProstCodec::<(), pb::WatchRequest>::default();
+        let request = match exchange::open(codec, request, server.message_bytes_max()).await {
+            Ok(request) => request,
+            Err(response) => return *response,
+        };
+        let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
+        let frames = server.run_stream(wanted, BATCHES_AHEAD, |server, sender| {
+            let format = format.clone();
+            async move {
+                let _open = GaugeGuard::new(&server.metrics.watch_streams);
+                Err(server.watch(&caller, request.into_inner(), format, &sender).await)
+            }
+        });
+        format.stream_response(frames.into_inner().into_inner())
     };
     router.route(WATCH, post(serve))
 }
 
-struct Watches<S>(Arc<Server<S>>);
+/// Turns the hub's responses for one stream into bytes.
+struct Output {
+    stream: Stream,
+    encoder: Encoder,
+    format: Format,
+    metrics: Arc<MethodMetrics>,
+}
 
-impl<S: Rows + Send + Sync + 'static> StreamingService<pb::WatchRequest> for Watches<S> {
-    type Response = WatchReply;
-    type ResponseStream = Replies<WatchReply>;
-    type Future = StreamFuture<WatchReply>;
+/// Responses of the hub that have not been encoded yet.
+#[derive(Default)]
+struct Batch {
+    responses: Vec<Response>,
+    charges: Vec<Charge>,
+    /// The sum of [`Response::bytes`].
+    bytes: u64,
+}
 
-    fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
-        let server = Arc::clone(&self.0);
-        Box::pin(async move {
-            let metrics = server.metrics.method(WATCH);
-            let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
-            Ok(server.run_stream(wanted, REPLIES_AHEAD, |server, sender| async move {
-                let _open = GaugeGuard::new(&server.metrics.watch_streams);
-                Err(server.watch(&caller, request.into_inner(), &sender, &metrics).await)
-            }))
-        })
+impl Output {
+    fn encode(&mut self, term: Term, batch: Batch) -> Result<Bytes, Status> {
+        let (mut responses, mut buffer) = (batch.responses.into_iter(), Vec::new());
+        while responses.len() > 0 {
+            self.stream.fill(&mut self.encoder, term, &mut responses);
+            while let Some((reply, _)) = self.stream.next_reply() {
+                self.metrics.sent(self.format.append(&reply, &mut buffer)?);
+            }
+        }
+        self.encoder.end_batch();
+        Ok(charged(buffer, batch.charges))
     }
 }
 
@@ -69,52 +102,66 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         &self,
         caller: &Caller,
         mut requests: Streaming<pb::WatchRequest>,
-        replies: &Sender<WatchReply>,
-        metrics: &MethodMetrics,
+        format: Format,
+        frames: &Sender<Bytes>,
     ) -> Status {
+        let canceled = || Status::new(Code::Cancelled, "etcdserver: watch canceled");
         let mut hub = self.member.watch();
-        let mut stream = Stream::new(hub.id);
-        let mut encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
+        let expansion = if matches!(format, Format::Json(_)) { 2 } else { 1 };
+        let backlog = self.resources.backlogs.open(hub.id, self.client(caller).clone(), expansion);
+        let encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
+        let mut output = Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(WATCH) };
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };
-        let mut has_more_requests = true;
+        let (mut batch, mut has_more_requests) = (Batch::default(), true);
         loop {
-            let reads_request = has_more_requests && stream.accepts_requests(hub.backlog());
+            let reads_request =
+                has_more_requests && output.stream.accepts_requests(hub.backlog() + batch.responses.len());
+            let retry =
+                poll_fn(|task| if backlog.take_retry(Some(task.waker())) { Poll::Ready(()) } else { Poll::Pending });
             tokio::select! {
                 request = requests.message(), if reads_request => match request {
                     Ok(Some(request)) => {
-                        metrics.received(request.encoded_len());
+                        output.metrics.received(request.encoded_len());
                         let refusal = self.refusal(caller, &request).await;
-                        if let Some(input) = stream.request(request, refusal.as_ref()) {
+                        if let Some(input) = output.stream.request(request, refusal.as_ref()) {
                             hub.send(input);
                         }
                     }
                     // The client sends no more requests, but still reads.
                     Ok(None) => has_more_requests = false,
-                    Err(end) => {
-                        let gone = || Status::new(Code::Cancelled, "etcdserver: watch canceled");
-                        return transport_error(&end).unwrap_or_else(gone);
-                    }
+                    Err(end) => return transport_error(&end).unwrap_or_else(canceled),
                 },
-                response = hub.next(), if !stream.has_replies() => {
-                    let Some(first) = response else { return Error::Stopped.into() };
-                    let responses = std::iter::once(first).chain(std::iter::from_fn(|| hub.try_next()));
-                    let responses = responses.inspect(|response| delivery.add(response.events.len()));
-                    stream.fill(&mut encoder, self.member.status().raft.term, responses);
-                    encoder.end_batch();
-                }
-                permit = replies.reserve(), if stream.has_replies() => {
-                    let Ok(permit) = permit else {
-                        return Status::new(Code::Cancelled, "etcdserver: watch canceled");
-                    };
-                    let (reply, taken) = stream.next_reply().expect("a reply is waiting");
-                    metrics.sent(reply.encoded_len());
-                    permit.send(Ok(reply));
-                    hub.taken(taken);
-                    if !stream.has_replies() {
-                        delivery.finish();
+                first = hub.next(), if batch.responses.is_empty() => {
+                    if first.is_none() {
+                        return Error::Stopped.into();
+                    }
+                    let mut next = first;
+                    while let Some(response) = next {
+                        delivery.add(response.events.len());
+                        batch.bytes += response.bytes();
+                        batch.charges.extend(backlog.take(&response));
+                        batch.responses.push(response);
+                        next = if batch.bytes < BATCH_BYTES { hub.try_next() } else { None };
                     }
                 }
-                () = replies.closed() => return Status::new(Code::Cancelled, "etcdserver: watch canceled"),
+                slot = frames.reserve(), if !batch.responses.is_empty() => {
+                    let Ok(slot) = slot else { return canceled() };
+                    let (term, batch) = (self.member.status().raft.term, std::mem::take(&mut batch));
+                    let bytes = batch.bytes;
+                    let frame;
+                    (frame, output) = match output.format.cost(bytes) {
+                        Some(cost) => self.offload(caller, cost, move |_, _| (output.encode(term, batch), output)).await,
+                        None => (output.encode(term, batch), output),
+                    };
+                    match frame {
+                        Ok(frame) => slot.send(Ok(frame)),
+                        Err(status) => return status,
+                    }
+                    hub.taken(bytes);
+                    delivery.finish();
+                }
+                () = retry => hub.send(Input::Taken(hub.id, 0)),
+                () = frames.closed() => return canceled(),
             }
         }
     }

@@ -2,13 +2,15 @@
 
 use axum::Router;
 use axum::body::{Body, Bytes};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use http_body_util::BodyExt as _;
-use prost_reflect::MethodDescriptor;
 use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
 
+use super::json::Converter;
+use crate::grpc::Format;
 use crate::listener::{ConnectionInfo, deadline};
 
 /// The size of a gRPC message's prefix, which holds the compression flag and the length.
@@ -19,6 +21,8 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// A call whose replies are being read.
 pub(super) struct Exchange {
     body: Body,
+    /// `None` if the handler sends JSON itself.
+    converter: Option<Converter>,
     received: BytesMut,
     /// The call's status, once it is known.
     status: Option<Status>,
@@ -34,21 +38,23 @@ pub(super) fn frame(message: &[u8]) -> Bytes {
 }
 
 impl Exchange {
-    /// Calls `method` of `grpc` with framed `requests`, on behalf of the client that sent `headers`.
+    /// Calls the converter's method of `grpc` with framed `requests`, on behalf of the client that sent `head`.
     pub(super) async fn open(
         grpc: &Router,
-        method: &MethodDescriptor,
-        headers: &HeaderMap,
-        connection: Option<&ConnectionInfo>,
+        converter: Converter,
+        head: &Parts,
         requests: Body,
     ) -> Result<Self, Status> {
+        let method = &converter.method;
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut request = axum::extract::Request::new(requests);
         *request.method_mut() = axum::http::Method::POST;
         *request.uri_mut() = path.parse().expect("names of methods are paths");
         *request.version_mut() = axum::http::Version::HTTP_2;
-        *request.headers_mut() = metadata(headers)?;
-        if let Some(connection) = connection {
+        *request.headers_mut() = metadata(&head.headers)?;
+        request.extensions_mut().insert(converter.client.clone());
+        request.extensions_mut().insert(converter.format());
+        if let Some(connection) = head.extensions.get::<ConnectionInfo>() {
             request.extensions_mut().insert(*connection);
         }
         let response = match deadline::timeout(request.headers()) {
@@ -59,14 +65,17 @@ impl Exchange {
         if status.is_none() && !response.status().is_success() {
             return Err(Status::new(Code::Unknown, format!("unexpected HTTP status: {}", response.status())));
         }
-        Ok(Self { body: response.into_body(), received: BytesMut::new(), status })
+        let converter = response.extensions().get::<Format>().is_none().then_some(converter);
+        Ok(Self { body: response.into_body(), converter, received: BytesMut::new(), status })
     }
 
-    /// The next reply; `None` once the call has succeeded.
+    /// The next reply as JSON, or several lines of a stream; `None` once the call has succeeded.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(message) = self.message() {
-                return Ok(Some(message));
+            if let Some(message) = self.message()
+                && let Some(converter) = self.converter.clone()
+            {
+                return converter.encode(message).await.map(Some);
             }
             match self.status.take() {
                 Some(Status { code: Code::Ok, .. }) => return Ok(None),
@@ -75,6 +84,7 @@ impl Exchange {
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => match frame.into_data() {
+                    Ok(text) if self.converter.is_none() => return Ok(Some(text)),
                     Ok(data) => self.received.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.trailers_ref().expect("a frame without data has trailers");

@@ -2,13 +2,53 @@
 //! numbers are strings, bytes are base64, enums are names, and default values are omitted. [`MessageReader`] does the
 //! parsing.
 
+use std::sync::Arc;
+
 use axum::body::Bytes;
 use prost_reflect::prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use quorate_member::budget::{Client, Cost};
 use quorate_member::status::{Code, Status};
 use serde::de::DeserializeSeed as _;
 
 use super::message::MessageReader;
+use crate::grpc::Format;
+use crate::workers::Workers;
+
+/// A message of up to this many bytes is converted on the network thread.
+const INLINE_BYTES_MAX: usize = 4 << 10;
+
+/// Converts the messages of one call. Large messages are converted on the thread pool.
+#[derive(Clone)]
+pub(super) struct Converter {
+    pub(super) method: MethodDescriptor,
+    pub(super) workers: Workers,
+    pub(super) client: Client,
+}
+
+impl Converter {
+    /// Converts a request to protobuf.
+    pub(super) async fn decode(&self, text: Bytes) -> Result<Bytes, Status> {
+        let input = self.method.input();
+        self.run(text.len(), move || decode(&input, &text)).await
+    }
+
+    /// Converts a reply to JSON.
+    pub(super) async fn encode(&self, message: Bytes) -> Result<Bytes, Status> {
+        let (method, mut text) = (self.method.clone(), Vec::new());
+        self.run(message.len(), move || append(&method, message, &mut text).map(|()| text.into())).await
+    }
+
+    /// Returns the format that makes a handler convert its replies itself, within the memory budget.
+    pub(super) fn format(&self) -> Format {
+        let method = self.method.clone();
+        Format::Json(Arc::new(move |message, text| append(&method, message, text)))
+    }
+
+    async fn run<T: Send + 'static>(&self, bytes: usize, convert: impl FnOnce() -> T + Send + 'static) -> T {
+        if bytes <= INLINE_BYTES_MAX { convert() } else { self.workers.run(&self.client, Cost::Short, convert).await }
+    }
+}
 
 /// Converts the first JSON value in `text` to protobuf. Empty input yields an empty message.
 pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes, Status> {
@@ -25,20 +65,16 @@ pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Byte
     Ok(message.encode_to_vec().into())
 }
 
-/// Converts a protobuf message to JSON.
-pub(super) fn encode(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    let mut text = Vec::with_capacity(2 * message.len());
-    write(descriptor, message, &mut text)?;
-    Ok(text)
-}
-
-/// Formats one reply of a stream as a line.
-pub(super) fn result_line(descriptor: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
-    let mut line = Vec::with_capacity(2 * message.len() + 16);
-    line.extend(b"{\"result\":");
-    write(descriptor, message, &mut line)?;
-    line.extend(b"}\n");
-    Ok(line.into())
+/// Appends a reply of `method` to `text` as JSON. Each reply of a stream is one line.
+fn append(method: &MethodDescriptor, message: Bytes, text: &mut Vec<u8>) -> Result<(), Status> {
+    text.reserve(2 * message.len() + 16);
+    if !method.is_server_streaming() {
+        return write(&method.output(), message, text);
+    }
+    text.extend(b"{\"result\":");
+    write(&method.output(), message, text)?;
+    text.extend(b"}\n");
+    Ok(())
 }
 
 /// Formats the status of a failed call.

@@ -28,6 +28,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{Framing, Gateway};
 use crate::listener::Successor;
 use crate::listener::fallback::plain_text;
+use crate::telemetry::metrics::refusals::Limit;
 
 /// How long a client may take to close the connection after the call has ended.
 const LINGER: Duration = Duration::from_secs(5);
@@ -112,7 +113,7 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
     let (requests, body) = mpsc::channel::<Result<Bytes, Infallible>>(1);
     let request = request.map(|_| Body::from_stream(ReceiverStream::new(body)));
     let response = stream::once(gateway.call(request, Framing::WebSocket));
-    // Each part of the gateway's responses is one whole line.
+    // Each part of the gateway's responses consists of whole lines.
     let mut lines = std::pin::pin!(response.flat_map(|response| response.into_body().into_data_stream()));
     // The socket is not read while the call has no room for this message.
     let mut held: Option<Bytes> = None;
@@ -132,7 +133,12 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
                 }
             }
             line = lines.next() => match line {
-                Some(Ok(line)) => socket.send(Message::Text(line.slice_ref(line.trim_ascii_end()).try_into()?)).await?,
+                Some(Ok(part)) => {
+                    for line in part.split_inclusive(|byte| *byte == b'\n') {
+                        socket.feed(Message::Text(part.slice_ref(line.trim_ascii_end()).try_into()?)).await?;
+                    }
+                    socket.flush().await?;
+                }
                 Some(Err(_)) | None => return Ok(()),
             },
         }
@@ -143,7 +149,10 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
 async fn close(mut socket: Socket, ended: Result<(), Error>) {
     let (code, reason) = match ended {
         Ok(()) => (CloseCode::Normal, ""),
-        Err(Error::Capacity(_)) => (CloseCode::Size, "the message exceeds the maximum request size"),
+        Err(Error::Capacity(_)) => {
+            Limit::RequestBytes.count();
+            (CloseCode::Size, "the message exceeds the maximum request size")
+        }
         Err(Error::Utf8(_)) => (CloseCode::Invalid, "a text message is not valid UTF-8"),
         Err(Error::Protocol(_)) => (CloseCode::Protocol, "invalid WebSocket frame"),
         Err(_) => return,

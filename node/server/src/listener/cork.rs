@@ -5,7 +5,8 @@
 //! every watch event.
 //!
 //! Each poll also reads a bounded amount. h2 reads until the socket is empty before it hands any call over, so a burst of calls
-//! would otherwise pile up in h2 until it closed the connection.
+//! would otherwise pile up in h2 until it closed the connection. It writes a bounded amount too, so that encrypting a large reply
+//! does not delay other connections.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -13,13 +14,20 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
+use quorate_member::budget::Client;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::refusals::Refusals;
+use super::streams::end_turn;
+use crate::telemetry::metrics::refusals::Limit;
 
 /// The buffer is sent once it holds this many bytes, even before the poll ends. This also bounds the memory used for a
 /// client that does not read.
 const BYTES_MAX: usize = 64 << 10;
 /// A poll starts no further read once it has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
+/// A poll accepts no further write once it has accepted this many bytes.
+const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// A stream that is flushed by [`Corked::run`], and not by its writer. Clones are the same stream.
 pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
@@ -29,6 +37,11 @@ struct Buffered<S> {
     unsent: Vec<u8>,
     /// Bytes read during the current poll.
     read: usize,
+    /// Bytes accepted from the writer during the current poll.
+    written: usize,
+    /// The client that is told how many bytes were written.
+    client: Option<Client>,
+    refusals: Refusals,
 }
 
 impl<S> Clone for Corked<S> {
@@ -39,7 +52,14 @@ impl<S> Clone for Corked<S> {
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self(Arc::new(Mutex::new(Buffered { stream, unsent: Vec::new(), read: 0 })))
+        let (unsent, refusals) = Default::default();
+        Self(Arc::new(Mutex::new(Buffered { stream, unsent, read: 0, written: 0, client: None, refusals })))
+    }
+
+    /// Reports written bytes to `client`, so that a client that reads slowly is not mistaken for one that has stopped.
+    pub(super) fn reporting_to(self, client: Client) -> Self {
+        self.lock().client = Some(client);
+        self
     }
 
     /// Runs `writer`, and flushes whenever it waits or finishes. Returns when `writer` finishes or the stream fails.
@@ -48,8 +68,13 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         poll_fn(|context| {
             let ended = writer.as_mut().poll(context).map(drop);
             let mut buffered = self.lock();
-            if std::mem::take(&mut buffered.read) >= READ_BYTES_MAX {
-                context.waker().wake_by_ref(); // Reading continues in the next poll.
+            let (read, written) = (std::mem::take(&mut buffered.read), std::mem::take(&mut buffered.written));
+            if let Some(client) = buffered.client.as_ref().filter(|_| written > 0) {
+                client.sent(written as u64);
+            }
+            if read >= READ_BYTES_MAX || written >= WRITE_BYTES_MAX {
+                end_turn();
+                context.waker().wake_by_ref(); // The work continues in the next poll.
             }
             match buffered.poll_flush(context) {
                 Poll::Ready(Err(_)) => Poll::Ready(()),
@@ -107,6 +132,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut buffered = self.lock();
+        if buffered.written >= WRITE_BYTES_MAX {
+            return Poll::Pending;
+        }
         if buffered.unsent.len() == BYTES_MAX {
             ready!(buffered.poll_send(context))?;
         }
@@ -115,7 +143,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
             let room = BYTES_MAX - buffered.unsent.len();
             buffered.unsent.extend_from_slice(&slice[..slice.len().min(room)]);
         }
-        Poll::Ready(Ok(buffered.unsent.len() - before))
+        let Buffered { unsent, written, refusals, .. } = &mut *buffered;
+        refusals.scan(&unsent[before..], Limit::count);
+        *written += unsent.len() - before;
+        Poll::Ready(Ok(unsent.len() - before))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -2,10 +2,12 @@
 //!
 //! hyper passes each HTTP/2 stream to an executor. With one task per stream, committing a batch of writes would wake
 //! one task per call, and each of those would wake the connection's task. Here it wakes only the connection's task,
-//! which sends all replies together. A call that would delay its neighbours moves to its own task with
-//! [`leave_connection`].
+//! which sends all replies together. Slow work runs on the [workers](crate::workers) instead.
+//!
+//! A busy connection works in bounded *turns*. After each, the runtime polls the sockets and runs the other tasks.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
@@ -20,14 +22,16 @@ use super::wakeup::Wakeup;
 
 /// How many times a connection and its calls are polled before they yield to other tasks.
 const ROUNDS_MAX: usize = 4;
+/// How many calls of a connection begin in one turn.
+const NEW_CALLS_MAX: usize = 512;
 
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
     /// How many calls are in the connection's task that is being polled; 0 in any other task.
     static CALLS: Cell<usize> = const { Cell::new(0) };
-    /// Whether the call that is being polled wants a task of its own.
-    static LEAVES: Cell<bool> = const { Cell::new(false) };
+    /// See [`end_turn`].
+    static IS_TURN_OVER: Cell<bool> = const { Cell::new(false) };
     /// See [`after_neighbours`].
     static AFTERWARDS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
     /// See [`spawn_neighbour`].
@@ -59,19 +63,9 @@ pub(crate) fn has_neighbours() -> bool {
     CALLS.get() > 1
 }
 
-/// Moves the current call to its own task. Await this before slow work.
-pub(crate) async fn leave_connection() {
-    let mut is_moved = CALLS.get() == 0;
-    poll_fn(|context| {
-        if is_moved {
-            return Poll::Ready(());
-        }
-        is_moved = true;
-        LEAVES.set(true);
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
+/// Reports that the connection that is being polled has done enough work for one turn.
+pub(super) fn end_turn() {
+    IS_TURN_OVER.set(true);
 }
 
 /// The new streams of one connection that have not been polled yet.
@@ -90,18 +84,31 @@ impl Streams {
         let mut connection = pin!(connection);
         let (mut neighbours, wakeup) = (FuturesUnordered::new(), Arc::new(Wakeup::default()));
         let waker = Waker::from(Arc::clone(&wakeup));
+        let mut begun = VecDeque::new();
         poll_fn(|task| {
             let context = &mut Context::from_waker(&waker);
+            let mut new_calls = 0;
+            IS_TURN_OVER.set(false);
             for _ in 0..ROUNDS_MAX {
                 poll_calls(&mut neighbours, &wakeup, context);
-                let mut begun = SPAWNED.take();
-                if let Poll::Ready(ended) = connection.as_mut().poll(context) {
-                    return Poll::Ready(ended);
+                neighbours.extend(SPAWNED.take().into_iter().inspect(|_| waker.wake_by_ref()));
+                // No more calls are read while some have not begun, so `begun` is bounded.
+                if begun.is_empty() {
+                    if let Poll::Ready(ended) = connection.as_mut().poll(context) {
+                        return Poll::Ready(ended);
+                    }
+                    begun.extend(self.0.lock().expect("no holder panics").drain(..));
                 }
-                begun.append(&mut self.0.lock().expect("no holder panics"));
                 if !begun.is_empty() {
-                    neighbours.extend(begun.into_iter().map(|answer| Neighbour(Some(answer))));
+                    let count = begun.len().min(NEW_CALLS_MAX - new_calls);
+                    neighbours.extend(begun.drain(..count));
+                    new_calls += count;
                     waker.wake_by_ref();
+                }
+                if IS_TURN_OVER.get() || new_calls == NEW_CALLS_MAX {
+                    // Unlike a plain wake-up, this makes the runtime poll the sockets before it resumes the task.
+                    let _ = pin!(tokio::task::yield_now()).poll(task);
+                    return Poll::Pending;
                 }
                 if !wakeup.is_due() {
                     break;
@@ -115,18 +122,14 @@ impl Streams {
 }
 
 /// Polls every call that is ready, so that all they send leaves with the connection's next write.
-fn poll_calls(calls: &mut FuturesUnordered<Neighbour>, wakeup: &Wakeup, context: &mut Context<'_>) {
+fn poll_calls(calls: &mut FuturesUnordered<Answer>, wakeup: &Wakeup, context: &mut Context<'_>) {
     // The set stops after two calls that have woken themselves, which a call does when it sends.
     for left in (0..=calls.len()).rev() {
         wakeup.clear();
         CALLS.set(calls.len());
         // The calls do not consume the task's cooperative budget, because the connection needs it to make progress for
         // them.
-        while let Poll::Ready(Some(leaving)) = pin!(unconstrained(calls.next())).poll(context) {
-            if let Some(answer) = leaving {
-                tokio::spawn(answer);
-            }
-        }
+        while let Poll::Ready(Some(())) = pin!(unconstrained(calls.next())).poll(context) {}
         CALLS.set(0);
         if !wakeup.is_due() || left == 0 {
             AFTERWARDS.take().into_iter().for_each(Waker::wake); // That may answer some.
@@ -137,60 +140,30 @@ fn poll_calls(calls: &mut FuturesUnordered<Neighbour>, wakeup: &Wakeup, context:
     }
 }
 
-/// A call in its connection's task. It yields `None` when it finishes, or its remaining future when it leaves the task.
-struct Neighbour(Option<Answer>);
-
-impl Future for Neighbour {
-    type Output = Option<Answer>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer>> {
-        let Some(answer) = &mut self.0 else { return Poll::Ready(None) };
-        match answer.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(None),
-            Poll::Pending if LEAVES.take() => Poll::Ready(self.0.take()),
-            Poll::Pending => Poll::Pending,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{Receiver, sync_channel};
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::sync::oneshot;
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
-
-    fn wait(signal: &Receiver<()>) {
-        signal.recv_timeout(PATIENCE).expect("the other call goes on");
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_call_that_left_does_not_hold_up_its_neighbours() {
-        let streams = Streams::default();
-        let (answered, is_answered) = sync_channel(1);
-        let (end, ended) = oneshot::channel();
-        streams.execute(async move {
-            assert_eq!(CALLS.get(), 2);
-            leave_connection().await;
-            assert_eq!(CALLS.get(), 0);
-            // Where this blocks, nothing else is polled.
-            tokio::task::block_in_place(|| wait(&is_answered));
-            let _ = end.send(());
-        });
-        streams.execute(async move {
-            for _ in 0..3 {
-                tokio::task::yield_now().await;
+    #[tokio::test]
+    async fn a_burst_of_calls_lets_other_tasks_run() {
+        const BURST: usize = 4 * NEW_CALLS_MAX;
+        let (streams, served) = (Streams::default(), Arc::new(AtomicUsize::new(0)));
+        for _ in 0..BURST {
+            let served = Arc::clone(&served);
+            streams.execute(async move { _ = served.fetch_add(1, Ordering::Relaxed) });
+        }
+        let count = || served.load(Ordering::Relaxed);
+        let mut run = pin!(streams.run(poll_fn(|_| if count() == BURST { Poll::Ready(()) } else { Poll::Pending })));
+        for turn in 1.. {
+            if poll_fn(|context| Poll::Ready(run.as_mut().poll(context))).await.is_ready() {
+                break;
             }
-            answered.send(()).expect("the other call waits");
-        });
-        tokio::time::timeout(PATIENCE, streams.run(ended))
-            .await
-            .expect("both calls end")
-            .expect("the first call ended");
+            assert!(count() <= turn * NEW_CALLS_MAX, "{} calls in {turn} turns", count());
+        }
     }
 
     #[tokio::test]
@@ -237,11 +210,5 @@ mod tests {
         let (streams, (end, ended)) = (Streams::default(), oneshot::channel());
         streams.execute(async { spawn_neighbour(Box::pin(async { end.send(CALLS.get()).unwrap() })) });
         assert_eq!(streams.run(ended).await, Ok(1));
-    }
-
-    #[tokio::test]
-    async fn a_task_of_its_own_needs_no_other() {
-        leave_connection().await;
-        assert!(!LEAVES.get() && !has_neighbours());
     }
 }

@@ -7,6 +7,7 @@ mod keep_alive;
 mod kv;
 mod members;
 mod metrics;
+mod offload;
 mod options;
 mod upstream;
 mod watch;
@@ -42,6 +43,7 @@ use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
 use crate::task;
 use crate::telemetry::logging;
+use crate::workers::Workers;
 
 pub(super) const COMMAND: Command =
     Command { name: "grpc-proxy", about: "grpc proxy", groups: GRPC_PROXY, start: |flags| Box::pin(start(flags)) };
@@ -54,6 +56,7 @@ struct Proxy {
     watches: WatchDriver,
     keep_alives: KeepAlives,
     metrics: Metrics,
+    workers: Workers,
     /// The proxy's own entry for member lists. If `None`, clients get the cluster's real members.
     advertised: Option<Advertised>,
     /// The largest request that is sent to a member.
@@ -78,6 +81,7 @@ impl Proxy {
             watches,
             keep_alives: KeepAlives::default(),
             metrics: Metrics::new(),
+            workers: Workers::default(),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
             recv_bytes_max: options.recv_bytes_max,

@@ -2,6 +2,7 @@
 
 mod calls;
 mod process;
+pub(crate) mod refusals;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -240,6 +241,15 @@ metrics! {
     snapshot_receive_failures: counters("etcd_network_snapshot_receive_failures", &["From"]),
     /// Time to receive a snapshot from a peer.
     snapshot_receive: histograms("etcd_network_snapshot_receive_total_duration_seconds", 0.1, 10, &["From"]),
+
+    /// Memory budget for replies and watch events, in bytes.
+    budget_bytes: gauge("quorate_memory_budget_bytes"),
+    /// Bytes of the memory budget that are in use.
+    budget_used_bytes: gauge("quorate_memory_budget_used_bytes"),
+    /// Bytes of large requests that are being received or served.
+    request_bytes: gauge("quorate_request_bytes"),
+    /// Number of calls that wait for memory, for their turn to propose, or for a thread.
+    waiting_calls: gauges("quorate_waiting_calls", &["queue"]),
     /// Number of /metrics scrapes.
     scrapes: counters("promhttp_metric_handler_requests_total", &["code"]),
 }
@@ -348,7 +358,7 @@ impl Metrics {
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("writing to memory cannot fail");
         let text = String::from_utf8(text).expect("the format is text");
-        text + &process_metrics()
+        text + &refusals::render() + &process_metrics()
     }
 
     /// The media type of [`Metrics::render`].

@@ -12,9 +12,9 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
-use super::Proxy;
-use super::forward::{onward, token, unary};
+use super::forward::{onward, token};
 use super::upstream::{Upstream, with_failover};
+use super::{Proxy, offload};
 use crate::grpc::messages;
 
 /// A call that may change cached data. Dropping it updates the cache, so that also happens if the client cancels the call.
@@ -122,8 +122,11 @@ impl Proxy {
 macro_rules! handlers {
     ($($name:ident: $request:ty => $method:ident;)*) => {
         $(pub(super) async fn $name(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
-            let limit = proxy.send_bytes_max;
-            unary(request, limit, |metadata, message: $request| async move { proxy.$method(metadata, message).await }).await
+            let workers = proxy.workers.clone();
+            offload::unary(&workers, request, proxy.send_bytes_max, |metadata, message: $request| async move {
+                proxy.$method(metadata, message).await
+            })
+            .await
         })*
     };
 }
@@ -155,5 +158,7 @@ pub(super) async fn range_stream(State(proxy): State<Arc<Proxy>>, request: Reque
             Ok(tonic::Response::new(chunks.map(leave)))
         }
     });
-    grpc.server_streaming(open, request).await.map(axum::body::Body::new)
+    let client = offload::client(&request);
+    let response = grpc.server_streaming(open, request).await;
+    response.map(|body| offload::body(proxy.workers.clone(), client, axum::body::Body::new(body)))
 }

@@ -49,6 +49,7 @@ impl Metrics {
         let events = self.events_coalescing.lock().expect("no holder panics");
         events.inc_by(savings.responses.saturating_sub(events.get()));
         let mut text = TextEncoder::new().encode_to_string(&self.registry.gather()).expect("all metrics have names");
+        text.push_str(&crate::telemetry::metrics::refusals::render());
         text.push_str(&crate::telemetry::metrics::process_metrics());
         text
     }

@@ -1,0 +1,34 @@
+//! The value of `--memory-budget-bytes`.
+
+use quorate_etcd::config_error::ConfigError;
+
+use super::flags::Flags;
+
+const BYTES_MIN: u64 = 1 << 20;
+/// The default if the amount of memory is unknown.
+const BYTES_FALLBACK: u64 = 1 << 30;
+
+/// The size of a member's memory budget. The default depends on the machine.
+///
+/// It is not a field of [`Config`](super::Config), because a new field would break programs that construct one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryBudget(Option<u64>);
+
+impl MemoryBudget {
+    pub(super) fn from_flags(flags: &Flags) -> Result<Self, ConfigError> {
+        match flags.uint("memory-budget-bytes") {
+            0 => Ok(Self(None)),
+            bytes @ BYTES_MIN.. => Ok(Self(Some(bytes))),
+            bytes => {
+                Err(ConfigError::invalid(format!("--memory-budget-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
+            }
+        }
+    }
+
+    /// Returns the configured size, or else a quarter of the memory that the process may use.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        let default = || quorate_system::memory::limit_bytes().map_or(BYTES_FALLBACK, |bytes| bytes / 4);
+        self.0.unwrap_or_else(default).max(BYTES_MIN)
+    }
+}

@@ -1,0 +1,287 @@
+//! Drives a unary call from its request to its reply, within the member's [`Resources`](super::Resources).
+//!
+//! The connection's task does only bounded work that cannot touch the disk. All other work runs on the thread pool.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use quorate_core::replica::{Request, Response};
+use quorate_core::rows::Rows;
+use quorate_member::budget::{Admission, Builder, Built, Charge, Client, Cost, Place, Progress, Refused, Unpaid};
+use quorate_member::lifecycle::admission_timeout;
+use quorate_member::service::call::{Event, MethodCall, Step};
+use quorate_member::service::subject::Subject;
+use quorate_member::service::{Method, write_reply_too_large};
+use quorate_member::status::{Code, Status};
+
+use super::any_call::AnyCall;
+use super::format::{Encoded, Format};
+use super::message::Reply;
+use super::resources::RunToEnd;
+use super::timed::Timed;
+use super::{Caller, GaugeGuard, Server, method_index};
+
+/// A decoded request.
+pub(super) struct Incoming {
+    /// The method's index in [`METHODS`](super::METHODS).
+    pub(super) method: usize,
+    pub(super) subject: Subject,
+    pub(super) call: Box<dyn AnyCall>,
+    /// The size of the request message.
+    pub(super) bytes: usize,
+    /// The charge of a large request.
+    pub(super) charge: Option<Charge>,
+}
+
+/// The result of a call.
+pub(super) enum Answer {
+    /// The reply for a caller in this process.
+    Message(Box<dyn Reply>),
+    /// The reply for a client.
+    Encoded(Encoded),
+}
+
+type ReplyProgress = Progress<Box<dyn Reply>, Box<dyn AnyCall>>;
+
+/// How far one attempt to answer has come.
+enum Attempted {
+    Answered(Answer),
+    Pending(ReplyProgress),
+}
+
+impl<S: Rows + Send + Sync + 'static> Server<S> {
+    /// Handles a unary call from `caller`.
+    ///
+    /// # Errors
+    /// Returns the status that etcd would return.
+    pub async fn call<M: Method>(&self, caller: &Caller, request: M) -> Result<M::Reply, Status> {
+        let (method, subject, bytes) = (const { method_index(M::PATH) }, request.subject(), request.encoded_len());
+        let call = Box::new(MethodCall::new(request, caller.is_anonymous()));
+        let incoming = Incoming { method, subject, call, bytes, charge: None };
+        let Answer::Message(reply) = self.answer(caller, incoming, None).await? else { unreachable!("no format") };
+        let reply: Box<dyn Any> = reply;
+        Ok(*reply.downcast().expect("a method has one type of replies"))
+    }
+
+    /// Handles and measures a unary call. The reply is encoded if there is a `format`.
+    pub(super) async fn answer(
+        &self,
+        caller: &Caller,
+        incoming: Incoming,
+        format: Option<&Format>,
+    ) -> Result<Answer, Status> {
+        let Incoming { method, subject, call, bytes, charge } = incoming;
+        let mut timed = Timed::start(&self.metrics, &self.slow, method, subject, caller);
+        let result = async {
+            let is_heavy = self.is_heavy(method, bytes);
+            let call = self.run(caller, call, bytes, is_heavy, &mut timed).await?;
+            let place = if is_heavy { Place::Blocking } else { Place::Inline };
+            self.reply(caller, call, place, format, charge).await
+        };
+        let result = result.await;
+        timed.finish(&result);
+        result
+    }
+
+    /// Returns whether decoding and checking a request of `bytes` takes too long for a network thread. A put's key and
+    /// value are neither copied nor read.
+    pub(super) fn is_heavy(&self, method: usize, bytes: usize) -> bool {
+        use quorate_api::etcdserverpb::PutRequest;
+        bytes as u64 > self.resources.budget.limits().small_bytes && method != const { method_index(PutRequest::PATH) }
+    }
+
+    /// Returns the client that is charged for the calls of `caller`.
+    pub(super) fn client<'a>(&'a self, caller: &'a Caller) -> &'a Client {
+        caller.client().unwrap_or(&self.resources.own_client)
+    }
+
+    /// Runs `work` on the thread pool, in a turn of `caller`.
+    pub(super) async fn offload<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        cost: Cost,
+        work: impl FnOnce(&Self, &Caller) -> T + Send + 'static,
+    ) -> T {
+        let (server, owned): (Arc<Self>, _) = (self.this.upgrade().expect("it is borrowed"), caller.clone());
+        Box::pin(self.resources.workers.run(self.client(caller), cost, move || work(&server, &owned))).await
+    }
+
+    /// Performs the steps of `call` up to its reply. Rare steps are boxed to keep the future of every call small.
+    async fn run(
+        &self,
+        caller: &Caller,
+        mut call: Box<dyn AnyCall>,
+        bytes: usize,
+        is_heavy: bool,
+        timed: &mut Timed<'_>,
+    ) -> Result<Box<dyn AnyCall>, Status> {
+        let mut event = Event::Received;
+        loop {
+            // Each step takes a new snapshot, because an earlier one may lack the state that consensus has confirmed.
+            let advance = move |server: &Self, caller: &Caller| {
+                let snapshot = server.snapshot();
+                call.step(event, &snapshot.state(), &|| server.author(caller, &snapshot)).map(|step| (step, call))
+            };
+            let step;
+            (step, call) =
+                if is_heavy { self.offload(caller, Cost::Short, advance).await } else { advance(self, caller) }?;
+            event = match step {
+                Step::Request(request) => {
+                    timed.asks(&request);
+                    let answer = match request {
+                        Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
+                        _ => self.request(request).await,
+                    };
+                    timed.answered();
+                    Event::Answered(answer)
+                }
+                Step::HashPassword => Event::Hashed(Box::pin(self.authenticator.hash(call.password())).await?),
+                Step::Authenticate { user, hash, revision } => {
+                    let token =
+                        Box::pin(self.authenticator.authenticate(&user, call.password(), hash, revision)).await?;
+                    Event::Authenticated(token)
+                }
+                Step::AwaitCompaction(revision) => {
+                    Box::pin(self.member.compacted(revision)).await;
+                    Event::Done
+                }
+                Step::Defragment => {
+                    Box::pin(self.defragment()).await?;
+                    Event::Done
+                }
+                Step::Reply => return Ok(call),
+            };
+        }
+    }
+
+    /// Builds the reply of `call`, starting at `place`. Holds no snapshot while it waits.
+    async fn reply(
+        &self,
+        caller: &Caller,
+        call: Box<dyn AnyCall>,
+        place: Place,
+        format: Option<&Format>,
+        request_charge: Option<Charge>,
+    ) -> Result<Answer, Status> {
+        match place {
+            Place::Inline => match self.attempt(caller, call, place, None, format)? {
+                Attempted::Answered(answer) => Ok(answer),
+                Attempted::Pending(progress) => Box::pin(self.resume(caller, progress, format, request_charge)).await,
+            },
+            Place::Blocking => Box::pin(self.resume(caller, Progress::WouldBlock(call), format, request_charge)).await,
+        }
+    }
+
+    /// Continues with a reply that could not be finished on the network thread.
+    async fn resume(
+        &self,
+        caller: &Caller,
+        mut progress: ReplyProgress,
+        format: Option<&Format>,
+        request_charge: Option<Charge>,
+    ) -> Result<Answer, Status> {
+        let built = loop {
+            let (call, charge) = match progress {
+                Progress::Built(built) => break built,
+                Progress::Unpaid(Unpaid { mut built, ticket }) => {
+                    drop(request_charge);
+                    built.charge = ticket.await.map_err(|Refused| write_reply_too_large())?;
+                    break built;
+                }
+                Progress::WouldBlock(call) => (call, None),
+                Progress::Wait(call, ticket) => (call, Some(ticket.await?)),
+            };
+            let (cost, format) = (if call.is_long() { Cost::Long } else { Cost::Short }, format.cloned());
+            let attempt = move |server: &Self, caller: &Caller| {
+                server.attempt(caller, call, Place::Blocking, charge, format.as_ref())
+            };
+            progress = match self.offload(caller, cost, attempt).await? {
+                Attempted::Answered(answer) => return Ok(answer),
+                Attempted::Pending(progress) => progress,
+            };
+        };
+        let (cost, format) = (format.and_then(|format| format.cost(built.bytes)), format.cloned());
+        match cost {
+            Some(cost) => self.offload(caller, cost, move |_, _| finish(built, format.as_ref())).await,
+            None => finish(built, format.as_ref()),
+        }
+    }
+
+    /// Builds and encodes the reply from the current state, as far as that is possible at `place` without waiting.
+    fn attempt(
+        &self,
+        caller: &Caller,
+        call: Box<dyn AnyCall>,
+        place: Place,
+        charge: Option<Charge>,
+        format: Option<&Format>,
+    ) -> Result<Attempted, Status> {
+        let snapshot = self.snapshot();
+        let progress =
+            self.builder(caller, format.unwrap_or(&Format::Plain)).build(place, charge, call, |call, allowance| {
+                call.try_reply(&snapshot.state(), &|| self.author(caller, &snapshot), allowance)
+            })?;
+        let is_cheap = |bytes| format.is_none_or(|format| format.cost(bytes).is_none());
+        match progress {
+            Progress::Built(built) if place == Place::Blocking || is_cheap(built.bytes) => {
+                finish(built, format).map(Attempted::Answered)
+            }
+            progress => Ok(Attempted::Pending(progress)),
+        }
+    }
+
+    /// Returns the builder for replies to `caller`.
+    pub(super) fn builder<'a>(&'a self, caller: &'a Caller, format: &Format) -> Builder<'a> {
+        Builder { budget: &self.resources.budget, client: self.client(caller), copies: format.copies() }
+    }
+
+    async fn defragment(&self) -> Result<(), Status> {
+        let _inflight = GaugeGuard::new(&self.metrics.defrag_inflight);
+        let _timer = self.metrics.defrag.start_timer();
+        self.member.defragment().await.map_err(|error| Status::new(Code::Unknown, error.to_string()))
+    }
+
+    /// Submits a command of about `bytes` to consensus when it is the turn of `caller`.
+    async fn propose(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
+        let _pending = GaugeGuard::new(&self.metrics.proposals_pending);
+        let charge = match self.resources.budget.admit_proposal(self.client(caller), bytes as u64)? {
+            Admission::Immediate(charge) => charge,
+            Admission::Queued(ticket) => {
+                let limit = admission_timeout(self.settings.election_timeout);
+                Box::pin(tokio::time::timeout(limit, ticket)).await.unwrap_or(Err(Refused))?
+            }
+        };
+        let member = self.member.clone();
+        let answer = RunToEnd::new(async move {
+            let _charge = charge;
+            member.request(request).await
+        });
+        let answer = answer.await.map_err(Status::from);
+        if has_failed(&answer) {
+            self.metrics.proposals_failed.inc();
+        }
+        answer
+    }
+
+    /// Submits a request to consensus without waiting for a turn, and counts failed reads in the metrics.
+    pub(crate) async fn request(&self, request: Request) -> Result<Response, Status> {
+        let is_read = matches!(request, Request::ReadIndex);
+        let answer = self.member.request(request).await.map_err(Status::from);
+        if is_read && has_failed(&answer) {
+            self.metrics.read_indexes_failed.inc();
+        }
+        answer
+    }
+}
+
+/// Returns whether consensus has failed or timed out, as opposed to rejecting the request.
+fn has_failed(answer: &Result<Response, Status>) -> bool {
+    matches!(answer, Err(Status { code: Code::Unavailable | Code::Unknown, .. }))
+}
+
+fn finish(built: Built<Box<dyn Reply>>, format: Option<&Format>) -> Result<Answer, Status> {
+    match format {
+        Some(format) => format.encode(built.reply, built.charge).map(Answer::Encoded),
+        None => Ok(Answer::Message(built.reply)),
+    }
+}

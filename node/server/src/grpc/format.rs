@@ -1,0 +1,182 @@
+//! Encodes replies for the wire, and keeps their memory charged until the connection has sent them.
+
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use axum::http::{Extensions, HeaderMap, HeaderValue, header};
+use axum::response::Response;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use hyper::body::Frame;
+use quorate_member::budget::{Charge, Cost};
+use quorate_member::status::{Code, Status};
+use tokio::sync::mpsc;
+
+use super::message::Reply;
+
+/// The size of a gRPC message's prefix, which holds the compression flag and the length.
+pub(super) const PREFIX_BYTES: usize = 5;
+
+/// Converts a protobuf message to JSON, and appends it to a buffer.
+type ToJson = dyn Fn(Bytes, &mut Vec<u8>) -> Result<(), Status> + Send + Sync;
+
+/// The encoding of a call's replies.
+#[derive(Clone)]
+pub(crate) enum Format {
+    /// gRPC messages.
+    Plain,
+    /// gRPC messages that are compressed with gzip.
+    Gzip,
+    /// JSON without gRPC's prefix. The gateway asks for it by adding this value to the request's extensions. A handler
+    /// that complies adds it to the response's extensions.
+    Json(Arc<ToJson>),
+}
+
+impl Format {
+    /// Returns the format for the replies to a request. They use gzip if the request does.
+    pub(super) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
+        let accepts_gzip = || {
+            let accepted = headers.get("grpc-accept-encoding").and_then(|value| value.to_str().ok());
+            accepted.is_some_and(|accepted| accepted.split(',').any(|encoding| encoding.trim() == "gzip"))
+        };
+        match extensions.get::<Self>() {
+            Some(format) => format.clone(),
+            None if headers.get("grpc-encoding").is_some_and(|it| it == "gzip") && accepts_gzip() => Self::Gzip,
+            None => Self::Plain,
+        }
+    }
+
+    /// Returns how many times its own size a reply needs until it is encoded.
+    pub(super) fn copies(&self) -> u64 {
+        match self {
+            Self::Plain => 2,
+            Self::Gzip => 3,
+            Self::Json(_) => 5,
+        }
+    }
+
+    /// Returns the cost of encoding `bytes`, or `None` if it is low enough for a network thread.
+    pub(super) fn cost(&self, bytes: u64) -> Option<Cost> {
+        let inline_bytes_max: u64 = if matches!(self, Self::Plain) { 256 << 10 } else { 4 << 10 };
+        (bytes > inline_bytes_max).then_some(if bytes > 16 * inline_bytes_max { Cost::Long } else { Cost::Short })
+    }
+
+    /// Appends `reply` to `buffer`. Returns the length of its protobuf encoding.
+    pub(super) fn append(&self, reply: &dyn Reply, buffer: &mut Vec<u8>) -> Result<usize, Status> {
+        let length = reply.encoded_len();
+        let message = || {
+            let mut message = Vec::with_capacity(length);
+            reply.encode(&mut message);
+            message
+        };
+        if let Self::Json(to_json) = self {
+            return to_json(message().into(), buffer).map(|()| length);
+        }
+        let start = buffer.len();
+        if let Self::Gzip = self {
+            buffer.extend([1, 0, 0, 0, 0]);
+            let mut gzip = GzEncoder::new(&mut *buffer, Compression::default());
+            gzip.write_all(&message()).and_then(|()| gzip.try_finish()).expect("writing to memory cannot fail");
+        } else {
+            buffer.reserve(PREFIX_BYTES + length);
+            buffer.extend([0; PREFIX_BYTES]);
+            reply.encode(buffer);
+        }
+        let too_large = |_| Status::new(Code::ResourceExhausted, format!("grpc: message too large ({length} bytes)"));
+        let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(too_large)?;
+        buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&stated.to_be_bytes());
+        Ok(length)
+    }
+
+    /// Encodes `reply` and drops it. `charge` shrinks to the size of the result, and ends when that is dropped.
+    pub(super) fn encode(&self, reply: Box<dyn Reply>, mut charge: Charge) -> Result<Encoded, Status> {
+        let mut buffer = Vec::new();
+        let length = self.append(&*reply, &mut buffer)?;
+        drop(reply);
+        charge.expose(buffer.len() as u64);
+        Ok(Encoded { frame: charged(buffer, charge), length })
+    }
+
+    /// Returns the response of a unary call that has succeeded.
+    pub(super) fn unary_response(&self, frame: Bytes) -> Response {
+        self.response(Frames::One(Some(frame)))
+    }
+
+    /// Returns the response of a streaming call. An error in `frames` ends the call.
+    pub(super) fn stream_response(&self, frames: mpsc::Receiver<Result<Bytes, tonic::Status>>) -> Response {
+        self.response(Frames::Many(frames))
+    }
+
+    fn response(&self, frames: Frames) -> Response {
+        let mut response = Response::new(Body::new(frames));
+        response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") });
+        match self {
+            Self::Plain => {}
+            Self::Gzip => drop(response.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"))),
+            Self::Json(_) => drop(response.extensions_mut().insert(self.clone())),
+        }
+        response
+    }
+}
+
+/// A reply that is ready to be sent.
+pub(super) struct Encoded {
+    pub(super) frame: Bytes,
+    /// The length of the protobuf message, for metrics.
+    pub(super) length: usize,
+}
+
+/// Returns `buffer` as bytes that own `charge`. The connection drops them once it has sent them.
+pub(super) fn charged(mut buffer: Vec<u8>, charge: impl Send + 'static) -> Bytes {
+    struct Owner<C> {
+        buffer: Vec<u8>,
+        _charge: C,
+    }
+    impl<C> AsRef<[u8]> for Owner<C> {
+        fn as_ref(&self) -> &[u8] {
+            &self.buffer
+        }
+    }
+    buffer.shrink_to_fit();
+    Bytes::from_owner(Owner { buffer, _charge: charge })
+}
+
+/// The body of a response: encoded replies, and then the status.
+enum Frames {
+    One(Option<Bytes>),
+    Many(mpsc::Receiver<Result<Bytes, tonic::Status>>),
+    End,
+}
+
+impl HttpBody for Frames {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let next = match &mut *self {
+            Self::One(frame) => frame.take().map(Ok),
+            Self::Many(frames) => ready!(frames.poll_recv(context)),
+            Self::End => return Poll::Ready(None),
+        };
+        let mut trailers = HeaderMap::new();
+        match next {
+            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data(frame)))),
+            Some(Err(status)) => status.add_header(&mut trailers).expect("a text can be encoded"),
+            None => drop(trailers.insert(tonic::Status::GRPC_STATUS, const { HeaderValue::from_static("0") })),
+        }
+        *self = Self::End;
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::End)
+    }
+}

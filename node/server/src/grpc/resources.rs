@@ -1,0 +1,126 @@
+//! The memory and the threads that all calls of a member share.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::Extensions;
+use quorate_core::Instant;
+use quorate_core::store::ReplyLimits;
+use quorate_member::applier::Applier;
+use quorate_member::backend::Backends;
+use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
+use quorate_member::status::Status;
+
+use super::format::Format;
+use crate::listener::new_client;
+use crate::telemetry::metrics::Metrics;
+use crate::workers::Workers;
+
+/// A member's memory budget and thread pool. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Resources {
+    pub(crate) budget: Budget,
+    pub(crate) workers: Workers,
+    pub(super) backlogs: Arc<Backlogs>,
+    /// The client of calls that do not come from a connection.
+    pub(super) own_client: Client,
+}
+
+impl Resources {
+    pub(crate) fn new(budget_bytes: u64) -> Self {
+        let budget = Budget::new(Limits::new(budget_bytes));
+        Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
+    }
+
+    /// Limits the replies and watch events that `applier` produces.
+    pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>) -> Applier<B> {
+        let limits = self.budget.limits();
+        let (each, batch) = (limits.small_bytes, limits.reply_bytes_max(Format::Plain.copies()));
+        applier.limiting_replies(move || ReplyLimits { each, batch }).limiting_watches(self.backlogs.clone())
+    }
+
+    /// Returns the client that sent the request with these extensions.
+    pub(crate) fn client<'a>(&'a self, extensions: &'a Extensions) -> &'a Client {
+        extensions.get().unwrap_or(&self.own_client)
+    }
+
+    /// Waits until `client` may send a request of `bytes`. A small request needs no charge.
+    pub(crate) async fn charge_request(&self, client: &Client, bytes: usize) -> Result<Option<Charge>, Status> {
+        if bytes as u64 <= self.budget.limits().small_bytes {
+            return Ok(None);
+        }
+        let mut charge = match self.budget.try_charge(client, Lane::Requests, bytes as u64) {
+            Some(charge) => charge,
+            None => self.budget.queue(client, Lane::Requests, bytes as u64)?.await?,
+        };
+        charge.expose(charge.bytes());
+        Ok(Some(charge))
+    }
+
+    /// Returns a future that drives the budget's timeouts. It never completes.
+    pub(crate) fn evict_stalled_clients(&self) -> impl Future<Output = ()> + Send + 'static {
+        const INTERVAL: Duration = Duration::from_millis(250);
+        let budget = self.budget.clone();
+        async move {
+            // Counting ticks ignores the time for which this process was paused, during which no client could read.
+            let mut now = Instant(0);
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                now = now + INTERVAL;
+                budget.tick(now);
+            }
+        }
+    }
+
+    /// Updates the gauges.
+    pub(crate) fn report(&self, metrics: &Metrics) {
+        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let [requests, proposals, large_proposals, replies, large_replies] = Lane::ALL.map(|it| self.budget.usage(it));
+        metrics.budget_bytes.set(signed(self.budget.limits().reply_bytes));
+        metrics.budget_used_bytes.set(signed(replies.bytes + large_replies.bytes));
+        metrics.request_bytes.set(signed(requests.bytes));
+        for (queue, waiting) in [
+            ("requests", requests.waiting),
+            ("proposals", proposals.waiting + large_proposals.waiting),
+            ("replies", replies.waiting + large_replies.waiting),
+            ("threads", self.workers.waiting()),
+        ] {
+            metrics.waiting_calls.with_label_values(&[queue]).set(signed(waiting as u64));
+        }
+    }
+}
+
+/// A future that continues in a task of its own if it is dropped early.
+///
+/// A proposal stays in consensus when its client cancels the call, so it must stay charged. Otherwise a client could
+/// exceed its share by using short deadlines.
+pub(super) struct RunToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+
+impl<T: Send + 'static> RunToEnd<T> {
+    pub(super) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
+        Self(Some(Box::pin(future)))
+    }
+}
+
+impl<T: Send + 'static> Future for RunToEnd<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let output = std::task::ready!(self.0.as_mut().expect("it has not finished").as_mut().poll(context));
+        self.0 = None;
+        Poll::Ready(output)
+    }
+}
+
+impl<T: Send + 'static> Drop for RunToEnd<T> {
+    fn drop(&mut self) {
+        if let Some(future) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(future);
+        }
+    }
+}

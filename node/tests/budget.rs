@@ -1,0 +1,182 @@
+//! Tests the memory budget with clients that do not read, and with replies that are too large.
+
+use prost::Message;
+use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_api::etcdserverpb::watch_client::WatchClient;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use tempfile::TempDir;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio_stream::StreamExt as _;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::http2::{Client, END_STREAM, message, open};
+use crate::process::{Node, cluster, http_get, wait_for};
+
+const MIB: usize = 1 << 20;
+const USED: &str = "quorate_memory_budget_used_bytes";
+const WAITING: &str = r#"quorate_waiting_calls{queue="replies"}"#;
+
+/// Starts a member with a budget of `mebibytes`, and stores `keys` values of 1 MiB under `k00`, `k01` and so on.
+async fn start(mebibytes: usize, keys: usize) -> (TempDir, Node, KvClient<Channel>) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = cluster(directory.path(), 1).remove(0);
+    node.flag("--memory-budget-bytes", &(mebibytes * MIB).to_string());
+    node.start();
+    node.wait_ready(1);
+    let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
+    for key in 0..keys {
+        kv.put(put(key)).await.unwrap();
+    }
+    (directory, node, kv)
+}
+
+fn put(key: usize) -> pb::PutRequest {
+    pb::PutRequest { key: format!("k{key:02}").into(), value: vec![7; MIB].into(), ..Default::default() }
+}
+
+fn get() -> pb::RangeRequest {
+    pb::RangeRequest { key: "k00".into(), ..Default::default() }
+}
+
+fn list() -> pb::RangeRequest {
+    pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
+}
+
+fn metric(node: &Node, series: &str) -> usize {
+    let page = http_get(node.client_port, "/metrics");
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')).unwrap().parse().unwrap()
+}
+
+fn refusals(node: &Node, limit: &str) -> usize {
+    metric(node, &format!("quorate_refusals_total{{limit=\"{limit}\"}}"))
+}
+
+/// Opens a connection that sends `calls` copies of `request`, and reads nothing until it is told to.
+async fn send(node: &Node, calls: u32, request: &pb::RangeRequest) -> Client {
+    let client = Client::new(Box::new(TcpStream::connect(("127.0.0.1", node.client_port)).await.unwrap())).await;
+    for stream in (0..calls).map(|number| 2 * number + 1) {
+        let call = [open(stream, "/etcdserverpb.KV/Range"), message(stream, END_STREAM, &request.encode_to_vec())];
+        client.send(call.concat());
+    }
+    client
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_replies_stay_within_the_budget_while_another_client_is_served() {
+    let (_directory, node, mut kv) = start(32, 1).await;
+    let before = node.memory_peak();
+    let greedy = send(&node, 1000, &get()).await;
+    let is_stuck =
+        async || metric(&node, WAITING) > 900 && metric(&node, r#"quorate_waiting_calls{queue="threads"}"#) == 0;
+    wait_for("most calls wait", &node, is_stuck).await;
+    assert!((MIB..=32 * MIB).contains(&metric(&node, USED)));
+    assert_eq!(kv.range(get()).await.unwrap().into_inner().kvs[0].value.len(), MIB);
+    kv.put(put(1)).await.unwrap();
+    let grown = node.memory_peak() - before;
+    assert!(grown < 200 * MIB as u64, "the peak has grown by {grown} bytes");
+    assert_eq!(refusals(&node, "unread_replies"), 0, "nobody else needs the memory");
+    drop(greedy);
+    wait_for("the budget is free", &node, async || metric(&node, USED) + metric(&node, WAITING) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_calls_are_answered_once_their_client_reads() {
+    let (_directory, node, _) = start(16, 1).await;
+    let mut client = send(&node, 60, &get()).await;
+    wait_for("calls wait", &node, async || metric(&node, WAITING) > 0).await;
+    let (mut bytes, mut answered) = (0, 0);
+    while answered < 60 {
+        let frame = client.next().await.unwrap();
+        bytes += frame.payload.len();
+        answered += usize::from(frame.stream != 0 && frame.flags & END_STREAM != 0);
+    }
+    assert!(bytes > 60 * MIB);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_that_do_not_read_are_closed_when_their_memory_is_needed() {
+    let (_directory, node, mut kv) = start(32, 12).await;
+    let mut stalled = Vec::new();
+    // Each reply is larger than a socket's buffers, and the list needs 24 of the 28 MiB while it is built.
+    for _ in 0..2 {
+        stalled.push(send(&node, 1, &pb::RangeRequest { limit: 8, ..list() }).await);
+    }
+    wait_for("both replies are unread", &node, async || metric(&node, WAITING) == 0 && metric(&node, USED) > 16 * MIB)
+        .await;
+    assert_eq!(kv.range(list()).await.unwrap().into_inner().kvs.len(), 12);
+    assert!(refusals(&node, "unread_replies") > 0);
+    node.wait_log("does not read its replies");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_that_cannot_fit_is_refused_but_can_be_paged_or_streamed() {
+    let (_directory, node, mut kv) = start(8, 6).await;
+    let refusal = kv.range(list()).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    assert!(refusal.message().contains("RangeStream"), "{refusal}");
+    assert_eq!(refusals(&node, "reply_bytes"), 1);
+    assert_eq!(kv.range(pb::RangeRequest { limit: 3, ..list() }).await.unwrap().into_inner().kvs.len(), 3);
+    let chunks = kv.range_stream(list()).await.unwrap().into_inner();
+    assert_eq!(chunks.fold(0, |keys, chunk| keys + chunk.unwrap().range_response.unwrap().kvs.len()).await, 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_reply_cannot_fit_is_applied() {
+    let (_directory, node, mut kv) = start(8, 6).await;
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    let refusal = kv.delete_range(delete).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    assert!(refusal.message().contains("applied"), "{refusal}");
+    assert_eq!(refusals(&node, "write_reply_bytes"), 1);
+    assert_eq!(kv.range(list()).await.unwrap().into_inner().count, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_json_replies_are_charged() {
+    let (_directory, node, _) = start(64, 8).await;
+    let mut socket = TcpStream::connect(("127.0.0.1", node.client_port)).await.unwrap();
+    let body = r#"{"key":"aw==","range_end":"bA=="}"#;
+    let request =
+        format!("POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    socket.write_all(request.as_bytes()).await.unwrap();
+    wait_for("the text is charged", &node, async || (10 * MIB..12 * MIB).contains(&metric(&node, USED))).await;
+    drop(socket);
+    wait_for("the budget is free", &node, async || metric(&node, USED) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_that_do_not_read_fall_behind_and_lose_nothing() {
+    const PUTS: usize = 12;
+    let (_directory, node, mut kv) = start(8, 0).await;
+    // A small window keeps the unread events on the server.
+    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", node.client_port)).unwrap();
+    let channel = endpoint.initial_stream_window_size(64 << 10).connect().await.unwrap();
+    let mut streams = Vec::new();
+    for _ in 0..3 {
+        let create = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut watch = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut stream = watch.watch(tokio_stream::once(create)).await.unwrap().into_inner();
+        assert!(stream.message().await.unwrap().unwrap().created);
+        streams.push(stream);
+    }
+    for key in 0..PUTS {
+        kv.put(put(key)).await.unwrap();
+    }
+    wait_for("all are behind", &node, async || metric(&node, "etcd_debugging_mvcc_slow_watcher_total") == 3).await;
+    assert!((MIB..=8 * MIB).contains(&metric(&node, USED)));
+    let read = async |mut stream: tonic::Streaming<pb::WatchResponse>| {
+        let mut keys = Vec::new();
+        while keys.len() < PUTS {
+            keys.extend(stream.message().await.unwrap().unwrap().events.into_iter().map(|it| it.kv.unwrap().key));
+        }
+        assert_eq!(keys, (0..PUTS).map(|key| put(key).key).collect::<Vec<_>>());
+    };
+    for reader in streams.into_iter().map(|stream| tokio::spawn(read(stream))).collect::<Vec<_>>() {
+        reader.await.unwrap();
+    }
+    wait_for("the budget is free", &node, async || metric(&node, USED) == 0).await;
+}
