@@ -27,6 +27,7 @@ use crate::devices::disk::SimDisk;
 use crate::plan::workload::Token;
 
 mod actions;
+mod budget;
 mod calls;
 mod lifecycle;
 mod outputs;
@@ -93,6 +94,7 @@ pub struct Process {
     /// Requests of watch streams that are not authorized yet.
     watch_requests: BTreeMap<StreamId, WatchRequests>,
     opened: u64,
+    budget: Option<Box<budget::SimBudget>>,
     /// For the tokens of sessions.
     secrets: Rng,
     /// The next value that is put is changed on its way to the applied state.
@@ -168,7 +170,7 @@ impl Process {
     /// When the applier's next turn is due at the latest.
     #[must_use]
     pub fn applier_deadline(&self) -> Instant {
-        self.applier.deadline()
+        self.applier.deadline().min(self.budget.as_ref().map_or(Instant::FAR, |budget| budget.deadline()))
     }
 
     /// A frame arrived.
@@ -266,6 +268,7 @@ impl Process {
         let stream = StreamId(self.opened);
         self.watch_requests.insert(stream, WatchRequests::new(token));
         self.outboxes.insert(stream, Outbox::new(stream));
+        self.budget.iter_mut().for_each(|budget| budget.open_stream(stream));
         self.streams.insert(stream, subscription);
         self.stream_ids.insert(subscription, stream);
         self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Open(stream)));
@@ -275,6 +278,7 @@ impl Process {
     pub fn taken(&mut self, subscription: Subscription, bytes: u64) {
         if let Some(&stream) = self.stream_ids.get(&subscription) {
             self.outboxes.get_mut(&stream).expect("an open stream has an outbox").taken(bytes);
+            self.budget.iter_mut().for_each(|budget| budget.taken(stream, bytes));
             self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Taken(stream, bytes)));
         }
     }
@@ -285,6 +289,7 @@ impl Process {
             self.streams.remove(&stream);
             self.watch_requests.remove(&stream);
             self.outboxes.remove(&stream);
+            self.budget.iter_mut().for_each(|budget| budget.close_stream(stream));
             self.applier_inputs.push_back(applier::Input::Watch(watch::Input::Close(stream)));
         }
     }

@@ -11,7 +11,7 @@ use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, CallProgress, Process, ResumedCall, Subscription};
 use crate::oracles::divergence::check_answer_allowed;
 use crate::oracles::lease::Requester;
-use crate::oracles::{Verdict, header};
+use crate::oracles::{Verdict, header, memory};
 use crate::plan::call::{CallError, Rpc};
 use crate::plan::wire;
 use crate::plan::workload::Token;
@@ -79,7 +79,18 @@ impl Host<'_> {
                 self.env.events.push(at, queue::member(member, 3), event);
             }
         }
+        self.tick_budget(now, member)?;
         self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Advances and checks the member's memory budget, if it has one.
+    pub(super) fn tick_budget(&mut self, now: Nanos, member: usize) -> Verdict {
+        let machine = &mut self.env.machines[member];
+        let Some(process) = &mut machine.process else { return Ok(()) };
+        let evicted = process.tick_budget(machine.clock.read(now), now < self.env.setup.duration);
+        memory::check_budget(member, process)?;
+        evicted.into_iter().for_each(|subscription| self.env.break_stream(now, subscription));
         Ok(())
     }
 

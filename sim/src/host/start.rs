@@ -93,7 +93,10 @@ impl Host<'_> {
         let machine = &mut self.env.machines[member];
         let is_damaged = machine.is_log_damaged || machine.damage.lost_log_start.is_some();
         let process = match process {
-            Ok(process) => process,
+            Ok(process) => match self.env.setup.budget().filter(|_| !self.env.is_embedded) {
+                Some(budget) => process.with_budget(budget),
+                None => process,
+            },
             Err(BootError::Removed) => {
                 self.env.trace.event(now, Kind::Member, member, 0, &[], || "was removed".into());
                 self.env.retire(now, member, id);

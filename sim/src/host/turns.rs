@@ -98,6 +98,7 @@ impl Host<'_> {
         self.oracles.check_published_state(self.env, now, member)?;
         check_state_survives(self.env, member)?;
         self.oracles.observe_own_record(self.env, member);
+        self.tick_budget(now, member)?;
         self.env.schedule_turns(now, member);
         Ok(())
     }

@@ -40,6 +40,15 @@ pub fn check_commands(member: usize, process: &Process) -> Verdict {
     }
 }
 
+/// Checks a process that has a memory budget.
+///
+/// # Errors
+/// It exceeds the budget, keeps a charge for nothing, queues events without a charge, lets a call wait without end, or
+/// refuses a call that it could serve.
+pub fn check_budget(member: usize, process: &Process) -> Verdict {
+    process.budget_violation().map_or(Ok(()), |what| Err(Oracle::Memory.violation(format!("member {member} {what}"))))
+}
+
 /// Checks the number of row versions that an idle applier keeps open.
 ///
 /// # Errors

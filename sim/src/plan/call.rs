@@ -6,8 +6,9 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
+use quorate_core::store::Allowance;
 use quorate_member::service::authenticate::AuthenticateCall;
-use quorate_member::service::call::{Call, Event, MethodCall, Step};
+use quorate_member::service::call::{Attempt, Call, Event, MethodCall, Step};
 use quorate_member::service::{Method, ServerState};
 use quorate_member::status::{Code, Status};
 
@@ -99,12 +100,25 @@ pub trait AnyCall {
     /// # Errors
     /// The status to answer.
     fn reply(self: Box<Self>, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Bytes, Status>;
+
+    /// See [`Call::try_reply`]. By default, the reply needs no allowance.
+    ///
+    /// # Errors
+    /// The status to answer.
+    fn try_reply(
+        self: Box<Self>,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+        _allowance: &mut Allowance,
+    ) -> Result<Attempt<Bytes, Box<dyn AnyCall>>, Status> {
+        self.reply(state, author).map(Attempt::Built)
+    }
 }
 
 /// Looks up the caller's identity.
 pub type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 
-impl<C: Call<Reply: prost::Message>> AnyCall for C {
+impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
     fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
         Call::step(self, event, state, author)
     }
@@ -115,6 +129,18 @@ impl<C: Call<Reply: prost::Message>> AnyCall for C {
 
     fn reply(self: Box<Self>, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Bytes, Status> {
         Ok(Call::reply(*self, state, author)?.encode_to_vec().into())
+    }
+
+    fn try_reply(
+        self: Box<Self>,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Attempt<Bytes, Box<dyn AnyCall>>, Status> {
+        Ok(match Call::try_reply(*self, state, author, allowance)? {
+            Attempt::Built(reply) => Attempt::Built(reply.encode_to_vec().into()),
+            Attempt::Short(shortfall, call) => Attempt::Short(shortfall, Box::new(call)),
+        })
     }
 }
 

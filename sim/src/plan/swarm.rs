@@ -15,6 +15,7 @@ use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
+pub mod budget;
 mod describe;
 mod draw;
 mod faults;

@@ -9,6 +9,7 @@ use quorate_member::service::authorization::session_author;
 use quorate_member::service::call::{self, Event, Step};
 use quorate_member::status::Status;
 
+use super::budget::{Replied, Waiter};
 use super::{Actions, CallId, Process};
 use crate::plan::call::{AnyCall, Rpc, decode_call};
 use crate::plan::workload::Token;
@@ -23,16 +24,19 @@ pub(super) struct ActiveCall {
 
 /// A call that continues in its own task.
 pub struct ResumedCall {
-    call: ActiveCall,
+    id: CallId,
+    token: Option<Token>,
     next: Next,
 }
 
 /// The point at which a call resumes.
 enum Next {
     /// Consensus' answer to this request.
-    Answer(RequestId, Result<Response, Error>),
+    Answer(Box<dyn AnyCall>, RequestId, Result<Response, Error>),
     /// A step without consensus.
-    Step(Step),
+    Step(Box<dyn AnyCall>, Step),
+    /// A wait for memory.
+    Share(Box<Waiter>),
 }
 
 /// How far a call has come.
@@ -41,7 +45,8 @@ pub enum CallProgress {
     Answered(Result<Bytes, Status>),
     /// It waits for consensus, or for a physical compaction.
     Waiting,
-    /// It has sent a part of its reply, and resumes once the client has read that part.
+    /// It has sent a part of its reply, and resumes once the client has read that part. A call that waits for memory
+    /// resumes in the same way.
     Streaming(ResumedCall),
 }
 
@@ -62,33 +67,38 @@ impl CompactionWaiters {
     pub(super) fn release(&mut self, compacted: Revision) -> impl Iterator<Item = ResumedCall> {
         self.compacted = Some(compacted);
         let done = self.waiting.extract_if(.., move |(revision, _)| *revision <= compacted);
-        done.map(|(revision, call)| ResumedCall { call, next: Next::Step(Step::AwaitCompaction(revision)) })
+        done.map(|(revision, call)| ResumedCall::at(call, Step::AwaitCompaction(revision)))
     }
 }
 
 impl ResumedCall {
     /// A call that consensus has answered.
     pub(super) fn answered(call: ActiveCall, id: RequestId, answer: Result<Response, Error>) -> Self {
-        Self { call, next: Next::Answer(id, answer) }
+        Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer) }
+    }
+
+    /// A call that continues with `step`.
+    fn at(call: ActiveCall, step: Step) -> Self {
+        Self { id: call.id, token: call.token, next: Next::Step(call.call, step) }
     }
 
     /// The request that consensus has answered, if any, and the answer.
     #[must_use]
     pub fn answer(&self) -> Option<(RequestId, &Result<Response, Error>)> {
-        let Next::Answer(id, answer) = &self.next else { return None };
+        let Next::Answer(_, id, answer) = &self.next else { return None };
         Some((*id, answer))
     }
 
     /// Whether consensus has confirmed that a read is linearizable.
     #[must_use]
     pub fn may_read(&self) -> bool {
-        matches!(self.next, Next::Answer(_, Ok(Response::Readable)))
+        matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
     }
 
     /// Which call.
     #[must_use]
     pub fn call(&self) -> CallId {
-        self.call.id
+        self.id
     }
 }
 
@@ -110,17 +120,22 @@ impl Process {
         });
         match begun {
             Ok((call, Step::Request(request))) => self.wait(call, request),
-            Ok((call, step)) => actions.resumed_calls.push(ResumedCall { call, next: Next::Step(step) }),
+            Ok((call, step)) => actions.resumed_calls.push(ResumedCall::at(call, step)),
             Err(status) => actions.answers.push((id, Err(status))),
         }
     }
 
     /// Resumes a call on the latest published state.
     pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
-        let ResumedCall { mut call, next } = resumed;
-        let mut step = match next {
-            Next::Answer(_, answer) => self.step(now, &mut call, Event::Answered(answer.map_err(Status::from))),
-            Next::Step(step) => Ok(step),
+        let ResumedCall { id, token, next } = resumed;
+        let (mut call, mut step) = match next {
+            Next::Answer(call, _, answer) => {
+                let mut call = ActiveCall { id, token, call };
+                let step = self.step(now, &mut call, Event::Answered(answer.map_err(Status::from)));
+                (call, step)
+            }
+            Next::Step(call, step) => (ActiveCall { id, token, call }, Ok(step)),
+            Next::Share(waiter) => return progress(id, self.resume_waiter(now, token.as_ref(), waiter), token),
         };
         loop {
             match step {
@@ -135,10 +150,12 @@ impl Process {
                 }
                 Ok(Step::AwaitCompaction(_)) => {}
                 Ok(Step::Reply) => {
-                    let (state, author) = (self.server_state(), || self.author(call.token.as_ref(), now));
-                    return match call.call.read_part(&state, &author) {
-                        Ok(true) => CallProgress::Streaming(ResumedCall { call, next: Next::Step(Step::Reply) }),
-                        Ok(false) => CallProgress::Answered(call.call.reply(&state, &author)),
+                    let part = call.call.read_part(&self.server_state(), &|| self.author(call.token.as_ref(), now));
+                    return match part {
+                        Ok(true) => CallProgress::Streaming(ResumedCall::at(call, Step::Reply)),
+                        Ok(false) => {
+                            progress(id, self.reply(now, id.client, call.token.as_ref(), call.call), call.token)
+                        }
                         Err(status) => CallProgress::Answered(Err(status)),
                     };
                 }
@@ -184,6 +201,13 @@ impl Process {
     /// The owner of `token`.
     pub(super) fn author(&self, token: Option<&Token>, now: Instant) -> Result<Author, Error> {
         token.map_or(Ok(Author::Nobody), |token| session_author(token, &self.published, now))
+    }
+}
+
+fn progress(id: CallId, replied: Replied, token: Option<Token>) -> CallProgress {
+    match replied {
+        Replied::Answer(answer) => CallProgress::Answered(answer),
+        Replied::Wait(waiter) => CallProgress::Streaming(ResumedCall { id, token, next: Next::Share(waiter) }),
     }
 }
 

@@ -22,6 +22,7 @@ impl Process {
                 Output::Respond(stream, response) => {
                     let (shown, published) = (response.revision, self.published.view.revision());
                     assert!(shown <= Some(published), "a watcher sees {shown:?} while readers see {published}");
+                    self.budget.iter_mut().for_each(|budget| budget.queued(stream, &response));
                     if let Some(outbox) = self.outboxes.get_mut(&stream) {
                         outbox.waiting.push_back(response);
                     }

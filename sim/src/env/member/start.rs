@@ -169,6 +169,7 @@ impl Process {
             outboxes: BTreeMap::new(),
             watch_requests: BTreeMap::new(),
             opened: 0,
+            budget: None,
             secrets: rng.split(0x5EC2),
             tampers: false,
             removed_peers: BTreeSet::new(),

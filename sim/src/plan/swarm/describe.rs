@@ -31,6 +31,7 @@ impl Setup {
             ("degraded links (times in ns)", degraded_links),
             ("monotonic clocks (start in ns, drift in ppm)", Some(format!("{:?}", self.clocks))),
             ("wall clock offsets (s)", Some(format!("{:?}", self.wall_clocks))),
+            ("memory budget (times in ns)", self.budget().map(|budget| format!("{budget:?}"))),
             ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
         ];
         let mut lines = vec![format!("# seed {seed}: {members} members, {clients} clients, {keys} keys")];

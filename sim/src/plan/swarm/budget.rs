@@ -1,0 +1,28 @@
+//! The memory budget of a run: whether members have one, its size, and how slowly clients read.
+
+use super::{Setup, Stream, pick, stream};
+use crate::time::{MILLI, Nanos};
+
+/// The settings of a tiny memory budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BudgetSetup {
+    /// The size of each member's budget.
+    pub bytes: u64,
+    /// The mean time that a client takes to read a reply.
+    pub read_time: Nanos,
+    /// How many replies in 1,000 are never read, while faults are injected.
+    pub unread_per_mille: u64,
+}
+
+impl Setup {
+    /// The members' memory budget, in an eighth of all seeds.
+    #[must_use]
+    pub fn budget(&self) -> Option<BudgetSetup> {
+        let rng = &mut stream(self.seed, Stream::Setup, 3_000);
+        rng.chance(1, 8).then(|| BudgetSetup {
+            bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000)]),
+            read_time: pick(rng, &[(2, 1), (1, 10)]) * MILLI,
+            unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]),
+        })
+    }
+}
