@@ -13,6 +13,7 @@
 //! [`Budget::tick`] evicts a client that does not read.
 //!
 //! This module reads no clock and does no I/O, so the server and the simulator both run it.
+#![allow(clippy::mutable_key_type)] // A client is compared by its ID, which never changes.
 
 mod backlog;
 mod client;
