@@ -22,8 +22,9 @@ use super::wakeup::Wakeup;
 
 /// How many times a connection and its calls are polled before they yield to other tasks.
 const ROUNDS_MAX: usize = 4;
-/// How many calls of a connection begin in one turn.
-const NEW_CALLS_MAX: usize = 512;
+/// How many calls of a connection begin in one turn. A keep-alive waits for the turns of all busy connections several
+/// times, once for each socket that it and its heartbeat round pass.
+const NEW_CALLS_MAX: usize = 64;
 
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
