@@ -64,6 +64,9 @@ part ci/fuzz.sh
 part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh
 part ci/bench.sh
+part ci/bench.sh production
+part ci/bench.sh neighbours
+part env BENCH_ONLY=quorate ci/bench.sh cost
 # 200 nodes are a light load, so every watch must deliver every event and no call may fail.
 part env BENCH_ONLY=quorate ci/bench.sh kubernetes --nodes 200 --limit-ms 30000
 
