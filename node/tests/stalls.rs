@@ -103,3 +103,45 @@ async fn a_stalled_sync_delays_only_writes() {
     nodes[leader].kv().await.put(put("resumed".into())).await.unwrap();
     probe(&nodes, term).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
+    const KEYS: usize = 5000;
+    /// Probes must succeed for this long during one apply.
+    const PROBED_MIN: Duration = Duration::from_millis(500);
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(folder.path(), 3);
+    nodes.iter_mut().for_each(|node| node.flag("--max-txn-ops", "100000"));
+    let (leader, term) = start(&mut nodes).await;
+    let (leader, mut kv) = (&nodes[leader], nodes[leader].kv().await);
+    let operation = |n| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(format!("k{n}")))) };
+    kv.txn(pb::TxnRequest { success: (0..KEYS).map(operation).collect(), ..Default::default() }).await.unwrap();
+
+    // Each compare reads all values. Their number grows until the apply outlasts the probes on this machine.
+    let compare = pb::Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value("v".into())),
+        ..Default::default()
+    };
+    for compares in (6..16).map(|power| 1 << power) {
+        let (compare, success) = (vec![compare.clone(); compares], vec![operation(0)]);
+        let (mut kv, applied) = (kv.clone(), status(leader).await.raft_applied_index);
+        let write = tokio::spawn(async move { kv.txn(pb::TxnRequest { compare, success, failure: vec![] }).await });
+        let began = Instant::now();
+        loop {
+            let probed = began.elapsed();
+            probe(&nodes, term).await;
+            if write.is_finished() || status(leader).await.raft_applied_index > applied {
+                break;
+            }
+            if probed >= PROBED_MIN {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let _ = write.await.unwrap(); // It may time out on a busy machine.
+    }
+    panic!("no probe was answered during an apply");
+}
