@@ -264,7 +264,7 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     let former = names(&nodes[1], "kv");
     nodes[1].start();
     wait_for("it does not wait", &nodes[1], async || count(&nodes[1], WAITS) > 0).await;
-    assert!(nodes[1].log().contains("is marked as damaged: by a test"), "{}", nodes[1].log());
+    nodes[1].wait_log("is marked as damaged: by a test");
     eventually_put(&nodes[0], "it votes and stores").await;
     let request = pb::RangeRequest { key: "k1".into(), serializable: true, ..Default::default() };
     assert_eq!(nodes[1].kv().await.range(request).await.unwrap_err().message(), "etcdserver: server stopped");
@@ -277,11 +277,7 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     nodes[2].start();
     nodes[2].wait_ready(2);
     wait_for("it is not excluded", &nodes[1], async || count(&nodes[1], ENDED) == 1).await;
-    assert!(
-        nodes[1].log().contains("another member reports that the cluster has excluded this incarnation"),
-        "{}",
-        nodes[1].log()
-    );
+    nodes[1].wait_log("another member reports that the cluster has excluded this incarnation");
     nodes[1].wait_ready(2);
     let trusted = async || count(&nodes[1], r#""recovery-state":"Normal""#) >= 4;
     wait_for("it is not readmitted", &nodes[1], trusted).await;

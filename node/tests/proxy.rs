@@ -156,6 +156,8 @@ async fn the_gateway_finds_members_that_answer() {
     for n in 0..3 {
         KvClient::new(gateway.channel().await).put(put("k", &n.to_string())).await.unwrap();
     }
+    let is_logged = async || gateway.text().contains("deactivated endpoint");
+    process::wait_for("the gateway does not log the failure", &nodes[1], is_logged).await;
     assert_eq!(gateway.text().matches("deactivated endpoint").count(), 1, "{}", gateway.text());
     // Nobody is left, and the first client after the member is back finds it.
     nodes[1].kill();

@@ -12,8 +12,10 @@ use crate::process::{Node, cluster, http_get, wait_for};
 
 const LEASE: i64 = 7;
 const TTL: i64 = 600;
-/// The longest time that a follower waits for a heartbeat, with the default flags.
-const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// The election timeout is long, so that a busy machine causes no election. None could finish while syncs are stalled.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time that a follower waits for a heartbeat.
+const ELECTION_TIMEOUT_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(2);
 
 /// A library that blocks `fdatasync` while the file `STALL` exists, for at most a minute. It creates the file `STALLED`
 /// when it does.
@@ -33,7 +35,10 @@ int fdatasync(int file) {
 
 /// Starts the members, and grants [`LEASE`]. Returns the leader's position and the term.
 async fn start(nodes: &mut [Node]) -> (usize, u64) {
-    nodes.iter_mut().for_each(Node::start);
+    for node in &mut *nodes {
+        node.flag("--election-timeout", &ELECTION_TIMEOUT.as_millis().to_string());
+        node.start();
+    }
     nodes.iter_mut().for_each(|node| node.wait_ready(1));
     let grant = pb::LeaseGrantRequest { ttl: TTL, id: LEASE };
     LeaseClient::new(nodes[0].channel().await).lease_grant(grant).await.unwrap();
@@ -107,7 +112,8 @@ async fn a_stalled_sync_delays_only_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
     const KEYS: usize = 5000;
-    /// Probes must succeed for this long during one apply.
+    /// Probes must succeed for this long during one apply. It can be shorter than the election timeout, because each
+    /// keep-alive needs a round of heartbeats.
     const PROBED_MIN: Duration = Duration::from_millis(500);
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = cluster(folder.path(), 3);
@@ -141,7 +147,10 @@ async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let _ = write.await.unwrap(); // It may time out on a busy machine.
+        // It may time out on a busy machine.
+        if let Err(error) = write.await.unwrap() {
+            assert!(error.message().contains("timed out"), "{compares} compares: {error}");
+        }
     }
     panic!("no probe was answered during an apply");
 }

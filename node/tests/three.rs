@@ -83,7 +83,7 @@ async fn a_member_whose_disk_is_wiped_comes_back_without_loss() {
         std::fs::remove_dir_all(wiped.data_dir()).unwrap();
         wiped.start();
         wiped.wait_ready(2);
-        assert!(wiped.log().contains("Recovering"), "{}", wiped.log());
+        wiped.wait_log("Recovering");
         assert_eq!(count(wiped).await, n);
         // It takes part again before the next one is wiped, or two of three would have forgotten.
         let until = Instant::now() + Duration::from_secs(30);

@@ -317,8 +317,7 @@ async fn one_port_serves_http_and_https() {
     KvClient::new(channel).put(put.clone()).await.unwrap();
     let plain = endpoint("http", other).connect().await.unwrap();
     KvClient::new(plain).put(put).await.unwrap_err();
-    let log = node.log();
-    assert!(log.contains("serving client traffic securely"), "{log}");
+    node.wait_log("serving client traffic securely");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,7 +125,8 @@ async fn a_follower_from_an_old_image_is_rebuilt() {
     let counts = async || follower.log().rsplit("starting over").next().unwrap().contains(r#""Normal""#);
     wait_for("it is not readmitted", follower, counts).await;
     assert_eq!(keys(follower).await, ["first", "second"]);
-    assert!(nodes.iter().any(|node| node.log().contains(&format!("a follower {DETECTED}"))));
+    let is_reported = async || nodes.iter().any(|node| node.log().contains(&format!("a follower {DETECTED}")));
+    wait_for("the leader does not report the loss", &nodes[0], is_reported).await;
 }
 
 /// The usual restore under kubeadm, on a member that was taken over from etcd.
