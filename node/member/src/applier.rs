@@ -6,6 +6,7 @@
 
 mod output;
 mod read;
+mod reclaim;
 mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +25,7 @@ use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, No
 pub use self::output::Output;
 pub use self::read::HistoryRead;
 use self::read::Read;
+use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends, Defragmentation, Verification};
 
@@ -162,7 +164,7 @@ pub struct Effects<S> {
     pub history: Vec<HistoryRead<S>>,
     /// Every row below this revision has been physically deleted.
     pub compacted: Option<Revision>,
-    /// A defragmentation job for the caller to run on a separate thread.
+    /// A defragmentation job for the caller to run on a separate thread. The applier also starts such jobs by itself.
     pub defragment: Option<Defragmentation>,
     /// A verification job for the caller to run on a separate thread.
     pub verify: Option<Verification>,
@@ -223,6 +225,7 @@ pub struct Applier<B: Backends> {
     unflushed: VecDeque<(LogIndex, u64)>,
     unflushed_bytes: u64,
     compacting: bool,
+    reclaim: Reclaim,
     /// Snapshots that are being read for followers.
     outgoing: BTreeMap<SnapshotId, SnapshotReader<Snap<B>>>,
     /// The snapshot that is being received.
@@ -298,6 +301,7 @@ impl<B: Backends> Applier<B> {
             unflushed: VecDeque::new(),
             unflushed_bytes: 0,
             compacting: true,
+            reclaim: Reclaim::default(),
             outgoing: BTreeMap::new(),
             incoming: None,
             is_state_lost: false,
@@ -460,13 +464,35 @@ impl<B: Backends> Applier<B> {
                 Input::AbandonSnapshot(snapshot) => self.abandon_snapshot(snapshot)?,
                 Input::Watch(input) => self.watch(now, input, effects),
                 Input::Verify => effects.verify = Some(self.backend.verify()),
-                Input::Defragment => effects.defragment = Some(self.backend.defragment()?),
+                Input::Defragment => self.defragment(effects)?,
             }
         }
         if now >= self.hub.deadline() {
             self.watch(now, watch::Input::Wake, effects);
         }
+        self.reclaim.advance(now);
+        Ok(self.defragment_if_due(effects)?)
+    }
+
+    fn usage(&self) -> Usage {
+        Usage {
+            disk_bytes: self.backend.disk_bytes(),
+            logical_bytes: self.published.view.logical_bytes(),
+            slack_bytes: self.backend.slack_bytes(),
+        }
+    }
+
+    fn defragment(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), BackendError> {
+        let (job, usage) = (self.backend.defragment()?, self.usage());
+        effects.defragment = Some(self.reclaim.track(job, usage));
         Ok(())
+    }
+
+    /// Starts a defragmentation if deleted rows use much space. It waits for physical compaction, because the logical
+    /// size shrinks before the rows are deleted.
+    fn defragment_if_due(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), BackendError> {
+        let is_due = !self.compacting && !self.is_state_lost && self.reclaim.take_check() && self.usage().is_wasteful();
+        if is_due { self.defragment(effects) } else { Ok(()) }
     }
 
     fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
@@ -552,6 +578,7 @@ impl<B: Backends> Applier<B> {
         self.unflushed.clear();
         self.unflushed_bytes = 0;
         self.compacting = true;
+        self.reclaim = Reclaim::default();
         self.publish(effects);
         self.backends.retain(generation)?;
         let (revision, compacted) = (self.published.view.revision(), self.published.view.compacted());
@@ -599,6 +626,8 @@ impl<B: Backends> Applier<B> {
         if slice.finished {
             self.compacting = false;
             effects.compacted = Some(self.published.view.compacted());
+            self.reclaim.compacted();
+            self.defragment_if_due(effects)?;
         }
         Ok(())
     }

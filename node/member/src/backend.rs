@@ -39,6 +39,12 @@ pub trait Backend {
     /// Approximate bytes used on disk.
     fn disk_bytes(&self) -> u64;
 
+    /// Returns the bytes that deleted rows may use in normal operation, however small the store is. They do not count
+    /// towards an automatic defragmentation.
+    fn slack_bytes(&self) -> u64 {
+        512 << 20
+    }
+
     /// Starts reclaiming the space of rows that are no longer visible. The returned job does the slow part of the work.
     /// It may run on any thread while the backend is in use.
     ///
@@ -51,7 +57,8 @@ pub trait Backend {
     fn verify(&self) -> Verification;
 }
 
-/// A job that reclaims disk space and returns the number of bytes used afterwards.
+/// A job that reclaims disk space and returns the number of bytes used afterwards. Its errors are not fatal by
+/// themselves: it may only have lacked disk space. If the backend has failed, the next commit fails too.
 pub type Defragmentation = Box<dyn FnOnce() -> Result<u64, BackendError> + Send>;
 
 /// A job that checks stored data and fails if it finds corruption.

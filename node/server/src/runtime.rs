@@ -12,7 +12,7 @@
 //! | `quorate-apply` | applies committed entries, publishes the new state, and notifies the driver and the watchers |
 //! | `quorate-history` | reads old revisions for watchers that catch up, and snapshots for followers |
 //! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due, or when other threads leave items to it |
-//! | `quorate-verify`, `quorate-defrag` | run one verification or defragmentation on request, and then exit |
+//! | `quorate-verify`, `quorate-defrag` | run one verification or defragmentation, and then exit |
 //!
 //! The driver has no thread of its own. The thread that submits an item runs the driver's turn (`Combiner`). The driver
 //! never waits for I/O, so it does not block its callers on I/O either. Only the dedicated threads write the log and
@@ -397,7 +397,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Reclaims disk space while the member continues to serve. (etcd: `Defragment`)
     ///
     /// # Errors
-    /// Fails if the backend fails or the member stops.
+    /// Fails if the disk lacks the space, the backend fails or the member stops.
     pub async fn defragment(&self) -> Result<(), BackendError> {
         // Wait for a running compaction first, so that its space is reclaimed too.
         self.compacted(self.published().view.compacted()).await;

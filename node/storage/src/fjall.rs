@@ -41,6 +41,7 @@ use crate::parallel::Threads;
 mod buffer;
 mod cache;
 mod damage;
+mod defragment;
 mod dropper;
 mod engine;
 mod folder;
@@ -86,6 +87,8 @@ impl Options {
 
 /// A bulk load writes one table for this many bytes of rows.
 const FILL_BYTES: u64 = 32 << 20;
+/// Level 0 and the level below it hold this many write buffers, even if all their rows have been deleted.
+const SLACK_BUFFERS: u64 = 2 * engine::LEVEL_0_TABLES as u64;
 
 /// The generations in one directory, `<data-dir>/member/kv`.
 #[derive(Debug)]
@@ -273,6 +276,10 @@ impl Backend for FjallBackend {
         self.handle.shared().disk_bytes()
     }
 
+    fn slack_bytes(&self) -> u64 {
+        SLACK_BUFFERS * self.handle.shared().buffer_bytes_max
+    }
+
     fn verify(&self) -> Verification {
         let handle = Arc::clone(&self.handle);
         Box::new(move || scrub::check_all(&handle.shared().folder.path, scrub::PAUSE))
@@ -284,7 +291,7 @@ impl Backend for FjallBackend {
         handle.shared().freeze()?;
         let frozen = handle.shared().progress.state().frozen;
         Ok(Box::new(move || {
-            workers::defragment(handle.shared(), frozen)?;
+            defragment::run(handle.shared(), frozen)?;
             Ok(handle.shared().disk_bytes())
         }))
     }

@@ -12,6 +12,7 @@ use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Output, Pub
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::driver::Event;
 use tokio::sync::{mpsc, oneshot};
+use tracing::{info, warn};
 
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
@@ -148,9 +149,15 @@ where
             let waiting = mem::take(&mut *read_side.defragmenting.lock().expect("no holder panics"));
             // The thread is not joined, so it does not delay a stop. Interrupting the job is safe.
             drop(spawn("quorate-defrag", move || {
+                let (is_automatic, bytes) = (waiting.is_empty(), read_side.disk_bytes.load(Ordering::Relaxed));
+                info!(is_automatic, bytes, "started defragmentation");
                 let result = job();
-                if let Ok(disk_bytes) = &result {
-                    read_side.disk_bytes.store(*disk_bytes, Ordering::Relaxed);
+                match &result {
+                    Ok(bytes) => {
+                        read_side.disk_bytes.store(*bytes, Ordering::Relaxed);
+                        info!(is_automatic, bytes, "finished defragmentation");
+                    }
+                    Err(error) => warn!(is_automatic, error = error.to_string(), "defragmentation failed"),
                 }
                 for answer in waiting {
                     let _ = answer.send(result.clone().map(drop));

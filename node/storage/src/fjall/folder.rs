@@ -111,11 +111,16 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns the free space on the file system of `path`, unless that file system reports no size, as some FUSE ones do.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0).map(|disk| disk.f_bavail * disk.f_frsize)
+}
+
 /// Returns a suffix for an error message if the file system of `path` is nearly full.
 pub(super) fn free_space(path: &Path) -> String {
     const LITTLE_BYTES: u64 = 64 << 20;
-    match rustix::fs::statvfs(path).map(|disk| disk.f_bavail * disk.f_frsize) {
-        Ok(free) if free < LITTLE_BYTES => {
+    match free_bytes(path) {
+        Some(free) if free < LITTLE_BYTES => {
             format!("; no space left on device: {} has {free} bytes free", path.display())
         }
         _ => String::new(),

@@ -89,7 +89,10 @@ struct Merge(Pacer);
 impl CompactionFilter for Merge {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         #[cfg(test)]
-        self.0.progress.wait_for(Duration::MAX, |state| !state.are_merges_held);
+        self.0.progress.wait_for(Duration::MAX, |state| {
+            let is_defragmentation = std::thread::current().name() == Some("quorate-defrag");
+            !state.are_merges_held || (is_defragmentation && state.is_defragmentation_released)
+        });
         if self.0.row(item.key().len() + item.value()?.len()).is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits
             // after the error.

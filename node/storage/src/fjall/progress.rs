@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 /// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
 const RUNS_WHILE_MERGING_MAX: usize = 64;
-/// Flushes always wait while level 0 has this many runs, because fjall's manifest cannot store more than 255.
+/// Flushes wait during a defragmentation, or while no merge is running, once level 0 has this many runs.
 const RUNS_MAX: usize = 200;
+/// Flushes always wait while level 0 has this many runs, because fjall's manifest cannot store more than 255.
+const RUNS_WITH_BACKLOG_MAX: usize = 250;
 
 #[derive(Default)]
 pub(super) struct Progress {
@@ -28,6 +30,9 @@ pub(super) struct State {
     /// The time at which the write buffer is frozen even if it is not full.
     pub(super) flush_due: Option<Instant>,
     pub(super) level_0_runs: usize,
+    /// The runs that accumulated in level 0 during a defragmentation, until they are merged. They do not count towards
+    /// [`RUNS_WHILE_MERGING_MAX`], because writes would otherwise stop for the whole of that long merge.
+    pub(super) backlog_runs: usize,
     pub(super) is_merging: bool,
     pub(super) is_defragmenting: bool,
     /// Whether a merge has replaced tables that may still be on disk.
@@ -35,6 +40,12 @@ pub(super) struct State {
     /// Whether merges pause at their next row.
     #[cfg(test)]
     pub(super) are_merges_held: bool,
+    /// Whether a defragmentation continues although merges are held.
+    #[cfg(test)]
+    pub(super) is_defragmentation_released: bool,
+    /// The free disk space to report instead of the real one.
+    #[cfg(test)]
+    pub(super) free_bytes: Option<u64>,
 }
 
 impl State {
@@ -50,7 +61,17 @@ impl State {
     /// Whether level 0 has room for another write buffer.
     pub(super) fn has_room(&self) -> bool {
         let is_shrinking_soon = self.is_merging && !self.is_defragmenting;
-        self.level_0_runs < if is_shrinking_soon { RUNS_WHILE_MERGING_MAX } else { RUNS_MAX }
+        let while_merging = (RUNS_WHILE_MERGING_MAX + self.backlog_runs).min(RUNS_WITH_BACKLOG_MAX);
+        self.level_0_runs < if is_shrinking_soon { while_merging } else { while_merging.max(RUNS_MAX) }
+    }
+
+    /// Records the number of runs in level 0. A smaller number means that the backlog has been merged, because a merge
+    /// of level 0 takes all of its runs.
+    pub(super) fn set_level_0_runs(&mut self, runs: usize) {
+        if runs < self.level_0_runs {
+            self.backlog_runs = 0;
+        }
+        self.level_0_runs = runs;
     }
 }
 

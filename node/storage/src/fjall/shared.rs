@@ -15,7 +15,7 @@ use super::buffer::Buffer;
 use super::cache::RowCache;
 use super::damage::{self, failed};
 use super::engine::Engine;
-use super::folder::{Folder, TableFiles, free_space};
+use super::folder::{Folder, TableFiles, free_bytes, free_space};
 use super::pacing::Merges;
 use super::progress::Progress;
 use super::stored::Stored;
@@ -218,13 +218,22 @@ impl Shared {
         let _only = self.measurement.lock().expect("no holder panics");
         let manifest = scrub::Manifest::read(self.engine.rows.path())?;
         self.disk_bytes.store(self.engine.rows.disk_space(), Ordering::Relaxed);
-        self.progress.change(|state| state.level_0_runs = manifest.level_0_runs());
+        self.progress.change(|state| state.set_level_0_runs(manifest.level_0_runs()));
         Ok(manifest.number)
     }
 
     /// Returns the approximate size of the tables, excluding those that have been replaced.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the free space on the generation's file system, if it is known.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        #[cfg(test)]
+        if let Some(bytes) = self.progress.state().free_bytes {
+            return Some(bytes);
+        }
+        free_bytes(&self.folder.path)
     }
 
     /// Returns the last batch that is in synced tables.

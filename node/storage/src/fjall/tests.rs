@@ -13,6 +13,7 @@ use super::*;
 
 mod crash;
 mod faults;
+mod space;
 
 const WAIT: Duration = Duration::from_millis(1);
 
@@ -135,29 +136,6 @@ fn the_last_write_of_a_row_in_a_batch_counts() {
 }
 
 #[test]
-fn writes_continue_while_a_defragmentation_stands_still() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut backend = backend(folder.path(), SMALL);
-    backend.commit(LogIndex(1), &[put(1, vec![1; 100]), put(2, vec![1; 100])]).unwrap();
-    hold_merges(&backend, true);
-    let job = backend.defragment().unwrap();
-    std::thread::scope(|scope| {
-        let job = scope.spawn(job);
-        eventually(|| backend.handle.shared().progress.state().is_merging.then_some(()));
-        // More flushes than may wait for an ordinary merge.
-        for applied in 2..80 {
-            backend.commit(LogIndex(applied), &[put(applied % 7, vec![2; 1000]), put(7, Vec::new())]).unwrap();
-            flush(&mut backend, applied);
-            assert!(backend.snapshot().get(&(applied % 7).to_be_bytes()).is_some());
-        }
-        assert!(!job.is_finished());
-        hold_merges(&backend, false);
-        job.join().unwrap().unwrap();
-    });
-    assert_eq!(rows(&backend.snapshot()).len(), 8);
-}
-
-#[test]
 fn flushes_wait_for_a_merge_that_lags_far_behind() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
@@ -166,6 +144,11 @@ fn flushes_wait_for_a_merge_that_lags_far_behind() {
         let applied = backend.applied.next();
         backend.commit(applied, &[put(1, vec![1])]).unwrap();
         flush(&mut backend, applied.0);
+        // The limit is lower during a merge, so the merge must have begun before the limit is reached.
+        eventually(|| {
+            let state = backend.handle.shared().progress.state();
+            (state.is_merging || state.level_0_runs < 32).then_some(())
+        });
     }
     let last = backend.applied.next();
     backend.commit(last, &[put(1, vec![2])]).unwrap();
@@ -311,7 +294,7 @@ fn bytes_on_disk(folder: &Path) -> u64 {
 }
 
 #[test]
-fn a_defragmentation_gives_space_back_at_once() {
+fn a_defragmentation_gives_space_back() {
     let folder = tempfile::tempdir().unwrap();
     // Tables of several rows.
     let mut backend = backend(folder.path(), Options { memtable_bytes: 16 << 10, ..SMALL });
@@ -326,14 +309,14 @@ fn a_defragmentation_gives_space_back_at_once() {
     }
     backend.flush().unwrap();
     wait_durable(&backend, 199);
-    let before = bytes_on_disk(folder.path());
+    // A defragmentation may keep recently replaced rows if merges lag behind.
+    eventually(|| (backend.handle.shared().progress.state().level_0_runs < 8).then_some(()));
     // As a member has one: the state that it shows.
     let published = backend.snapshot();
     let reported = backend.defragment().unwrap()().unwrap();
-    let (after, live) =
-        (bytes_on_disk(folder.path()), rows(&published).iter().map(|(_, value)| value.len() as u64).sum::<u64>());
-    assert!(after <= before, "{before} bytes, then {after}");
-    assert!((live..live * 5 / 4).contains(&after), "{after} bytes for {live} bytes of values");
+    let live = rows(&published).iter().map(|(_, value)| value.len() as u64).sum::<u64>();
+    // A background thread may use the replaced tables for a moment.
+    let after = eventually(|| Some(bytes_on_disk(folder.path())).filter(|bytes| (live..live * 5 / 4).contains(bytes)));
     assert!(reported.abs_diff(after) < after / 4, "{reported} bytes are said to be used, {after} are");
 }
 

@@ -1,4 +1,4 @@
-//! The background work of an open generation: flushes, the upkeep that follows fjall's merges, and defragmentation.
+//! The background work of an open generation: flushes, the upkeep that follows fjall's merges, and copies of snapshots.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -156,7 +156,7 @@ fn copy_old_snapshots(shared: &Shared) -> Result<(), BackendError> {
 }
 
 /// Lets fjall discard the tables and rows that have been replaced, as far as no reader needs them.
-fn release(shared: &Shared) -> fjall::Result<()> {
+pub(super) fn release(shared: &Shared) -> fjall::Result<()> {
     let would_wait = || shared.progress.state().level_0_runs >= RELEASE_RUNS_MAX;
     if would_wait() {
         return Ok(());
@@ -172,27 +172,4 @@ fn release(shared: &Shared) -> fjall::Result<()> {
         shared.progress.change(|state| state.has_replaced_tables = false);
     }
     shared.engine.delete_replaced_tables()
-}
-
-/// Waits for the first `frozen` buffers to be flushed, and then merges all tables so that each row is stored once.
-/// Returns early if the generation is being closed.
-pub(super) fn defragment(shared: &Shared, frozen: u64) -> Result<(), BackendError> {
-    let _only = shared.defragmentation.lock().expect("no holder panics");
-    // The durable index cannot show this, because a compaction commits batches at an index that may be durable already.
-    if shared.progress.wait_for(Duration::MAX, |state| state.flushed >= frozen) {
-        shared.progress.change(|state| state.is_defragmenting = true);
-        let merge = || {
-            release(shared).and_then(|()| shared.engine.merge_all()).map_err(failed)?;
-            shared.measure()?;
-            release(shared).map_err(failed)
-        };
-        // A merge permanently lowers the priority of its thread.
-        let result = thread::scope(|scope| {
-            let thread = thread::Builder::new().name("quorate-defrag".to_owned()).spawn_scoped(scope, merge);
-            thread.map_err(failed)?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        });
-        shared.progress.change(|state| state.is_defragmenting = false);
-        result.unwrap_or_else(|error| shared.fail(&error));
-    }
-    shared.check()
 }

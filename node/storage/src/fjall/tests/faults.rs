@@ -171,15 +171,18 @@ fn a_scrub_finds_damage_in_every_byte_of_a_table() {
 #[test]
 fn a_scrub_finds_damaged_short_and_missing_tables_in_every_level() {
     let folder = tempfile::tempdir().unwrap();
-    let mut backend = backend(folder.path(), SMALL);
-    fill_levels(&mut backend, &mut MemRows::default());
-    backend.verify()().unwrap();
-    drop(backend);
     let generation = folder.path().join("1");
     let [_, keyspace] = folder::keyspaces(&generation);
-    let levels = Manifest::read(&keyspace).unwrap().levels;
-    let tables: Vec<u64> = levels.iter().filter_map(|runs| Some(runs.first()?[0])).collect();
-    assert!(tables.len() >= 3, "{levels:?}");
+    // A merge may empty a level just before the backend closes.
+    let tables = eventually(|| {
+        let mut backend = backend(folder.path(), SMALL);
+        fill_levels(&mut backend, &mut MemRows::default());
+        backend.verify()().unwrap();
+        drop(backend);
+        let levels = Manifest::read(&keyspace).unwrap().levels;
+        let tables: Vec<u64> = levels.iter().filter_map(|runs| Some(runs.first()?[0])).collect();
+        (tables.len() >= 3).then_some(tables)
+    });
     for table in tables.into_iter().map(|id| TableFiles::of(&keyspace).path(id)) {
         let bytes = fs::read(&table).unwrap();
         let flipped = scrub_with_flipped_bit(&generation, &table, bytes.len() as u64 / 3);

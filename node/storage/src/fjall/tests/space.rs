@@ -1,0 +1,124 @@
+//! Tests that defragmentation starts by itself, respects the free disk space, and does not stall writes.
+
+use std::collections::VecDeque;
+
+use quorate_core::auth::Author;
+use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload};
+use quorate_core::format::codec;
+use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
+use quorate_core::{Incarnation, Term, watch};
+use quorate_member::applier::{Applier, Config, Effects, Input, Slices};
+
+use super::*;
+
+fn applier(folder: &Path, options: Options) -> Applier<FjallBackends> {
+    let (never, bytes) = (Duration::from_secs(600), 1 << 20);
+    let config = Config {
+        member: NodeId(1),
+        watch: watch::Config {
+            progress_interval: never,
+            stream_bytes_max: bytes,
+            ring_bytes_max: bytes,
+            history_bytes_max: bytes,
+            seed: 1,
+        },
+        flush_entries: u64::MAX,
+        session_ttl: never,
+        sessions_since: LogIndex(0),
+        slices: Slices::default(),
+        feature_level_max: FEATURE_LEVEL,
+    };
+    Applier::open(config, FjallBackends::new(folder, options).unwrap(), Generation(1)).unwrap()
+}
+
+/// Applies `command` and finishes any compaction. Returns the defragmentation that the applier has started.
+fn apply(applier: &mut Applier<FjallBackends>, command: Command) -> Option<Defragmentation> {
+    let index = applier.applied().next();
+    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+    let mut inputs = VecDeque::from([Input::Apply(vec![Entry { term: Term(1), index, payload }])]);
+    let mut effects = Effects::default();
+    while !inputs.is_empty() || applier.has_work() {
+        applier.turn(quorate_core::Instant(index.0), &mut inputs, &mut effects).unwrap();
+    }
+    effects.defragment
+}
+
+#[test]
+fn the_disk_space_of_a_queue_stays_bounded() {
+    const LIVE: u64 = 200;
+    let folder = tempfile::tempdir().unwrap();
+    let mut applier = applier(folder.path(), Options { memtable_bytes: 32 << 10, ..SMALL });
+    let (key, mut state) = (|number: u64| Blob::from(format!("{number:06}").into_bytes()), 1);
+    for number in 0..LIVE * 8 {
+        let (key, value) = (key(number), noise(&mut state).into());
+        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        assert!(apply(&mut applier, Command::Put(put)).is_none());
+        if number >= LIVE && number % 50 == 0 {
+            let range =
+                KeyRange::Bounded { start: "0".into(), end: format!("{:06}", number - LIVE).into_bytes().into() };
+            apply(&mut applier, Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
+            let revision = applier.published().view.revision();
+            if let Some(job) = apply(&mut applier, Command::Compact { revision }) {
+                job().unwrap();
+            }
+            let (bytes, logical) = (applier.backend().disk_bytes(), applier.published().view.logical_bytes());
+            // Flushes and merges continue after the decision, so the bound is loose.
+            assert!(bytes < 5 * logical, "{bytes} bytes on disk for {logical} after {number} puts");
+        }
+    }
+}
+
+#[test]
+fn a_defragmentation_needs_room_only_for_the_live_rows_and_is_refused_without_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model, mut state) = (backend(folder.path(), Options::default()), MemRows::default(), 1);
+    let defragment = |backend: &mut FjallBackend, free_bytes| {
+        backend.handle.shared().progress.change(|state| state.free_bytes = Some(free_bytes));
+        backend.defragment().unwrap()()
+    };
+    let free = (64 << 20) + 200_000;
+    commit(&mut backend, &mut model, &(0..100).map(|key| put(key, noise(&mut state))).collect::<Vec<_>>());
+    let refusal = defragment(&mut backend, free).unwrap_err();
+    assert!(matches!(&refusal, BackendError::Failed(why) if why.contains("not enough disk space")), "{refusal}");
+
+    let removals: Vec<_> = (10..100).map(|key| RowWrite { value: None, ..put(key, Vec::new()) }).collect();
+    let reader = backend.snapshot();
+    commit(&mut backend, &mut model, &removals);
+    defragment(&mut backend, free).expect_err("the merge would keep the reader's rows");
+    drop(reader);
+    // A background thread may use the reader's snapshot for a moment.
+    eventually(|| defragment(&mut backend, free).ok().filter(|bytes| *bytes < 100_000));
+    assert!(rows(&backend.snapshot()) == rows(&model));
+}
+
+#[test]
+fn writes_continue_during_a_defragmentation_and_during_the_merge_after_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backend = backend(folder.path(), SMALL);
+    let progress = Arc::clone(&backend.handle.shared().progress);
+    let flush_buffers = |backend: &mut FjallBackend, count| {
+        for applied in (backend.applied.0 + 1..).take(count) {
+            backend.commit(LogIndex(applied), &[put(applied % 7, vec![2; 100]), put(7, Vec::new())]).unwrap();
+            assert!(progress.state().has_room(), "flush {applied} would wait");
+            flush(backend, applied);
+            assert!(backend.snapshot().get(&(applied % 7).to_be_bytes()).is_some());
+        }
+    };
+    flush_buffers(&mut backend, 1);
+    hold_merges(&backend, true);
+    let job = std::thread::spawn(backend.defragment().unwrap());
+    eventually(|| progress.state().is_merging.then_some(()));
+    flush_buffers(&mut backend, 70); // More flushes than may wait for an ordinary merge.
+    assert!(!job.is_finished());
+
+    progress.change(|state| state.is_defragmentation_released = true);
+    job.join().unwrap().unwrap();
+    eventually(|| progress.state().is_merging.then_some(()));
+    flush_buffers(&mut backend, 10);
+
+    hold_merges(&backend, false);
+    eventually(|| (progress.state().backlog_runs == 0).then_some(()));
+    assert_eq!(rows(&backend.snapshot()).len(), 8);
+}
