@@ -23,7 +23,7 @@
 //! [`Input::Taken`]. Each of its watchers then falls behind at the first event that does not fit, and resumes once the
 //! outstanding bytes have dropped to half the limit. Replies to a client's own requests are always sent, so the driver
 //! must stop reading requests from a full stream. A stream is also full while the member's [`Room`] has no memory for
-//! its next response.
+//! its next response. Once it has, the stream's watcher that is furthest behind is served before the others.
 //!
 //! # Invariants
 //!
@@ -220,6 +220,9 @@ pub trait Room: core::fmt::Debug + Send + Sync {
     /// returning `false`, the driver must send [`Input::Taken`] for the stream when the hub should ask again. Zero bytes
     /// are enough for that.
     fn reserve(&self, stream: StreamId, bytes: u64) -> bool;
+
+    /// Reports that the hub will not ask again for the response that was last refused on `stream`.
+    fn cancel(&self, stream: StreamId);
 }
 
 /// Identifies a watcher on this member by its stream and its ID within that stream.

@@ -117,6 +117,22 @@ fn a_range_that_does_not_fit_is_measured_without_the_disk_and_only_up_to_the_cei
     assert_eq!(attempt(Allowance::new(10 * pair).up_to(20 * pair)), Ok(Err(Shortfall::Bytes(21 * pair))));
 }
 
+#[test]
+fn a_txn_with_many_sorts_by_value_needs_only_their_peak() {
+    let mut member = Member::with(0..10);
+    member.apply(Command::Put(PutRequest { value: vec![1; 10_000].into(), ..put(10, 0) }));
+    for keys_only in [false, true] {
+        let sort = RequestOp::Range(RangeRequest { keys_only, ..first(SortOrder::Ascend, SortTarget::Value) });
+        let txn = TxnRequest { success: vec![sort; 20], ..TxnRequest::default() };
+        let attempt = |bytes, ceiling| {
+            member.store.view().txn_within(&member.rows, &txn, &mut Allowance::new(bytes).up_to(ceiling)).unwrap()
+        };
+        let Err(Shortfall::Bytes(needed)) = attempt(0, 30_000) else { panic!("it fits in 0 bytes") };
+        assert!(needed <= 30_000 && attempt(needed, 30_000).is_ok(), "{needed} bytes are needed");
+        assert!(matches!(attempt(0, 15_000), Err(Shortfall::Bytes(needed)) if needed > 15_000));
+    }
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     let puts = |(from, count, step, value): (u32, u32, u32, u8)| {
         let success = (0..count).map(|at| RequestOp::Put(put((from + at * step) % 997, value ^ (at as u8 & 3))));

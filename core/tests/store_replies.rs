@@ -144,9 +144,11 @@ proptest! {
         steps in any_steps(),
         each in 0_u64..500,
         batch in 0_u64..2000,
+        pair in 0_u64..1000,
+        reserve in 0_u64..2000,
     ) {
         let (mut unlimited, mut limited) = (Process::new(1, 7), Process::new(1, 7));
-        limited.store.limit_replies(ReplyLimits { each, batch });
+        limited.store.limit_replies(ReplyLimits { each, batch, pair, reserve });
         let (commands, entries): (Vec<_>, Vec<_>) = entries(steps).unzip();
         for (commands, entries) in commands.chunks(5).zip(entries.chunks(5)) {
             let [mut expected, found] = [&mut unlimited, &mut limited].map(|process| {
@@ -154,14 +156,16 @@ proptest! {
                 process.rows.rows.write(&batch.writes);
                 batch
             });
-            let mut left = batch;
+            let (mut left, mut left_for_pairs) = (batch, batch + reserve);
             for (at, (_, result)) in expected.applied.results.iter_mut().enumerate() {
                 let Ok(outcome) = result else { continue };
                 let is_dropped = found.applied.results[at].1 == Ok(Outcome::Done);
-                if reply_bytes(outcome) > each.max(left) || (is_dropped && sorts_by_value(&commands[at])) {
+                let allowed = each.max(left).max(pair.min(left_for_pairs));
+                if reply_bytes(outcome) > allowed || (is_dropped && sorts_by_value(&commands[at])) {
                     *outcome = Outcome::Done;
                 }
                 left = left.saturating_sub(reply_bytes(outcome));
+                left_for_pairs = left_for_pairs.saturating_sub(reply_bytes(outcome));
             }
             prop_assert_eq!(found, expected);
         }

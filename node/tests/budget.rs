@@ -1,5 +1,7 @@
 //! Tests the memory budget with clients that do not read, and with replies that are too large.
 
+use std::time::Duration;
+
 use prost::Message;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
@@ -179,4 +181,43 @@ async fn watchers_that_do_not_read_fall_behind_and_lose_nothing() {
         reader.await.unwrap();
     }
     wait_for("the budget is free", &node, async || metric(&node, USED) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_and_other_watches_are_served_on_the_connection_of_a_paused_watch() {
+    // Small events fill the bytes that bypass the budget and then the share for small replies.
+    for (puts, bytes) in [(128, 16 << 10), (12, MIB)] {
+        let (_directory, node, mut writer) = start(8, 1).await;
+        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", node.client_port)).unwrap();
+        let channel = endpoint.initial_stream_window_size(64 << 10).connect().await.unwrap();
+        let watch = async |key: &'static str| {
+            let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+            let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let mut client = WatchClient::new(channel.clone());
+            let mut stream = client.watch(tokio_stream::once(create)).await.unwrap().into_inner();
+            assert!(stream.message().await.unwrap().unwrap().created);
+            stream
+        };
+        let write = |key: &'static str| pb::PutRequest { key: key.into(), value: vec![7; bytes].into(), ..put(0) };
+        let (mut paused, mut other) = (watch("paused").await, watch("other").await);
+        for _ in 0..puts {
+            writer.put(write("paused")).await.unwrap();
+        }
+        wait_for("it is behind", &node, async || metric(&node, "etcd_debugging_mvcc_slow_watcher_total") == 1).await;
+        let mut kv = KvClient::new(channel.clone());
+        let calls = async {
+            for _ in 0..3 {
+                kv.put(pb::PutRequest { prev_kv: true, ..write("other") }).await.unwrap();
+                assert_eq!(other.message().await.unwrap().unwrap().events.len(), 1);
+                let read = kv.range(pb::RangeRequest { key: "paused".into(), ..get() }).await.unwrap();
+                assert_eq!(read.into_inner().kvs[0].value.len(), bytes);
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), calls).await.expect("the paused watch blocks its connection");
+        let mut events = 0;
+        while events < puts {
+            events += paused.message().await.unwrap().unwrap().events.len();
+        }
+        assert_eq!(refusals(&node, "unread_replies"), 0);
+    }
 }

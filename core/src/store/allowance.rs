@@ -17,6 +17,10 @@ pub struct Allowance {
     ceiling: u64,
     /// The bytes that the reply has needed so far. Once this is above `limit`, the rest of the reply is only measured.
     used: u64,
+    /// The bytes that the reply may need in addition to `used`, for parts that could not be measured exactly.
+    uncertain: u64,
+    /// The lower and the upper bound of the highest need during a [reservation](Allowance::reserve).
+    peak: (u64, u64),
     /// The steps that an inline attempt has left, or `None` if the attempt may block.
     steps: Option<u64>,
     would_block: bool,
@@ -25,7 +29,8 @@ pub struct Allowance {
 /// The reason why a reply was not built within its [`Allowance`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortfall {
-    /// The next attempt needs at least this many bytes, which is more than this attempt had.
+    /// The next attempt should have this many bytes, which is more than this attempt had. The number is above the
+    /// [ceiling](Allowance::up_to) only if the reply needs at least that much.
     Bytes(u64),
     /// The reply needs the disk or much work, so an [inline](Allowance::inline) attempt cannot build it.
     WouldBlock,
@@ -35,7 +40,7 @@ impl Allowance {
     /// Allows a reply of `bytes` bytes, and any amount of work. The attempt may wait for the disk.
     #[must_use]
     pub fn new(bytes: u64) -> Self {
-        Self { limit: bytes, ceiling: u64::MAX, used: 0, steps: None, would_block: false }
+        Self { limit: bytes, ceiling: u64::MAX, used: 0, uncertain: 0, peak: (0, 0), steps: None, would_block: false }
     }
 
     /// Allows a reply of `bytes` bytes that needs little work and only [resident](crate::rows::Rows::get_resident)
@@ -81,7 +86,11 @@ impl Allowance {
         if self.would_block {
             return Some(Shortfall::WouldBlock);
         }
-        (self.used > self.limit).then_some(Shortfall::Bytes(self.used))
+        let least = self.least();
+        (least > self.limit).then(|| {
+            let most = self.peak.1.max(self.used.saturating_add(self.uncertain));
+            Shortfall::Bytes(least.max(most.min(self.ceiling)))
+        })
     }
 
     /// Counts `bytes` towards the reply. Returns whether the reply can still be built.
@@ -97,7 +106,7 @@ impl Allowance {
             self.would_block |= steps > *left;
             *left = left.saturating_sub(steps);
         }
-        !self.would_block && self.used <= self.ceiling
+        !self.would_block && self.least() <= self.ceiling
     }
 
     /// Announces work that is unbounded or may wait for the disk. Returns whether this attempt may do it.
@@ -124,9 +133,22 @@ impl Allowance {
         self.used.saturating_add(bytes) <= self.limit
     }
 
-    /// Returns bytes that were [taken](Allowance::take) but are not part of the reply.
-    pub(super) fn give_back(&mut self, bytes: u64) {
-        self.used -= bytes;
+    /// Counts `bytes` that are needed only until the next part of the reply is built. Returns whether it can be built.
+    pub(super) fn reserve(&mut self, bytes: u64) -> bool {
+        let least = self.used.saturating_add(bytes);
+        self.peak = (self.peak.0.max(least), self.peak.1.max(least.saturating_add(self.uncertain)));
+        self.shortfall().is_none()
+    }
+
+    /// Counts a part that was not built, and that would have between `least` and `most` bytes.
+    pub(super) fn take_between(&mut self, least: u64, most: u64) {
+        self.take(least);
+        self.uncertain = self.uncertain.saturating_add(most - least);
+    }
+
+    /// Returns the bytes that the reply is certain to need.
+    fn least(&self) -> u64 {
+        self.used.max(self.peak.0)
     }
 
     /// Returns `reply`, unless the allowance fell short while it was built, which leaves it incomplete.
@@ -143,15 +165,20 @@ pub struct ReplyLimits {
     pub each: u64,
     /// A larger reply is built only if it fits in this many bytes together with the earlier replies of its batch.
     pub batch: u64,
+    /// A reply of up to this many bytes may also use `reserve`. It should be enough for the largest key-value pair.
+    pub pair: u64,
+    /// The bytes beyond `batch` that huge replies cannot take, so that they do not make ordinary writes fail.
+    pub reserve: u64,
 }
 
 impl ReplyLimits {
     /// No limits.
-    pub const NONE: Self = Self { each: u64::MAX, batch: u64::MAX };
+    pub const NONE: Self = Self { each: u64::MAX, batch: u64::MAX, pair: 0, reserve: 0 };
 
     /// Returns the allowance for the next reply of a batch whose earlier replies hold `used` bytes.
     pub(super) fn allowance(self, used: u64) -> Allowance {
-        let bytes = self.each.max(self.batch.saturating_sub(used));
+        let reserved = self.pair.min(self.batch.saturating_add(self.reserve).saturating_sub(used));
+        let bytes = self.each.max(self.batch.saturating_sub(used)).max(reserved);
         Allowance::new(bytes).up_to(bytes)
     }
 }

@@ -66,6 +66,32 @@ impl<R: Ord> PartialEq for Ranked<'_, R> {
 
 impl<R: Ord> Eq for Ranked<'_, R> {}
 
+/// A summary of the sizes that the candidates would have in a reply.
+#[derive(Default)]
+struct Sizes {
+    count: u64,
+    total: u64,
+    smallest: u64,
+    largest: u64,
+}
+
+impl Sizes {
+    fn add(&mut self, bytes: u64) {
+        self.smallest = if self.count == 0 { bytes } else { self.smallest.min(bytes) };
+        self.largest = self.largest.max(bytes);
+        self.total += bytes;
+        self.count += 1;
+    }
+
+    /// Returns a lower and an upper bound for the total size of any `limit` candidates.
+    fn of_any(&self, limit: u64) -> (u64, u64) {
+        if limit >= self.count {
+            return (self.total, self.total);
+        }
+        (self.smallest * limit, self.total.min(self.largest.saturating_mul(limit)))
+    }
+}
+
 /// A value in the direction of a sort.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Directed {
@@ -147,12 +173,15 @@ impl<'a> Selection<'a> {
     /// pairs of the largest size.
     pub(super) fn best_by_value(&self, limit: usize, allowance: &mut Allowance) -> (Vec<KeyValue>, bool) {
         let (mut total, mut largest, created) = (0, 0, self.created());
+        let mut sizes = Sizes::default();
         self.each_candidate(limit, Order::Ascending, &created, allowance, |found, _| {
+            sizes.add(found.bytes(!self.request.keys_only));
             total += found.bytes(true);
             largest = largest.max(found.bytes(true));
         });
-        let reserved = total.min(largest.saturating_mul(limit as u64));
-        if !allowance.take(reserved) || !allowance.block() {
+        if !allowance.reserve(total.min(largest.saturating_mul(limit as u64))) || !allowance.block() {
+            let (least, most) = sizes.of_any(limit as u64);
+            allowance.take_between(least, most);
             return (Vec::new(), false);
         }
         let descends = self.request.sort_order == SortOrder::Descend;
@@ -177,7 +206,6 @@ impl<'a> Selection<'a> {
             }
         });
         offer(group, allowance);
-        allowance.give_back(reserved);
         let pair = |Ranked(rank, mut found): Ranked<'_, Directed>| {
             let (Directed::Ascending(value) | Directed::Descending(Reverse(value))) = rank;
             let value = if self.request.keys_only { Blob::EMPTY } else { value };

@@ -41,7 +41,7 @@ impl WatchHub {
     ) {
         for (id, events) in self.match_events(&self.index, revisions, previous) {
             let [first, last] = [0, events.len() - 1].map(|at| events[at].event.kv.mod_revision);
-            if !self.reserve(id.0, &events) {
+            if !self.reserve(id, &events) {
                 reach!(WatcherFallsBehind);
                 self.set_state(id, WatcherState::Blocked, first);
             } else {
@@ -166,7 +166,7 @@ impl WatchHub {
         }
         let mut group = Vec::new();
         for (next, id) in found {
-            if self.streams[&id.0].is_full() {
+            if self.streams[&id.0].blocks(id.1) {
                 self.set_state(id, WatcherState::Blocked, next);
             } else {
                 group.push(id);
@@ -205,7 +205,7 @@ impl WatchHub {
         let mut collected: BTreeMap<_, _> = self.match_events(&index, revisions, previous).into_iter().collect();
         for id in group {
             if let Some(events) = collected.remove(&id) {
-                if !self.reserve(id.0, &events) {
+                if !self.reserve(id, &events) {
                     reach!(WatcherFallsBehindAgain);
                     self.set_state(id, WatcherState::Blocked, events[0].event.kv.mod_revision);
                     continue;

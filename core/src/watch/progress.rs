@@ -32,7 +32,7 @@ impl WatchHub {
         {
             let watcher = &self.watchers[&id];
             let since = if watcher.active + self.interval() > self.now { watcher.active } else { self.now };
-            let is_due = since == self.now && self.is_current(watcher) && !self.streams[&id.0].is_full();
+            let is_due = since == self.now && self.is_current(watcher) && !self.streams[&id.0].blocks(id.1);
             if is_due {
                 self.send(id.0, Response::to(id.1, self.revision), out);
             }

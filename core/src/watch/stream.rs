@@ -18,14 +18,17 @@ pub(super) struct Stream {
     /// While this is set, no events are sent. It is set when the hub's room refuses a response, and cleared by the next
     /// report of consumed bytes.
     lacks_room: bool,
+    /// The only watcher that may receive events, from a refusal by the room until that watcher has been served. Otherwise
+    /// a busy watcher could use the memory that the room has granted while this one waits for its history.
+    turn: Option<WatchId>,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
 }
 
 impl Stream {
-    /// Whether events have to wait.
-    pub(super) fn is_full(&self) -> bool {
-        self.full || self.lacks_room
+    /// Whether the responses to `watch` have to wait.
+    pub(super) fn blocks(&self, watch: WatchId) -> bool {
+        self.full || self.lacks_room || self.turn.is_some_and(|turn| turn != watch)
     }
 }
 
@@ -49,25 +52,54 @@ impl WatchHub {
         };
         assert!(bytes <= stream.untaken, "{bytes} bytes taken of {}", stream.untaken);
         stream.untaken -= bytes;
-        stream.lacks_room = false;
         if stream.full && stream.untaken <= self.config.stream_bytes_max / 2 {
             reach!(StreamHasRoomAgain);
             stream.full = false;
         }
-        if !stream.full {
+        if core::mem::take(&mut stream.lacks_room) {
+            // The watcher that is furthest behind goes first.
+            let (next, first) = stream.blocked.pop_first().expect("the refused watcher is blocked");
+            stream.turn = Some(first);
+            self.unblock((id, first), next);
+        } else {
+            self.resume(id);
+        }
+    }
+
+    /// Makes the blocked watchers of a stream ready, unless they still have to wait.
+    fn resume(&mut self, id: StreamId) {
+        let stream = self.streams.get_mut(&id).expect("only open streams are resumed");
+        if !stream.full && stream.turn.is_none() {
             for (next, watch) in core::mem::take(&mut stream.blocked) {
                 self.unblock((id, watch), next);
             }
         }
     }
 
-    /// Reserves memory for a response with `events`. Returns `false` if the stream is full.
-    pub(super) fn reserve(&mut self, id: StreamId, events: &[Delivered]) -> bool {
+    /// Reserves memory for a response with `events`. After `false`, the caller must block the watcher.
+    pub(super) fn reserve(&mut self, (id, watch): WatcherId, events: &[Delivered]) -> bool {
         let stream = self.streams.get_mut(&id).expect("only open streams are sent to");
-        if !stream.is_full() {
-            stream.lacks_room = self.room.as_ref().is_some_and(|room| !room.reserve(id, response_bytes(events)));
+        if stream.blocks(watch) {
+            return false;
         }
-        !stream.is_full()
+        if self.room.as_ref().is_some_and(|room| !room.reserve(id, response_bytes(events))) {
+            (stream.lacks_room, stream.turn) = (true, Some(watch));
+            return false;
+        }
+        if stream.turn.take().is_some() {
+            self.resume(id);
+        }
+        true
+    }
+
+    /// Ends the turn of a watcher that cannot use the memory that its stream has waited for.
+    pub(super) fn give_up_turn(&mut self, (id, watch): WatcherId) {
+        let stream = self.streams.get_mut(&id).expect("a watcher's stream is open");
+        if stream.turn == Some(watch) {
+            (stream.lacks_room, stream.turn) = (false, None);
+            self.room.iter().for_each(|room| room.cancel(id));
+            self.resume(id);
+        }
     }
 
     /// Sends `response` to the client. Replies to the client's own requests are sent even if the stream is full. This
@@ -76,6 +108,9 @@ impl WatchHub {
         let stream = self.streams.get_mut(&id).expect("only open streams are sent to");
         stream.untaken += response.bytes();
         stream.full |= stream.untaken >= self.config.stream_bytes_max;
+        if let Some(watch) = stream.turn.filter(|_| stream.full) {
+            self.give_up_turn((id, watch));
+        }
         out.push(Output::Send(id, response));
     }
 

@@ -138,12 +138,13 @@ impl WatchHub {
             WatcherState::Synced => {
                 assert!(next > self.revision, "watcher {id:?} is behind: {next} of {}", self.revision);
                 self.index.insert(&watcher.range, id);
+                self.give_up_turn(id);
                 return;
             }
             WatcherState::Ready => _ = self.ready.insert((next, id)),
             WatcherState::Blocked => {
                 let stream = self.streams.get_mut(&id.0).expect("a watcher's stream is open");
-                assert!(stream.is_full(), "stream {} has room", id.0);
+                assert!(stream.blocks(id.1), "stream {} has room", id.0);
                 stream.blocked.insert((next, id.1));
             }
             WatcherState::Reading => {}
@@ -166,6 +167,7 @@ impl WatchHub {
         if let Some(at) = watcher.progress {
             self.timers.remove(&(at, id));
         }
+        self.give_up_turn(id);
     }
 
     fn leave_state(&mut self, id: WatcherId) {

@@ -1,16 +1,18 @@
 //! The memory budget of a member, and the fair admission of its clients' proposals.
 //!
-//! Memory is *charged* to a [`Client`], which is one connection, before it is allocated. Dropping the [`Charge`]
-//! releases it. A client that cannot be charged at once waits with a [`Ticket`]. Each kind of memory has its own
+//! Memory is *charged* to a [`Client`], which is an account of one connection, before it is allocated. Dropping the
+//! [`Charge`] releases it.
+//!
+//! A client that cannot be charged at once waits with a [`Ticket`]. Each kind of memory has its own
 //! [`Lane`], so that small requests never queue behind large ones. `budget/pool.rs` has the rules of a lane.
 //!
 //! Small replies and proposals are counted with one atomic addition, and reach a lane only if many are outstanding.
 //!
 //! # Why waiting cannot deadlock
 //!
-//! A call that holds a charge for its request may wait for a proposal or a reply. A call that holds a charge for a
-//! proposal or a reply waits for no other charge. Such a charge ends when consensus answers or the client reads, and
-//! [`Budget::tick`] evicts a client that does not read.
+//! A call that holds a charge for its request may wait for a proposal, and a [parked](Budget::park) call may wait for a
+//! reply. A call that holds a charge for a proposal or a reply waits for no other charge. Such a charge ends when
+//! consensus answers or the client reads, and [`Budget::tick`] evicts a client that does not read.
 //!
 //! This module reads no clock and does no I/O, so the server and the simulator both run it.
 #![allow(clippy::mutable_key_type)] // A client is compared by its ID, which never changes.
@@ -32,6 +34,7 @@ use std::time::Duration;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 
+use self::backlog::Head;
 pub use self::backlog::{Backlog, Backlogs};
 pub use self::client::Client;
 use self::pool::{Decision, Pool, TicketId};
@@ -51,7 +54,7 @@ const SMALL_PROPOSAL_BYTES_MAX: u64 = 64 << 10;
 pub struct Limits {
     /// The budget for replies and watch events that are being built or have not been sent.
     pub reply_bytes: u64,
-    /// The limit for large requests, and for the replies of writes that wait for `reply_bytes`.
+    /// The limit for large requests. It does not depend on `reply_bytes`, because the budget must not restrict writes.
     pub request_bytes: u64,
     /// The limit for proposals in flight. Small and large proposals each have this much.
     pub proposal_bytes: u64,
@@ -67,6 +70,8 @@ pub struct Limits {
     pub stall_timeout: Duration,
     /// A call is refused if it keeps the other calls in its lane waiting for this long.
     pub block_timeout: Duration,
+    /// A connection is evicted if its paused streams keep its other streams waiting for this long.
+    pub starve_timeout: Duration,
 }
 
 impl Limits {
@@ -75,8 +80,7 @@ impl Limits {
     pub fn new(reply_bytes: u64) -> Self {
         Self {
             reply_bytes,
-            // A small budget must not restrict writes.
-            request_bytes: (reply_bytes / 4).max(256 << 20),
+            request_bytes: 256 << 20,
             proposal_bytes: 6 << 20,
             small_bytes: 32 << 10,
             free_bytes: 512 << 10,
@@ -84,6 +88,7 @@ impl Limits {
             waiters_max: 1 << 16,
             stall_timeout: Duration::from_secs(3),
             block_timeout: Duration::from_secs(10),
+            starve_timeout: Duration::from_secs(30),
         }
     }
 
@@ -96,6 +101,7 @@ impl Limits {
             Lane::LargeProposals => self.proposal_bytes,
             Lane::Replies => self.reply_bytes / 8,
             Lane::LargeReplies => self.reply_bytes - self.reply_bytes / 8,
+            Lane::Parked => self.request_bytes.max(self.reply_bytes / 2),
         }
     }
 
@@ -115,7 +121,7 @@ impl Limits {
 /// A kind of memory, with its own capacity and its own queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Large requests from their first byte to their reply, and replies of writes that wait for another lane.
+    /// Large requests from their first byte until they are answered or parked.
     Requests,
     /// Small commands that consensus has not answered.
     Proposals,
@@ -125,12 +131,14 @@ pub enum Lane {
     Replies,
     /// All other replies.
     LargeReplies,
+    /// The memory that calls hold while they wait for a reply lane: replies of writes, and large requests of reads.
+    Parked,
 }
 
 impl Lane {
     /// All lanes.
-    pub const ALL: [Self; 5] =
-        [Self::Requests, Self::Proposals, Self::LargeProposals, Self::Replies, Self::LargeReplies];
+    pub const ALL: [Self; 6] =
+        [Self::Requests, Self::Proposals, Self::LargeProposals, Self::Replies, Self::LargeReplies, Self::Parked];
 }
 
 /// The state of a lane, for metrics and checks.
@@ -183,7 +191,7 @@ impl Budget {
     /// Creates a budget of which nothing is charged.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        let pools = Lane::ALL.map(|lane| Pool::new(limits.capacity(lane)));
+        let pools = Lane::ALL.map(|lane| Pool::new(lane, limits.capacity(lane)));
         let state = State { pools, tickets: BTreeMap::new(), last_ticket: 0, decisions: Vec::new() };
         Self(Arc::new(Shared { limits, free_proposal_bytes: AtomicU64::new(0), state: Mutex::new(state) }))
     }
@@ -230,6 +238,20 @@ impl Budget {
         Ok(Ticket { budget: self.clone(), client: client.clone(), lane, bytes, id: Some(id) })
     }
 
+    /// Moves the charge for a read's request out of [`Lane::Requests`] before the read waits for its client or for a reply
+    /// lane. Otherwise a full budget could cause writes to be refused.
+    ///
+    /// # Errors
+    /// Waiting calls hold too much memory.
+    pub fn park(&self, client: &Client, request: Charge) -> Result<Charge, Refused> {
+        match request.source {
+            Source::Lane { lane: Lane::Requests, .. } => {
+                self.try_charge(client, Lane::Parked, request.bytes).ok_or(Refused)
+            }
+            _ => Ok(request),
+        }
+    }
+
     /// Returns whether the next small reply for `client` bypasses the budget.
     #[must_use]
     pub fn has_free_bytes(&self, client: &Client) -> bool {
@@ -243,7 +265,7 @@ impl Budget {
         if client.free_bytes().fetch_add(bytes, Ordering::Relaxed) > self.limits().free_bytes_max {
             client.evict();
         }
-        Charge { source: Source::FreeReply(client.clone()), bytes }
+        Charge { source: Source::FreeReply(client.clone()), bytes, head: None }
     }
 
     /// Admits a command of `bytes` to consensus. Hold the charge until consensus has answered.
@@ -256,7 +278,7 @@ impl Budget {
         }
         let bytes = bytes.max(PROPOSAL_BYTES_MIN);
         let before = self.0.free_proposal_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let charge = Charge { source: Source::FreeProposal(self.clone()), bytes };
+        let charge = Charge { source: Source::FreeProposal(self.clone()), bytes, head: None };
         if before + bytes <= self.limits().proposal_bytes / 2 {
             return Ok(Admission::Immediate(charge));
         }
@@ -272,6 +294,7 @@ impl Budget {
             let mut evicted = Vec::new();
             for lane in [Lane::Requests, Lane::Replies, Lane::LargeReplies] {
                 evicted.extend(pools[lane as usize].victims(&stalled));
+                evicted.extend(pools[lane as usize].starved(now, limits.starve_timeout));
                 pools[lane as usize].expire(now, limits.block_timeout, decisions);
             }
             evicted
@@ -280,7 +303,8 @@ impl Budget {
     }
 
     fn granted(&self, client: &Client, lane: Lane, bytes: u64) -> Charge {
-        Charge { source: Source::Lane { budget: self.clone(), client: client.clone(), lane, is_exposed: false }, bytes }
+        let source = Source::Lane { budget: self.clone(), client: client.clone(), lane, is_exposed: false };
+        Charge { source, bytes, head: None }
     }
 
     /// Changes the state, and then wakes the holders of the tickets that were decided.
@@ -314,6 +338,8 @@ pub enum Admission {
 pub struct Charge {
     source: Source,
     bytes: u64,
+    /// Is notified when the charge ends.
+    head: Option<Arc<Head>>,
 }
 
 #[derive(Debug)]
@@ -363,6 +389,7 @@ impl Drop for Charge {
             Source::FreeProposal(budget) => drop(budget.0.free_proposal_bytes.fetch_sub(self.bytes, Ordering::Relaxed)),
             Source::Lane { .. } => self.update(0, false),
         }
+        self.head.iter().for_each(|head| head.release());
     }
 }
 

@@ -43,7 +43,7 @@ pub use self::caller::Caller;
 pub use self::catch_up::CatchUp;
 pub(crate) use self::format::Format;
 pub use self::message::Reply;
-pub(crate) use self::resources::Resources;
+pub(crate) use self::resources::{Prepaid, Resources};
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
 use crate::auth::Authenticator;

@@ -33,7 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use self::exchange::Exchange;
 use self::json::Converter;
 use self::split::Splitter;
-use crate::grpc::Resources;
+use crate::grpc::{Prepaid, Resources};
 use crate::listener::fallback;
 use crate::task;
 use crate::telemetry::metrics::refusals::Limit;
@@ -140,7 +140,7 @@ impl Gateway {
         request: Request,
         framing: Framing,
     ) -> Result<Exchange, Status> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let converter = self.converter(method, &parts.extensions);
         let (message, charge) = match framing {
             Framing::Http => {
@@ -154,9 +154,10 @@ impl Gateway {
         };
         let frame = exchange::frame(&message);
         drop(message);
-        let exchange = Exchange::open(&self.grpc, converter, &parts, frame.into()).await;
-        drop(charge);
-        exchange
+        if let Some(charge) = charge {
+            parts.extensions.insert(Prepaid::new(charge));
+        }
+        Exchange::open(&self.grpc, converter, &parts, frame.into()).await
     }
 
     /// Reads a whole body. Once it turns out to be large, it is charged before more of it is read.

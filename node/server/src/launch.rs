@@ -192,7 +192,7 @@ async fn start(config: &Config, budget: MemoryBudget, is_excluded: bool) -> Resu
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
     let resources = Resources::new(budget.bytes());
-    let applier = resources.limit(applier);
+    let applier = resources.limit(applier, config.limits.message_bytes_max());
     let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
 
     let (settings, slow) = (settings(config), SlowRequests::new(config.slow));

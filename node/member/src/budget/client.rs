@@ -5,17 +5,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-/// One connection, to which memory is charged. Clones are the same client. Clients are compared by their IDs.
+/// One account of a connection, to which memory is charged. Clones are the same client.
+///
+/// An application may pause a stream while it waits for another call on the same connection. A connection therefore has
+/// separate accounts for unary calls and for streams. They have their own shares, but are evicted together.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Shared>);
+pub struct Client(Arc<Shared>, Kind);
+
+/// The accounts of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// Requests, proposals and unary replies.
+    Calls,
+    /// The next messages of each stream. One stream holds only a few, so a paused stream leaves room for the others.
+    Streams,
+    /// Further responses of watch streams. They never wait in a lane.
+    Backlogs,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
     id: u64,
-    /// The size of the unread replies that have bypassed the budget.
-    free_bytes: AtomicU64,
+    /// The size of the unread replies that have bypassed the budget, for each [`Kind`].
+    free_bytes: [AtomicU64; 3],
     /// The number of bytes that the connection has sent.
     sent_bytes: AtomicU64,
+    /// The number of bytes that the connection has received.
+    received_bytes: AtomicU64,
     eviction: Mutex<Eviction>,
 }
 
@@ -26,10 +42,21 @@ struct Eviction {
 }
 
 impl Client {
-    /// Creates a client. No other client of the same budget may have this `id`.
+    /// Creates a connection, and returns its account for unary calls. No other connection of the same budget may have this `id`.
     #[must_use]
     pub fn new(id: u64) -> Self {
-        Self(Arc::new(Shared { id, ..Shared::default() }))
+        Self(Arc::new(Shared { id, ..Shared::default() }), Kind::Calls)
+    }
+
+    /// Returns the same connection's account for the messages of streams.
+    #[must_use]
+    pub fn streams(&self) -> Self {
+        Self(Arc::clone(&self.0), Kind::Streams)
+    }
+
+    /// Records that the connection has received `bytes`, which shows that the client is sending its requests.
+    pub fn received(&self, bytes: u64) {
+        self.0.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Records that the connection has sent `bytes`, which shows that the client is reading.
@@ -64,8 +91,20 @@ impl Client {
         self.0.sent_bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn transferred_bytes(&self) -> u64 {
+        self.sent_bytes() + self.0.received_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn backlogs(&self) -> Self {
+        Self(Arc::clone(&self.0), Kind::Backlogs)
+    }
+
+    pub(super) fn kind(&self) -> Kind {
+        self.1
+    }
+
     pub(super) fn free_bytes(&self) -> &AtomicU64 {
-        &self.0.free_bytes
+        &self.0.free_bytes[self.1 as usize]
     }
 
     fn eviction(&self) -> MutexGuard<'_, Eviction> {
@@ -75,7 +114,7 @@ impl Client {
 
 impl PartialEq for Client {
     fn eq(&self, other: &Self) -> bool {
-        self.0.id == other.0.id
+        self.cmp(other).is_eq()
     }
 }
 
@@ -89,6 +128,6 @@ impl PartialOrd for Client {
 
 impl Ord for Client {
     fn cmp(&self, other: &Self) -> cmp::Ordering {
-        self.0.id.cmp(&other.0.id)
+        (self.0.id, self.1).cmp(&(other.0.id, other.1))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - A client is *eligible* while it holds nothing, or less than is free. One client therefore stops at about half of
 //!   the lane, and n greedy clients leave about 1/(n + 1) of it free. (Dynamic thresholds, Choudhury and Hahne 1998)
+//!   A client cannot make many requests wait, so it may fill seven eighths of the lane for requests.
 //! - Waiting clients take turns, and the calls of one client are served in order.
 //! - If the next call of an eligible client does not fit, it *blocks* the lane. No other call overtakes it, because a
 //!   large call would otherwise starve.
@@ -13,9 +14,10 @@ use std::time::Duration;
 
 use quorate_core::Instant;
 
-use super::{Client, Usage};
+use super::client::Kind;
+use super::{Client, Lane, Usage};
 
-/// A client that reads this many bytes is making progress, even if it has not finished a reply.
+/// A client that transfers this many bytes is making progress, even if it has not finished a reply.
 const PROGRESS_BYTES: u64 = 64 << 10;
 
 /// Identifies a waiting call. Later calls have higher IDs.
@@ -32,6 +34,7 @@ type Decisions = Vec<(TicketId, Decision)>;
 
 #[derive(Debug)]
 pub(super) struct Pool {
+    lane: Lane,
     capacity: u64,
     /// `usage.bytes <= capacity`
     usage: Usage,
@@ -47,8 +50,10 @@ struct Account {
     held: u64,
     /// The number of charges that only the client can end.
     exposed: usize,
-    /// When progress was last seen, and how many bytes the connection had sent by then.
+    /// When progress was last seen, and how many bytes the connection had transferred by then.
     progress: Option<(Instant, u64)>,
+    /// The first tick since the last release at which calls were waiting for the client's own share.
+    starving_since: Option<Instant>,
     /// The bytes that each waiting call needs.
     waiters: BTreeMap<TicketId, u64>,
 }
@@ -58,19 +63,20 @@ struct Account {
 struct Blocker {
     client: Client,
     ticket: TicketId,
-    /// The first tick at which it was blocking.
+    /// The first tick at which it kept another call waiting.
     since: Option<Instant>,
 }
 
 impl Account {
-    fn is_eligible(&self, free: u64) -> bool {
-        self.held == 0 || self.held < free
+    fn is_eligible(&self, threshold: u64) -> bool {
+        self.held == 0 || self.held < threshold
     }
 }
 
 impl Pool {
-    pub(super) fn new(capacity: u64) -> Self {
-        Self { capacity, usage: Usage::default(), accounts: BTreeMap::new(), turns: VecDeque::new(), blocker: None }
+    pub(super) fn new(lane: Lane, capacity: u64) -> Self {
+        let (usage, accounts, turns) = Default::default();
+        Self { lane, capacity, usage, accounts, turns, blocker: None }
     }
 
     pub(super) fn usage(&self) -> Usage {
@@ -89,8 +95,8 @@ impl Pool {
 
     /// Charges `bytes` unless the call would have to wait.
     pub(super) fn try_charge(&mut self, client: &Client, bytes: u64) -> bool {
-        let free = self.free();
-        let may_go_first = |account: &Account| account.waiters.is_empty() && account.is_eligible(free);
+        let (free, threshold) = (self.free(), self.threshold());
+        let may_go_first = |account: &Account| account.waiters.is_empty() && account.is_eligible(threshold);
         let is_granted = self.blocker.is_none() && bytes <= free && self.accounts.get(client).is_none_or(may_go_first);
         if is_granted && bytes > 0 {
             self.accounts.entry(client.clone()).or_default().held += bytes;
@@ -127,6 +133,7 @@ impl Pool {
         if let Some(account) = self.accounts.get_mut(client) {
             account.held -= bytes;
             self.usage.bytes -= bytes;
+            account.starving_since.take_if(|_| bytes > 0);
             if account.held == 0 && account.exposed == 0 && account.waiters.is_empty() {
                 self.accounts.remove(client);
             }
@@ -149,13 +156,28 @@ impl Pool {
     pub(super) fn stalled(&mut self, now: Instant, timeout: Duration) -> Vec<Client> {
         let mut stalled = Vec::new();
         for (client, account) in self.accounts.iter_mut().filter(|(_, account)| account.exposed > 0) {
-            let sent = client.sent_bytes();
-            account.progress.take_if(|(_, before)| sent - *before >= PROGRESS_BYTES);
-            if now >= account.progress.get_or_insert((now, sent)).0 + timeout {
+            // Sending more requests is no progress for a client that must read its replies.
+            let bytes = if self.lane == Lane::Requests { client.transferred_bytes() } else { client.sent_bytes() };
+            account.progress.take_if(|(_, before)| bytes - *before >= PROGRESS_BYTES);
+            if now >= account.progress.get_or_insert((now, bytes)).0 + timeout {
                 stalled.push(client.clone());
             }
         }
         stalled
+    }
+
+    /// Returns the connections whose streams have waited for `timeout`, because paused streams of the same connection hold
+    /// its whole share.
+    pub(super) fn starved(&mut self, now: Instant, timeout: Duration) -> Vec<Client> {
+        let (mut starved, threshold) = (Vec::new(), self.threshold());
+        for (client, account) in self.accounts.iter_mut().filter(|(client, _)| client.kind() == Kind::Streams) {
+            if account.waiters.is_empty() || account.is_eligible(threshold) {
+                account.starving_since = None;
+            } else if now >= *account.starving_since.get_or_insert(now) + timeout {
+                starved.push(client.clone());
+            }
+        }
+        starved
     }
 
     /// Chooses the `stalled` clients to evict, largest first, until each waiting client's next call would fit. Chooses
@@ -180,9 +202,13 @@ impl Pool {
         victims
     }
 
-    /// Refuses the blocking call if it has blocked the lane for `timeout`. This happens if the memory that it needs is
-    /// held by clients that read slowly, or that read only some of their streams.
+    /// Refuses the blocking call if it has kept other calls waiting for `timeout`. This happens if the memory that it
+    /// needs is held by clients that read slowly, or that read only some of their streams.
     pub(super) fn expire(&mut self, now: Instant, timeout: Duration, decisions: &mut Decisions) {
+        if self.usage.waiting == 1 {
+            self.blocker.iter_mut().for_each(|blocker| blocker.since = None);
+            return;
+        }
         let expired = self.blocker.take_if(|blocker| now >= *blocker.since.get_or_insert(now) + timeout);
         if let Some(Blocker { client, ticket, .. }) = expired {
             decisions.push((ticket, Decision::Refused));
@@ -197,12 +223,17 @@ impl Pool {
         self.capacity - self.usage.bytes
     }
 
+    /// Returns the number of bytes at which a client stops being eligible.
+    fn threshold(&self) -> u64 {
+        if self.lane == Lane::Requests { self.free().saturating_mul(7) } else { self.free() }
+    }
+
     /// Grants waiting calls until no client is eligible or the lane is blocked.
     fn serve(&mut self, decisions: &mut Decisions) {
         let previous = self.blocker.take();
         loop {
-            let free = self.free();
-            let Some(turn) = self.turns.iter().position(|client| self.accounts[client].is_eligible(free)) else {
+            let (free, threshold) = (self.free(), self.threshold());
+            let Some(turn) = self.turns.iter().position(|client| self.accounts[client].is_eligible(threshold)) else {
                 return;
             };
             let account = self.accounts.get_mut(&self.turns[turn]).expect("a waiting client has an account");

@@ -41,7 +41,7 @@ pub struct Built<R> {
 /// The reply of a write that waits for its share. The applier has built it, so it cannot be dropped and built again.
 #[derive(Debug)]
 pub struct Unpaid<R> {
-    /// The reply, with a charge in [`Lane::Requests`]. Replace the charge when `ticket` is granted.
+    /// The reply, with a charge in [`Lane::Parked`]. Replace the charge when `ticket` is granted.
     pub built: Built<R>,
     /// If this is refused, the call fails with [`write_reply_too_large`].
     pub ticket: Ticket,
@@ -131,7 +131,7 @@ impl Builder<'_> {
         if let Some(charge) = budget.try_charge(client, lane, bytes * copies) {
             return Ok(Progress::Built(built(reply, charge)));
         }
-        let charge = budget.try_charge(client, Lane::Requests, bytes).ok_or_else(write_reply_too_large)?;
+        let charge = budget.try_charge(client, Lane::Parked, bytes).ok_or_else(write_reply_too_large)?;
         let ticket = self.queue(bytes).map_err(|_| write_reply_too_large())?;
         Ok(Progress::Unpaid(Unpaid { built: built(reply, charge), ticket }))
     }

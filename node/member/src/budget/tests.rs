@@ -2,6 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod watches;
+
 const LANE: Lane = Lane::LargeReplies;
 
 /// A budget whose lane for large replies has 700 bytes.
@@ -68,6 +70,44 @@ fn a_call_that_blocks_its_lane_is_refused_in_the_end() {
     budget.tick(at(10));
     assert!(large.decision(None).unwrap().is_err());
     assert!(granted(&mut small).is_some());
+}
+
+#[test]
+fn a_call_that_delays_nobody_keeps_waiting() {
+    let (budget, [a, b]) = (budget(), [1, 2].map(Client::new));
+    let held = budget.try_charge(&a, LANE, 200).unwrap();
+    let mut large = budget.queue(&b, LANE, 600).unwrap();
+    (0..60).for_each(|second| budget.tick(at(second)));
+    drop(held);
+    assert!(granted(&mut large).is_some());
+}
+
+#[test]
+fn a_burst_of_large_requests_is_admitted_whatever_the_budget_holds() {
+    for budget in [800, 1 << 40].map(|bytes| Budget::new(Limits::new(bytes))) {
+        let [bursting, other] = [1, 2].map(Client::new);
+        let request = |client, bytes| budget.try_charge(client, Lane::Requests, bytes);
+        let _waiting_read = budget.park(&other, request(&other, 200 << 20).unwrap()).unwrap();
+        let _small = request(&other, 40_000).unwrap();
+        let burst: Vec<_> = std::iter::from_fn(|| request(&bursting, 1 << 20)).collect();
+        assert_eq!(burst.len(), 224);
+        assert!(request(&other, 1 << 20).is_some());
+    }
+}
+
+#[test]
+fn received_bytes_are_progress_for_requests_but_not_for_replies() {
+    for (lane, is_evicted) in [(Lane::Requests, false), (LANE, true)] {
+        let (budget, [sending, waiting]) = (budget(), [1, 2].map(Client::new));
+        let mut held = budget.try_charge(&sending, lane, 200).unwrap();
+        held.expose(200);
+        let _ticket = budget.queue(&waiting, lane, u64::MAX).unwrap();
+        for second in 0..9 {
+            sending.received(64 << 10);
+            budget.tick(at(second));
+        }
+        assert_eq!(sending.is_evicted(), is_evicted);
+    }
 }
 
 #[test]

@@ -22,8 +22,9 @@ pub fn reply_too_large(needed: u64, limit: u64) -> Status {
 /// Returns the status for a write that was applied, but whose reply was too large to build.
 #[must_use]
 pub fn write_reply_too_large() -> Status {
-    let message = "etcdserver: the request was applied, but its reply is too large for this member's memory budget: do \
-                   not retry it, and read large ranges separately instead of with prev_kv or in a txn that writes";
+    let message = "etcdserver: the request was executed and its writes, if any, were applied, but its reply is too large \
+                   for this member's memory budget: do not retry it unchanged, and read large ranges separately \
+                   instead of with prev_kv or in a txn that can write";
     Status::new(Code::ResourceExhausted, message)
 }
 

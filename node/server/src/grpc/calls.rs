@@ -84,10 +84,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     /// Returns whether decoding and checking a request of `bytes` takes too long for a network thread. A put's key and
-    /// value are neither copied nor read.
+    /// value are neither copied nor read. The permission check of `LeaseLeases` visits every lease.
     pub(super) fn is_heavy(&self, method: usize, bytes: usize) -> bool {
-        use quorate_api::etcdserverpb::PutRequest;
-        bytes as u64 > self.resources.budget.limits().small_bytes && method != const { method_index(PutRequest::PATH) }
+        use quorate_api::etcdserverpb::{LeaseLeasesRequest, PutRequest};
+        let is_large = bytes as u64 > self.resources.budget.limits().small_bytes;
+        (is_large && method != const { method_index(PutRequest::PATH) })
+            || method == const { method_index(LeaseLeasesRequest::PATH) }
     }
 
     /// Returns the client that is charged for the calls of `caller`.
@@ -178,7 +180,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         caller: &Caller,
         mut progress: ReplyProgress,
         format: Option<&Format>,
-        request_charge: Option<Charge>,
+        mut request_charge: Option<Charge>,
     ) -> Result<Answer, Status> {
         let built = loop {
             let (call, charge) = match progress {
@@ -189,7 +191,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     break built;
                 }
                 Progress::WouldBlock(call) => (call, None),
-                Progress::Wait(call, ticket) => (call, Some(ticket.await?)),
+                Progress::Wait(call, ticket) => {
+                    let park = |charge| self.resources.budget.park(self.client(caller), charge);
+                    request_charge = request_charge.map(park).transpose()?;
+                    (call, Some(ticket.await?))
+                }
             };
             let (cost, format) = (if call.is_long() { Cost::Long } else { Cost::Short }, format.cloned());
             let attempt = move |server: &Self, caller: &Caller| {

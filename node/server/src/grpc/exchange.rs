@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 
 use super::format::{Format, PREFIX_BYTES};
 use super::message::{AnyCodec, Reply};
-use super::{Resources, messages};
+use super::{Prepaid, Resources, messages};
 
 /// Calls `method` with the message in `request`, and encodes the reply. Rejects messages larger than `bytes_max`.
 pub async fn answer<M>(mut method: M, request: Request, bytes_max: usize) -> Response
@@ -54,8 +54,9 @@ pub(super) async fn receive(
         frames[1] = body.next().await;
         // Some clients end their request with an empty frame.
         if frames[1].as_ref().is_none_or(|next| next.as_ref().is_ok_and(Bytes::is_empty) && body.is_end_stream()) {
+            let charge = resources.and_then(|_| head.extensions.get::<Prepaid>()?.take());
             let request = tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
-            return Ok((request, None));
+            return Ok((request, charge));
         }
     }
     let body = Body::from_stream(stream::iter(frames.into_iter().flatten()).chain(body));

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -35,11 +35,16 @@ impl Resources {
         Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
     }
 
-    /// Limits the replies and watch events that `applier` produces.
-    pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>) -> Applier<B> {
+    /// Limits the replies and watch events that `applier` produces. A request has at most `message_bytes_max` bytes.
+    pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>, message_bytes_max: u64) -> Applier<B> {
         let limits = self.budget.limits();
-        let (each, batch) = (limits.small_bytes, limits.reply_bytes_max(Format::Plain.copies()));
-        applier.limiting_replies(move || ReplyLimits { each, batch }).limiting_watches(self.backlogs.clone())
+        let replies = ReplyLimits {
+            each: limits.small_bytes,
+            batch: limits.reply_bytes_max(Format::Plain.copies()),
+            pair: message_bytes_max,
+            reserve: limits.request_bytes.max(message_bytes_max),
+        };
+        applier.limiting_replies(move || replies).limiting_watches(self.backlogs.clone())
     }
 
     /// Returns the client that sent the request with these extensions.
@@ -78,10 +83,11 @@ impl Resources {
     /// Updates the gauges.
     pub(crate) fn report(&self, metrics: &Metrics) {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let [requests, proposals, large_proposals, replies, large_replies] = Lane::ALL.map(|it| self.budget.usage(it));
+        let [requests, proposals, large_proposals, replies, large_replies, parked] =
+            Lane::ALL.map(|it| self.budget.usage(it));
         metrics.budget_bytes.set(signed(self.budget.limits().reply_bytes));
         metrics.budget_used_bytes.set(signed(replies.bytes + large_replies.bytes));
-        metrics.request_bytes.set(signed(requests.bytes));
+        metrics.request_bytes.set(signed(requests.bytes + parked.bytes));
         for (queue, waiting) in [
             ("requests", requests.waiting),
             ("proposals", proposals.waiting + large_proposals.waiting),
@@ -90,6 +96,21 @@ impl Resources {
         ] {
             metrics.waiting_calls.with_label_values(&[queue]).set(signed(waiting as u64));
         }
+    }
+}
+
+/// A request extension with the charge that the JSON gateway has taken for the request. The call takes the charge over, so
+/// that it can park it.
+#[derive(Clone)]
+pub(crate) struct Prepaid(Arc<Mutex<Option<Charge>>>);
+
+impl Prepaid {
+    pub(crate) fn new(charge: Charge) -> Self {
+        Self(Arc::new(Mutex::new(Some(charge))))
+    }
+
+    pub(super) fn take(&self) -> Option<Charge> {
+        self.0.lock().expect("no holder panics").take()
     }
 }
 

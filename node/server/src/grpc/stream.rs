@@ -16,7 +16,7 @@ use quorate_core::auth::Author;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_etcd::snapshot::stream::SnapshotStream;
-use quorate_member::budget::{Built, Charge, Cost, Place, Progress, Ticket};
+use quorate_member::budget::{Builder, Built, Charge, Cost, Place, Progress, Ticket};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::service::call::Attempt;
 use quorate_member::service::kv::RangeStream;
@@ -180,6 +180,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             self.request(request).await?;
         }
         self.authorize(&caller, range.access()).await?;
+        let charge =
+            charge.map(|charge| self.resources.budget.park(&self.client(&caller).streams(), charge)).transpose()?;
         let chunks = self.run_stream_of(StreamKind::Finite, wanted, 1, |server, sender| {
             let format = format.clone();
             async move {
@@ -302,7 +304,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let snapshot = self.snapshot();
         // A chunk shrinks to this size, so that one stream does not need the whole budget.
         let chunk_bytes_max = self.resources.budget.limits().reply_bytes_max(format.copies()) / 4;
-        let progress = self.builder(caller, format).build(Place::Blocking, charge, range, |mut range, allowance| {
+        let builder = Builder { client: &self.client(caller).streams(), ..self.builder(caller, format) };
+        let progress = builder.build(Place::Blocking, charge, range, |mut range, allowance| {
             *allowance = allowance.clone().up_to(chunk_bytes_max);
             Ok(match range.try_next(author, &snapshot.state(), allowance)? {
                 Ok(reply) => Attempt::Built(reply.map(|reply| (range, reply))),

@@ -108,7 +108,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let canceled = || Status::new(Code::Cancelled, "etcdserver: watch canceled");
         let mut hub = self.member.watch();
         let expansion = if matches!(format, Format::Json(_)) { 2 } else { 1 };
-        let backlog = self.resources.backlogs.open(hub.id, self.client(caller).clone(), expansion);
+        let backlog = self.resources.backlogs.open(hub.id, self.client(caller), expansion);
         let encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
         let mut output = Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(WATCH) };
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };

@@ -10,7 +10,7 @@ use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
 
 use super::json::Converter;
-use crate::grpc::Format;
+use crate::grpc::{Format, Prepaid};
 use crate::listener::{ConnectionInfo, deadline};
 
 /// The size of a gRPC message's prefix, which holds the compression flag and the length.
@@ -56,6 +56,9 @@ impl Exchange {
         request.extensions_mut().insert(converter.format());
         if let Some(connection) = head.extensions.get::<ConnectionInfo>() {
             request.extensions_mut().insert(*connection);
+        }
+        if let Some(charge) = head.extensions.get::<Prepaid>() {
+            request.extensions_mut().insert(charge.clone());
         }
         let response = match deadline::timeout(request.headers()) {
             Some(timeout) => deadline::call(grpc.clone(), request, timeout).await,

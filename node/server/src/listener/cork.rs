@@ -39,7 +39,7 @@ struct Buffered<S> {
     read: usize,
     /// Bytes accepted from the writer during the current poll.
     written: usize,
-    /// The client that is told how many bytes were written.
+    /// The client that is told how many bytes were transferred.
     client: Option<Client>,
     refusals: Refusals,
 }
@@ -56,7 +56,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         Self(Arc::new(Mutex::new(Buffered { stream, unsent, read: 0, written: 0, client: None, refusals })))
     }
 
-    /// Reports written bytes to `client`, so that a client that reads slowly is not mistaken for one that has stopped.
+    /// Reports transferred bytes to `client`, so that a slow client is not mistaken for one that has stopped.
     pub(super) fn reporting_to(self, client: Client) -> Self {
         self.lock().client = Some(client);
         self
@@ -69,8 +69,9 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             let ended = writer.as_mut().poll(context).map(drop);
             let mut buffered = self.lock();
             let (read, written) = (std::mem::take(&mut buffered.read), std::mem::take(&mut buffered.written));
-            if let Some(client) = buffered.client.as_ref().filter(|_| written > 0) {
+            if let Some(client) = buffered.client.as_ref() {
                 client.sent(written as u64);
+                client.received(read as u64);
             }
             if read >= READ_BYTES_MAX || written >= WRITE_BYTES_MAX {
                 end_turn();

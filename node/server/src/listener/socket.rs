@@ -12,6 +12,11 @@ use rustix::net::{RecvFlags, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
+/// A TCP socket accepts writes while it holds less unsent data than this. By default, a full socket accepts nothing until a
+/// third of a buffer of up to 4 MiB has drained, so a client that reads slowly would seem to have stopped.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
 /// The address of a connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteAddress {
@@ -85,6 +90,8 @@ impl Listener {
                 let (stream, address) = listener.accept().await?;
                 let _ = stream.set_nodelay(true); // A failure only affects latency.
                 let _ = keep_alive(&stream);
+                #[cfg(target_os = "linux")]
+                let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 Ok((Accepted::Tcp(stream), RemoteAddress::Tcp(address)))
             }
             Self::Unix(listener, _) => Ok((Accepted::Unix(listener.accept().await?.0), RemoteAddress::Unix)),

@@ -246,7 +246,7 @@ metrics! {
     budget_bytes: gauge("quorate_memory_budget_bytes"),
     /// Bytes of the memory budget that are in use.
     budget_used_bytes: gauge("quorate_memory_budget_used_bytes"),
-    /// Bytes of large requests that are being received or served.
+    /// Bytes of large requests, and of replies to writes that wait for the budget.
     request_bytes: gauge("quorate_request_bytes"),
     /// Number of calls that wait for memory, for their turn to propose, or for a thread.
     waiting_calls: gauges("quorate_waiting_calls", &["queue"]),

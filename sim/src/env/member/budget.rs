@@ -97,7 +97,7 @@ impl SimBudget {
     /// Starts to charge the events of a new watch stream.
     pub(super) fn open_stream(&mut self, id: StreamId) {
         let client = self.connect();
-        let backlog = self.backlogs.open(id, client.clone(), 1);
+        let backlog = self.backlogs.open(id, &client, 1);
         self.streams.insert(id, StreamCharges { client, backlog, unread: VecDeque::new() });
     }
 
@@ -306,7 +306,7 @@ impl Process {
         let is_waiting = Arc::strong_count(&budget.waiting) > 1 || self.applier.watchers().lagging > 0;
         let of_streams = budget.streams.values().flat_map(|stream| &stream.unread).filter_map(|(_, it)| it.as_ref());
         let unread: u64 = budget.unread.iter().map(|it| &it.charge).chain(of_streams).map(Charge::bytes).sum();
-        let charged = charged + budget.budget.usage(Lane::Requests).bytes;
+        let charged = charged + budget.budget.usage(Lane::Parked).bytes;
         if !is_waiting && charged > unread {
             return Some(format!("has charged {charged} bytes, but only {unread} are unread"));
         }
