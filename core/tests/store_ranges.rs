@@ -133,6 +133,16 @@ fn a_txn_with_many_sorts_by_value_needs_only_their_peak() {
     }
 }
 
+#[test]
+fn a_txn_with_many_unlimited_sorts_is_measured_in_one_attempt() {
+    let member = Member::with(0..10);
+    let sort = RequestOp::Range(RangeRequest { limit: 0, ..first(SortOrder::Ascend, SortTarget::Mod) });
+    let txn = TxnRequest { success: vec![sort; 20], ..TxnRequest::default() };
+    let attempt = |bytes| member.store.view().txn_within(&member.rows, &txn, &mut Allowance::new(bytes)).unwrap();
+    let Err(Shortfall::Bytes(needed)) = attempt(0) else { panic!("it fits in 0 bytes") };
+    assert!(attempt(needed).is_ok());
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     let puts = |(from, count, step, value): (u32, u32, u32, u8)| {
         let success = (0..count).map(|at| RequestOp::Put(put((from + at * step) % 997, value ^ (at as u8 & 3))));

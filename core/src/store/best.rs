@@ -158,13 +158,15 @@ impl<'a> Selection<'a> {
         if allowance.has_room(PAIR_BYTES.saturating_mul(limit as u64)) {
             return true;
         }
-        let mut keys = 0;
-        self.each(Order::Ascending, &self.created(), allowance, |_, _| {
+        let (mut keys, mut total) = (0, 0);
+        self.each(Order::Ascending, &self.created(), allowance, |found, _| {
             keys += 1;
+            total += found.bytes(!self.request.keys_only);
             if keys == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         let bytes = PAIR_BYTES * keys as u64;
-        allowance.has_room(bytes) || allowance.take(bytes)
+        // Below the limit, the reply has all keys. Its exact size saves a txn one attempt for each such range.
+        allowance.has_room(bytes) || allowance.take(if keys < limit { total } else { bytes })
     }
 
     /// Returns the first `limit` pairs by value, and whether there are more. Ties are in key order.
