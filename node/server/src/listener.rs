@@ -14,6 +14,7 @@ mod refusals;
 mod rejections;
 mod socket;
 mod streams;
+mod unsent;
 mod upgrade;
 mod wakeup;
 

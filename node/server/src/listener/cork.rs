@@ -19,11 +19,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::refusals::Refusals;
 use super::streams::end_turn;
+use super::unsent::{BYTES_MAX, Unsent};
 use crate::telemetry::metrics::refusals::Limit;
 
-/// The buffer is sent once it holds this many bytes, even before the poll ends. This also bounds the memory used for a
-/// client that does not read.
-const BYTES_MAX: usize = 64 << 10;
 /// A poll starts no further read once it has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 /// A poll accepts no further write once it has accepted this many bytes.
@@ -34,7 +32,7 @@ pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
 
 struct Buffered<S> {
     stream: S,
-    unsent: Vec<u8>,
+    unsent: Unsent,
     /// Bytes read during the current poll.
     read: usize,
     /// Bytes accepted from the writer during the current poll.
@@ -96,7 +94,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
         while !self.unsent.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(context, &self.unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                sent => drop(self.unsent.drain(..sent)),
+                sent => self.unsent.consume(sent),
             }
         }
         Poll::Ready(Ok(()))
@@ -104,7 +102,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
 
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(context))?;
-        self.unsent = Vec::new(); // An idle connection has no buffer.
+        self.unsent.release(); // An idle connection has no buffer.
         Pin::new(&mut self.stream).poll_flush(context)
     }
 }
@@ -140,10 +138,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
             ready!(buffered.poll_send(context))?;
         }
         let before = buffered.unsent.len();
-        for slice in slices {
-            let room = BYTES_MAX - buffered.unsent.len();
-            buffered.unsent.extend_from_slice(&slice[..slice.len().min(room)]);
-        }
+        slices.iter().for_each(|slice| buffered.unsent.fill(slice));
         let Buffered { unsent, written, refusals, .. } = &mut *buffered;
         refusals.scan(&unsent[before..], Limit::count);
         *written += unsent.len() - before;
