@@ -35,6 +35,9 @@ struct OpenFile {
 /// first write to a reserved block. Without the zeros, the sync of every append would also wait for that journal, which
 /// takes 166 µs instead of 97 µs on ext4.
 const ZEROS: usize = 1 << 20;
+/// A write of more than this many bytes is not padded. If such writes continue, the zeros would double the bytes that
+/// the disk writes, which takes longer than the journal.
+const PADDED_BYTES_MAX: usize = 128 << 10;
 
 impl FileDisk {
     /// Opens the directory `folder`. If it does not exist, it is created durably.
@@ -147,7 +150,8 @@ impl Disk for FileDisk {
         open.file.write_all_at(bytes, offset)?;
         let end = offset + bytes.len() as u64;
         if end > open.written && end < open.reserved {
-            open.written = end.next_multiple_of(ZEROS as u64).min(open.reserved);
+            let padded = end.next_multiple_of(ZEROS as u64).min(open.reserved);
+            open.written = if bytes.len() > PADDED_BYTES_MAX { end } else { padded };
             // These blocks were never written, so no data is overwritten and a failure loses nothing.
             for at in (end..open.written).step_by(BLOCK.len()) {
                 let bytes = BLOCK.len().min((open.written - at) as usize);
@@ -264,6 +268,18 @@ mod tests {
         }
         assert!(exists(&mut open()).unwrap());
         assert!(open().list().unwrap().len() < 10);
+    }
+
+    #[test]
+    fn only_small_writes_are_padded() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = FileDisk::new(&folder.path().join("wal")).unwrap();
+        disk.create("log", 2 * ZEROS as u64).unwrap();
+        let large = vec![1; PADDED_BYTES_MAX + 1];
+        disk.write_at("log", 0, &large).unwrap();
+        assert_eq!(disk.file("log").unwrap().written, large.len() as u64);
+        disk.write_at("log", large.len() as u64, &[1]).unwrap();
+        assert_eq!(disk.file("log").unwrap().written, ZEROS as u64);
     }
 
     #[test]
