@@ -77,6 +77,14 @@ const FRAME_BYTES: usize = 16;
 
 const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
+/// Returns the CRC-32C of a frame's payload.
+fn payload_crc(payload: &[u8]) -> u32 {
+    #[cfg(feature = "hardware-crc")]
+    return crc32c::crc32c(payload);
+    #[cfg(not(feature = "hardware-crc"))]
+    CRC.checksum(payload)
+}
+
 /// The state of the log at the start of a segment, without the entries. Because each segment starts with a checkpoint,
 /// older segments are needed only for their entries.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -164,4 +172,23 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("segments are shorter than 4 GiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    /// The hardware implementation treats unaligned ends, short blocks and long blocks separately.
+    #[test]
+    fn payload_checksums_equal_those_of_the_table_at_any_length_and_alignment() {
+        assert_eq!(payload_crc(b"123456789"), 0xe306_9283);
+        let bytes: Vec<u8> = (0..=250).cycle().take(60_000).collect();
+        for length in (0..800).chain([24_575, 24_576, 24_577, 59_000]) {
+            for payload in (0..8).map(|start| &bytes[start..][..length]) {
+                assert_eq!(payload_crc(payload), CRC.checksum(payload), "{length} bytes");
+            }
+        }
+    }
 }

@@ -5,7 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::segment::{Frame, header_crc};
-use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, INDEX_END, Layout, MAGIC, VERSION, offset, u32_at, u64_at};
+use super::{
+    Checkpoint, FRAME_BYTES, HEADER_BYTES, INDEX_END, Layout, MAGIC, VERSION, offset, payload_crc, u32_at, u64_at,
+};
 use crate::LogIndex;
 use crate::entry::{Configuration, Entry, Identity, Payload, Record, Recovered};
 use crate::format::codec;
@@ -377,7 +379,7 @@ impl<'a> Frames<'a> {
         let frame = self.header(at, 0)?;
         let len = frame.len as usize;
         let payload = self.bytes.get(at + FRAME_BYTES..)?.get(..len.next_multiple_of(8))?.get(..len)?;
-        (CRC.checksum(payload) == frame.payload_crc).then_some((payload, frame.synced))
+        (payload_crc(payload) == frame.payload_crc).then_some((payload, frame.synced))
     }
 
     /// Returns whether a later frame proves that the frame at offset `bad` had been synced.

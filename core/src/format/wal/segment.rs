@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, MAGIC, VERSION, offset, u32_at};
+use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, MAGIC, VERSION, offset, payload_crc, u32_at};
 use crate::LogIndex;
 use crate::entry::Record;
 use crate::format::codec;
@@ -83,7 +83,7 @@ impl Segment {
         buffer.extend([0; FRAME_BYTES]);
         payload(buffer);
         let len = offset(buffer.len() - start - FRAME_BYTES);
-        let payload_crc = CRC.checksum(&buffer[start + FRAME_BYTES..]);
+        let payload_crc = payload_crc(&buffer[start + FRAME_BYTES..]);
         let frame = Frame { len, synced: self.synced, payload_crc };
         let header = &mut buffer[start..start + FRAME_BYTES];
         header[0..4].copy_from_slice(&len.to_le_bytes());
