@@ -30,7 +30,7 @@ pub(crate) use keys::{Key, common};
 use keys::{Keys, grow};
 pub(crate) use search::Order;
 pub(crate) use sorted::{Run, RunBuilder};
-pub(crate) use sorter::Sorter;
+pub(crate) use sorter::{Sorter, WINDOW_BYTES, window};
 pub(crate) use summary::Summary;
 
 use crate::Revision;

@@ -9,6 +9,7 @@
 //!    every lookup lands close to the previous one.
 
 mod buckets;
+mod finder;
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;

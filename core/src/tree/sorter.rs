@@ -21,11 +21,12 @@ pub(crate) struct Sorter<V> {
 }
 
 /// The number of a key's bytes in a [`window`].
-const WINDOW_BYTES: usize = 7;
+pub(crate) const WINDOW_BYTES: usize = 7;
 
 /// Returns a number that orders keys by their first [`WINDOW_BYTES`] bytes. Its lowest byte is the length of the key, or
 /// 8 if the key is longer than the window.
-fn window(key: &[u8]) -> u64 {
+#[inline]
+pub(crate) fn window(key: &[u8]) -> u64 {
     if let Some(bytes) = key.first_chunk() {
         return (u64::from_be_bytes(*bytes) & !0xff) | 8;
     }
@@ -67,6 +68,9 @@ impl<V> Sorter<V> {
             let Some((_, first)) = order.first() else { continue };
             let mut shared = &key(*first)[depth..];
             for (_, at) in &order[1..] {
+                if shared.is_empty() {
+                    break;
+                }
                 let rest = &key(*at)[depth..];
                 if !rest.starts_with(shared) {
                     shared = &shared[..common(shared, rest)];

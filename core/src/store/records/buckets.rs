@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::super::index::Newest;
 use super::super::rows::{leb128, take_leb128};
+use super::finder::Finder;
 use crate::tree::{Numbers as _, common};
 
 /// The number of entries that a bucket should have.
@@ -25,6 +26,7 @@ pub(super) fn samples_for(entries: u64) -> usize {
 /// The boundaries between buckets: every key in bucket `i` < key `i` <= every key in bucket `i + 1`.
 pub(super) struct Bounds {
     keys: Vec<Vec<u8>>,
+    finder: Finder,
     /// For each bucket, the length of the prefix that all its keys share.
     shared: Vec<usize>,
 }
@@ -51,7 +53,7 @@ impl Bounds {
         keys.dedup();
         let inner = keys.windows(2).map(|pair| common(&pair[0], &pair[1]));
         let shared = [0].into_iter().chain(inner).chain([0]).take(keys.len() + 1).collect();
-        Self { keys, shared }
+        Self { finder: Finder::new(&keys), keys, shared }
     }
 
     /// Returns an empty piece for each bucket.
@@ -61,7 +63,7 @@ impl Bounds {
 
     /// Adds an entry to the piece of its bucket.
     pub(super) fn add(&self, pieces: &mut [Piece], key: &[u8], entry: &Newest) {
-        let bucket = self.keys.partition_point(|bound| **bound <= *key);
+        let bucket = self.finder.count_through(key);
         let (Piece { bytes, entries }, rest) = (&mut pieces[bucket], &key[self.shared[bucket]..]);
         leb128(rest.len() as u64, bytes);
         bytes.extend_from_slice(rest);
