@@ -19,6 +19,12 @@ pub trait Rows {
         None
     }
 
+    /// Returns the value that is stored under `key`, without adding it to the backend's row cache. Use it to read many
+    /// rows once, which would otherwise evict the rows that clients need.
+    fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+        self.get(key)
+    }
+
     /// Calls `visit` for each row in `from..to`, in ascending byte order of the keys, until `visit` returns `Break`.
     /// Requires `from <= to`.
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>);
@@ -36,6 +42,9 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
     fn get_resident(&self, key: &[u8]) -> Option<Blob> {
         (**self).get_resident(key)
+    }
+    fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+        (**self).get_uncached(key)
     }
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
         (**self).scan(from, to, visit);

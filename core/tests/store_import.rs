@@ -33,6 +33,7 @@ fn exported(store: &Store, rows: &MemRows) -> Changes {
     let (view, mut all, mut from) = (store.view(), Vec::new(), Some((Revision(0), 0)));
     while let Some(at) = from {
         let (piece, next) = view.changes(rows, at, true);
+        assert_eq!(view.changes_in_parallel(rows, at, &quorate_core::parallel::Sequential), (piece.clone(), next));
         let bare = view.changes(rows, at, false);
         assert!(bare.0.iter().all(|change| change.kv.value.is_empty()));
         assert!(bare.0.iter().map(|change| change.value_bytes).eq(piece.iter().map(|change| change.value_bytes)));

@@ -579,3 +579,11 @@ fn the_compaction_cursor_never_passes_a_record_whose_key_is_not_compacted() {
     }
     assert_eq!(cursor, floor);
 }
+
+#[test]
+fn an_uncached_read_is_an_ordinary_read_by_default() {
+    let mut rows = MemRows::default();
+    rows.write(&[RowWrite { key: "a".into(), value: Some("1".into()) }]);
+    assert_eq!(<&MemRows as Rows>::get_uncached(&&rows, b"a"), Some("1".into()));
+    assert_eq!(rows.get_uncached(b"b"), None);
+}

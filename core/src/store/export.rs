@@ -8,6 +8,7 @@ use super::revisions::Rev;
 use super::rows::{self, Record};
 use super::values::Values;
 use super::{LeaseRecord, View};
+use crate::parallel::Parallel;
 use crate::request::KeyValue;
 use crate::rows::Rows;
 use crate::{Blob, Revision};
@@ -47,6 +48,8 @@ pub struct ChangeSize {
 const PIECE_BYTES: usize = 1 << 20;
 /// One call to [`View::changes`] returns at most this many changes.
 const PIECE_CHANGES: usize = 1000;
+/// [`View::changes_in_parallel`] divides the values of a page among at most this many jobs.
+const READ_JOBS: usize = 8;
 
 impl View {
     /// Returns one page of the retained changes, starting at the main and sub revision `from`, and the start of the
@@ -63,6 +66,39 @@ impl View {
         rows: &dyn Rows,
         from: (Revision, u32),
         values: bool,
+    ) -> (Vec<Change>, Option<(Revision, u32)>) {
+        let (mut changes, next) = self.changes_without_values(rows, from, values);
+        if values {
+            read_values(rows, &mut puts_by_key(&mut changes));
+        }
+        (changes, next)
+    }
+
+    /// Returns the same page as [`View::changes`] with values, but reads the values in several jobs. Consecutive
+    /// revisions usually change distant keys, so each value can take a disk read of its own.
+    ///
+    /// # Panics
+    /// If a row is missing, which means that the backend is corrupt.
+    #[must_use]
+    pub fn changes_in_parallel(
+        &self,
+        rows: &(dyn Rows + Sync),
+        from: (Revision, u32),
+        parallel: &impl Parallel,
+    ) -> (Vec<Change>, Option<(Revision, u32)>) {
+        let (mut changes, next) = self.changes_without_values(rows, from, true);
+        let mut puts = puts_by_key(&mut changes);
+        let per_job = puts.len().div_ceil(READ_JOBS).max(1);
+        parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts));
+        (changes, next)
+    }
+
+    /// Returns one page of changes with empty values. If `counts_values` is set, the page leaves room for the values.
+    fn changes_without_values(
+        &self,
+        rows: &dyn Rows,
+        from: (Revision, u32),
+        counts_values: bool,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
         let (mut found, mut bytes, mut next) = (Vec::new(), 0, None);
         let range = [rows::record(from.0, from.1), rows::record(self.revision.next(), 0)];
@@ -84,24 +120,16 @@ impl View {
                 }
             }
             let value_bytes = record.put.map_or(0, |put| put.value_bytes);
-            bytes += record.key.len() + if values { value_bytes as usize } else { 0 };
+            bytes += record.key.len() + if counts_values { value_bytes as usize } else { 0 };
             let key = Blob::copy(&record.key); // Copy, because the row may be part of a larger block.
             let (kv, deleted) = match record.put {
                 Some(put) => (key_value(key, Rev::put(main, sub, value_bytes as usize), put.meta), false),
                 None => (super::tombstone(key, main), true),
             };
-            found.push((kv, sub, deleted, value_bytes));
+            found.push(Change { kv, sub, deleted, value_bytes });
             ControlFlow::Continue(())
         });
-        if values {
-            let puts = found.iter_mut().filter(|(_, _, deleted, _)| !deleted);
-            let mut filled: Vec<(KeyValue, u32)> = puts.map(|(kv, sub, _, _)| (kv.clone(), *sub)).collect();
-            Values::stored(rows).fill(&mut filled);
-            let puts = found.iter_mut().filter(|(_, _, deleted, _)| !deleted);
-            puts.zip(filled).for_each(|((kv, ..), (filled, _))| *kv = filled);
-        }
-        let change = |(kv, sub, deleted, value_bytes)| Change { kv, sub, deleted, value_bytes };
-        (found.into_iter().map(change).collect(), next)
+        (found, next)
     }
 
     /// Calls `visit` with the size of every change that [`View::changes`] returns, in no particular order. This reads
@@ -127,4 +155,17 @@ impl View {
     pub fn all_leases(&self) -> Vec<LeaseRecord> {
         self.leases.iter().cloned().collect()
     }
+}
+
+/// Returns the puts among `changes` in the order of their values' rows.
+fn puts_by_key(changes: &mut [Change]) -> Vec<&mut Change> {
+    let mut puts: Vec<&mut Change> = changes.iter_mut().filter(|change| !change.deleted).collect();
+    puts.sort_by(|a, b| a.kv.key.cmp(&b.kv.key));
+    puts
+}
+
+fn read_values(rows: &dyn Rows, puts: &mut [&mut Change]) {
+    let mut filled: Vec<(KeyValue, u32)> = puts.iter().map(|put| (put.kv.clone(), put.sub)).collect();
+    Values::stored(rows).fill(&mut filled);
+    puts.iter_mut().zip(filled).for_each(|(put, (kv, _))| put.kv = kv);
 }

@@ -322,6 +322,13 @@ impl Rows for FjallSnapshot {
         })
     }
 
+    fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+        let shared = self.handle.shared();
+        let view = shared.view(&self.pinned);
+        view.buffered(key, buffer::hash(key))
+            .unwrap_or_else(|| view.read(&shared.engine.rows, key).unwrap_or_else(|error| self.unreadable(&error)))
+    }
+
     fn get_resident(&self, key: &[u8]) -> Option<Blob> {
         let shared = self.handle.shared();
         let (view, hash) = (shared.view(&self.pinned), buffer::hash(key));

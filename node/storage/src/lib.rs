@@ -14,7 +14,7 @@ pub mod datadir;
 pub mod file_disk;
 pub mod fjall;
 pub mod offline;
-mod parallel;
+pub mod parallel;
 pub mod restore;
 pub mod snapshot_file;
 pub mod takeover;

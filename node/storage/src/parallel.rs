@@ -13,28 +13,77 @@ pub(super) struct Threads;
 impl Parallel for Threads {
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
         let processors = thread::available_parallelism().map_or(1, usize::from);
-        if inputs.len() < 2 || processors < 2 {
-            return Sequential.map(inputs, job);
-        }
-        let threads = processors.min(inputs.len());
-        let queue = Mutex::new(inputs.into_iter().enumerate());
-        let next = || queue.lock().expect("no holder panics").next();
-        let work = || std::iter::from_fn(next).map(|(at, input)| (at, job(input))).collect::<Vec<_>>();
-        let mut outputs: Vec<(usize, O)> = thread::scope(|scope| {
-            // This thread works, too: what it frees is used again, and the memory of a thread that ends may be left over.
-            let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-            let own = work();
-            let others = others.into_iter().flat_map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)));
-            own.into_iter().chain(others).collect()
-        });
-        outputs.sort_unstable_by_key(|(at, _)| *at);
-        outputs.into_iter().map(|(_, output)| output).collect()
+        map_on_threads(processors, || (), inputs, job)
     }
+}
+
+/// Runs jobs that mostly wait for the disk, on more threads than there may be processors.
+#[derive(Clone, Copy, Debug)]
+pub struct Readers {
+    on_start: fn(),
+}
+
+impl Readers {
+    /// The maximum number of jobs that run at once.
+    const THREADS: usize = 8;
+
+    /// Each additional thread calls `on_start` first, for example to lower its priority.
+    #[must_use]
+    pub fn new(on_start: fn()) -> Self {
+        Self { on_start }
+    }
+}
+
+impl Parallel for Readers {
+    fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
+        map_on_threads(Self::THREADS, self.on_start, inputs, job)
+    }
+}
+
+/// Runs the jobs on at most this many `threads`, including the calling one. Uses fewer if the system refuses a thread.
+fn map_on_threads<I: Send, O: Send>(
+    threads: usize,
+    on_start: fn(),
+    inputs: Vec<I>,
+    job: &(dyn Fn(I) -> O + Sync),
+) -> Vec<O> {
+    let threads = threads.min(inputs.len());
+    if threads < 2 {
+        return Sequential.map(inputs, job);
+    }
+    let queue = Mutex::new(inputs.into_iter().enumerate());
+    let next = || queue.lock().expect("no holder panics").next();
+    let work = || std::iter::from_fn(next).map(|(at, input)| (at, job(input))).collect::<Vec<_>>();
+    let start = || {
+        on_start();
+        work()
+    };
+    let mut outputs: Vec<(usize, O)> = thread::scope(|scope| {
+        // This thread works, too: what it frees is used again, and the memory of a thread that ends may be left over.
+        let others: Vec<_> =
+            (1..threads).map_while(|_| thread::Builder::new().spawn_scoped(scope, start).ok()).collect();
+        let own = work();
+        let others = others.into_iter().flat_map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        own.into_iter().chain(others).collect()
+    });
+    outputs.sort_unstable_by_key(|(at, _)| *at);
+    outputs.into_iter().map(|(_, output)| output).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn readers_wait_at_the_same_time() {
+        let barrier = std::sync::Barrier::new(Readers::THREADS);
+        let inputs: Vec<usize> = (0..Readers::THREADS).collect();
+        let job = |input| {
+            barrier.wait();
+            input
+        };
+        assert_eq!(Readers::new(|| ()).map(inputs.clone(), &job), inputs);
+    }
 
     #[test]
     fn results_stand_in_the_order_of_the_inputs() {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{Permission, local_hash};
+use quorate_core::parallel::Parallel;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
 use quorate_core::store::{AuthState, Change, ChangeSize, LeaseRecord, User, View};
@@ -34,6 +35,9 @@ pub struct Export<R> {
 
 /// The contents of every bucket except `key`, by bucket name.
 type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
+
+/// Consecutive changes, and the main and sub revision at which the next page starts.
+type Page = (Vec<Change>, Option<(Revision, u32)>);
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -81,10 +85,22 @@ impl<R: Rows> Export<R> {
     /// Returns the next piece of the file, which is at most a few MiB unless a value is larger. The last piece is the
     /// checksum.
     pub fn next_piece(&mut self) -> Option<Vec<u8>> {
+        self.next_piece_from(|view, rows, from| view.changes(rows, from, true))
+    }
+
+    /// Returns the same piece as [`Export::next_piece`], but reads its values in parallel.
+    pub fn next_piece_in_parallel(&mut self, parallel: &impl Parallel) -> Option<Vec<u8>>
+    where
+        R: Sync,
+    {
+        self.next_piece_from(|view, rows, from| view.changes_in_parallel(rows, from, parallel))
+    }
+
+    fn next_piece_from(&mut self, read: impl Fn(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
         loop {
             self.phase = match self.phase {
                 Phase::Keys(main, sub) => {
-                    let (changes, next) = self.view.changes(&self.rows, (main, sub), true);
+                    let (changes, next) = read(&self.view, &self.rows, (main, sub));
                     for change in changes {
                         let key = revision_key(change.kv.mod_revision, change.sub, change.deleted);
                         self.writer.put(&key, &value(change));

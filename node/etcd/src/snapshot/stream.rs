@@ -8,6 +8,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Blob;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
+use quorate_core::parallel::Parallel;
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
 use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
@@ -31,7 +32,7 @@ struct Pinned<S>(Arc<Published<S>>);
 
 impl<S: Rows> Rows for Pinned<S> {
     fn get(&self, key: &[u8]) -> Option<Blob> {
-        self.0.rows.get(key)
+        self.0.rows.get_uncached(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
@@ -58,8 +59,26 @@ impl<S: Rows> SnapshotStream<S> {
     /// # Panics
     /// If a row is missing, which means that the backend is corrupt.
     pub fn next_message(&mut self) -> Option<pb::SnapshotResponse> {
+        self.next_message_from(Export::next_piece)
+    }
+
+    /// Returns the same message as [`SnapshotStream::next_message`], but reads values in parallel.
+    ///
+    /// # Panics
+    /// If a row is missing, which means that the backend is corrupt.
+    pub fn next_message_in_parallel(&mut self, parallel: &impl Parallel) -> Option<pb::SnapshotResponse>
+    where
+        S: Send + Sync,
+    {
+        self.next_message_from(|export| export.next_piece_in_parallel(parallel))
+    }
+
+    fn next_message_from(
+        &mut self,
+        next_piece: impl FnOnce(&mut Export<Pinned<S>>) -> Option<Vec<u8>>,
+    ) -> Option<pb::SnapshotResponse> {
         if self.rest.is_empty() {
-            self.rest = self.export.next_piece()?.into();
+            self.rest = next_piece(&mut self.export)?.into();
         }
         let blob = self.rest.split_to(self.rest.len().min(BLOB_BYTES));
         self.remaining = match self.remaining {

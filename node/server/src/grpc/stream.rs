@@ -22,6 +22,7 @@ use quorate_member::service::call::Attempt;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::service::{Access, Method as _};
 use quorate_member::status::{Code, Status};
+use quorate_storage::parallel::Readers;
 use quorate_system::priority;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -210,11 +211,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
         let read = move || {
             priority::give_way_to_clients();
+            // The readers inherit this thread's priority and lower it again, because there are several of them.
+            let readers = Readers::new(priority::give_way_to_clients);
             // Sending fails once the stream has ended.
             let _ = match SnapshotStream::new(&author, published, &status) {
-                Ok(mut stream) => {
-                    std::iter::from_fn(|| stream.next_message()).try_for_each(|it| sender.blocking_send(Ok(it)))
-                }
+                Ok(mut stream) => std::iter::from_fn(|| stream.next_message_in_parallel(&readers))
+                    .try_for_each(|it| sender.blocking_send(Ok(it))),
                 Err(error) => sender.blocking_send(Err(error)),
             };
         };
