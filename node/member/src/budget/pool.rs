@@ -202,11 +202,10 @@ impl Pool {
         victims
     }
 
-    /// Refuses the blocking call if it has kept other calls waiting for `timeout`. This happens if the memory that it
-    /// needs is held by clients that read slowly, or that read only some of their streams.
+    /// Refuses the blocking call if it delays another call now, and first did so at least `timeout` ago. This happens if
+    /// the memory that it needs is held by clients that read slowly, or that read only some of their streams.
     pub(super) fn expire(&mut self, now: Instant, timeout: Duration, decisions: &mut Decisions) {
         if self.usage.waiting == 1 {
-            self.blocker.iter_mut().for_each(|blocker| blocker.since = None);
             return;
         }
         let expired = self.blocker.take_if(|blocker| now >= *blocker.since.get_or_insert(now) + timeout);

@@ -73,6 +73,20 @@ fn a_call_that_blocks_its_lane_is_refused_in_the_end() {
 }
 
 #[test]
+fn a_blocking_call_is_refused_although_the_calls_behind_it_give_up() {
+    let (budget, [a, b, c]) = (budget(), [1, 2, 3].map(Client::new));
+    let _held = budget.try_charge(&a, LANE, 200).unwrap();
+    let mut large = budget.queue(&b, LANE, 600).unwrap();
+    for second in [0, 5, 10] {
+        let small = budget.queue(&c, LANE, 100).unwrap();
+        budget.tick(at(second));
+        drop(small);
+        budget.tick(at(second + 1));
+    }
+    assert!(large.decision(None).unwrap().is_err());
+}
+
+#[test]
 fn a_call_that_delays_nobody_keeps_waiting() {
     let (budget, [a, b]) = (budget(), [1, 2].map(Client::new));
     let held = budget.try_charge(&a, LANE, 200).unwrap();
