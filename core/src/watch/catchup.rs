@@ -211,6 +211,8 @@ impl WatchHub {
                     continue;
                 }
                 self.deliver(id, self.revision, events, out);
+            } else if self.watchers[&id].next <= through {
+                self.pass_turn(id);
             }
             let next = self.watchers[&id].next.max(through.next());
             self.set_state(id, if next > self.revision { WatcherState::Synced } else { WatcherState::Ready }, next);

@@ -21,6 +21,8 @@ pub(super) struct Stream {
     /// The only watcher that may receive events, from a refusal by the room until that watcher has been served. Otherwise
     /// a busy watcher could use the memory that the room has granted while this one waits for its history.
     turn: Option<WatchId>,
+    /// The watcher whose response the room refused last.
+    refused: Option<WatchId>,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
 }
@@ -83,13 +85,29 @@ impl WatchHub {
             return false;
         }
         if self.room.as_ref().is_some_and(|room| !room.reserve(id, response_bytes(events))) {
-            (stream.lacks_room, stream.turn) = (true, Some(watch));
+            (stream.lacks_room, stream.turn, stream.refused) = (true, Some(watch), Some(watch));
             return false;
         }
         if stream.turn.take().is_some() {
             self.resume(id);
         }
         true
+    }
+
+    /// Passes the turn from a watcher that found no event in a pass to the refused watcher, which has one. Otherwise a
+    /// watcher on a quiet key would stop its stream until it had searched the whole history.
+    pub(super) fn pass_turn(&mut self, (id, watch): WatcherId) {
+        let stream = self.streams.get_mut(&id).expect("a watcher's stream is open");
+        let Some(refused) = stream.refused.filter(|refused| stream.turn == Some(watch) && *refused != watch) else {
+            return;
+        };
+        match self.watchers.get(&(id, refused)).map(|watcher| watcher.next) {
+            Some(next) if stream.blocked.remove(&(next, refused)) => {
+                stream.turn = Some(refused);
+                self.unblock((id, refused), next);
+            }
+            _ => self.give_up_turn((id, watch)),
+        }
     }
 
     /// Ends the turn of a watcher that cannot use the memory that its stream has waited for.

@@ -191,6 +191,21 @@ fn a_busy_watcher_cannot_take_the_share_of_a_watcher_that_is_behind() {
 }
 
 #[test]
+fn a_watcher_that_searches_a_long_history_does_not_stop_its_stream() {
+    let mut member = Member::new(u64::MAX);
+    member.watch(0, 0, 0);
+    (0..100).for_each(|_| member.put(2, 0));
+    member.watch(0, 1, 1);
+    let held = member.budget.try_charge(&Client::new(2), LANE, 60_000);
+    member.put(0, 30_000);
+    (0..2).for_each(|_| member.answer());
+    drop(held);
+    member.retry(0);
+    (0..5).for_each(|_| member.answer());
+    assert_eq!(member.streams[0].sent[&0], [102]);
+}
+
+#[test]
 fn the_share_of_a_canceled_watcher_is_released_although_its_client_does_not_read() {
     let mut member = Member::new(u64::MAX);
     member.grant_share();
