@@ -411,7 +411,7 @@ impl<B: Backends> Applier<B> {
     /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.hub.deadline()
+        self.hub.deadline().min(self.reclaim.deadline())
     }
 
     /// Processes all `inputs` at time `now` and appends the results to `effects`.

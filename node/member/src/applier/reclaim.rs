@@ -15,6 +15,8 @@ const DISK_FACTOR: u64 = 3;
 /// The pause after a defragmentation that has failed or freed little. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The interval between checks whether a job has ended, because its end does not wake an idle applier.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The sizes that decide whether a defragmentation is due.
 #[derive(Clone, Copy)]
@@ -42,6 +44,8 @@ pub(super) struct Reclaim {
     pause: Duration,
     /// The end of the current pause.
     resume: Option<Instant>,
+    /// The time of the latest [`Reclaim::advance`].
+    now: Instant,
 }
 
 impl Reclaim {
@@ -52,6 +56,7 @@ impl Reclaim {
 
     /// Notices the end of a job or of a pause.
     pub(super) fn advance(&mut self, now: Instant) {
+        self.now = now;
         self.resume = self.resume.filter(|resume| now < *resume);
         let Some(job) = self.job.take_if(|job| Arc::strong_count(job) == 1) else { return };
         if job.get() == Some(&true) {
@@ -60,6 +65,11 @@ impl Reclaim {
         } else {
             (self.resume, self.pause) = (None, Duration::ZERO);
         }
+    }
+
+    /// Returns the time by which [`Reclaim::advance`] must be called again.
+    pub(super) fn deadline(&self) -> Instant {
+        if self.job.is_some() { self.now + POLL_INTERVAL } else { self.resume.unwrap_or(Instant::FAR) }
     }
 
     /// Returns `true`, once, if the caller should check the usage now.
@@ -97,10 +107,13 @@ mod tests {
             reclaim.compacted();
             reclaim.advance(now);
             assert!(!reclaim.take_check(), "the job is running");
+            assert_eq!(reclaim.deadline(), now + POLL_INTERVAL);
             let _ = job();
+            let resume = now + PAUSE_MIN * minutes;
             for _ in 0..minutes {
                 reclaim.advance(now);
                 assert!(!reclaim.take_check(), "the pause lasts {minutes} minutes");
+                assert_eq!(reclaim.deadline(), resume);
                 now = now + PAUSE_MIN;
             }
             reclaim.advance(now);

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 /// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
 const RUNS_WHILE_MERGING_MAX: usize = 64;
-/// Flushes wait during a defragmentation, or while no merge is running, once level 0 has this many runs.
+/// Flushes wait during a defragmentation, or while no merge is running, once level 0 has this many runs. A backlog of
+/// write buffers raises the limit to [`RUNS_WITH_BACKLOG_MAX`].
 const RUNS_MAX: usize = 200;
 /// Flushes always wait while level 0 has this many runs, because fjall's manifest cannot store more than 255.
 const RUNS_WITH_BACKLOG_MAX: usize = 250;
