@@ -313,11 +313,23 @@ pub(super) async fn when_free<T, E: std::fmt::Display>(
 /// Two locks that keep other processes out of a data directory. Both are released when the process exits.
 #[derive(Debug)]
 struct Lock {
+    /// The file `member/lock`, locked by `fcntl`, which NFS passes on to the server and so to other hosts. It is closed
+    /// first, because closing it would also release the lock of this process's next `Lock`.
+    _file: File,
     /// The `member` directory, locked with `flock`. NFS does not send directory locks to the server, so this lock
     /// excludes only processes on the same host. These include older versions that take no other lock.
-    _folder: File,
-    /// The file `lock` in it, locked by `fcntl`, which NFS passes on to the server and so to other hosts.
-    _file: File,
+    _folder: FlockGuard,
+}
+
+/// Releases an `flock` when dropped. Closing the file is not enough, because a child process that another thread is
+/// starting shares the lock until it executes its program.
+#[derive(Debug)]
+pub(crate) struct FlockGuard(pub(crate) File);
+
+impl Drop for FlockGuard {
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 impl Lock {
@@ -332,6 +344,7 @@ impl Lock {
         // the file a second time.
         let folder = File::open(member).map_err(|error| io(member, error))?;
         check(member, flock(&folder, FlockOperation::NonBlockingLockExclusive))?;
+        let folder = FlockGuard(folder);
         let name = member.join(LOCK);
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&name);
         let file = file.map_err(|error| io(&name, error))?;

@@ -13,10 +13,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
+use crate::datadir::FlockGuard;
+
 /// A bbolt database on disk, without the checksum that may follow it.
 #[derive(Debug)]
 pub struct DiskFile {
-    file: File,
+    file: FlockGuard,
     bytes: u64,
     checksum: Option<[u8; CHECKSUM_BYTES]>,
 }
@@ -85,8 +87,8 @@ impl DiskFile {
     /// Makes a replaced database unusable. An etcd that started in the meantime has opened the file and is waiting for
     /// its lock. It would otherwise continue with the unlinked file and lose its writes.
     pub(super) fn retire(&self) -> io::Result<()> {
-        match self.file.metadata()?.nlink() {
-            0 => self.file.set_len(1),
+        match self.file.0.metadata()?.nlink() {
+            0 => self.file.0.set_len(1),
             _ => Ok(()), // Somebody keeps a copy.
         }
     }
@@ -101,7 +103,7 @@ impl DiskFile {
             file.read_exact_at(&mut found, bytes)?;
             checksum = Some(found);
         }
-        Ok(Self { file, bytes, checksum })
+        Ok(Self { file: FlockGuard(file), bytes, checksum })
     }
 
     /// Opens the file at `path` and verifies its checksum.
@@ -117,8 +119,8 @@ impl DiskFile {
 
     fn digest(&mut self) -> io::Result<[u8; CHECKSUM_BYTES]> {
         let (mut digest, mut buffer) = (Sha256::new(), vec![0; 1 << 20]);
-        self.file.rewind()?;
-        let mut rest = (&self.file).take(self.bytes);
+        self.file.0.rewind()?;
+        let mut rest = (&self.file.0).take(self.bytes);
         loop {
             match rest.read(&mut buffer)? {
                 0 => return Ok(digest.finalize().into()),
@@ -135,7 +137,7 @@ impl Source for DiskFile {
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes, offset)?;
+        self.file.0.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
     }
 }
