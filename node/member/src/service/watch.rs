@@ -1,6 +1,7 @@
 //! Watch streams: turns clients' messages into inputs of the watch hub, and its responses into messages. (etcd: service
 //! Watch)
 
+mod events;
 mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,15 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_api::{etcdserverpb as pb, mvccpb};
-use quorate_core::request::{KeyRange, KeyValue};
-use quorate_core::store::Event;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::request::KeyRange;
 use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
 pub use self::stream::{REPLIES_AHEAD, Stream};
 use crate::status::Status;
-use crate::wire::{Responder, response};
+use crate::wire::Responder;
 
 /// The watch ID of a response to the whole stream. (etcd)
 const WHOLE_STREAM: i64 = -1;
@@ -150,13 +150,18 @@ pub struct Encoder {
     /// Encoded events of this batch by the addresses of the event and its previous state. Keeping the event keeps its
     /// address from being reused.
     shared: BTreeMap<(usize, usize), (Delivered, Bytes)>,
+    /// The first watcher that got a response.
+    first_watcher: Option<WatchId>,
+    /// Whether another watcher has got a response. Until then, events are not kept in `shared`, because that costs more
+    /// than encoding them.
+    is_sharing: bool,
 }
 
 impl Encoder {
     /// An encoder for one member, which splits responses of `fragment_bytes` or more for clients that accept that.
     #[must_use]
     pub fn new(responder: Responder, fragment_bytes: u64) -> Self {
-        Self { responder, fragment_bytes, shared: BTreeMap::new() }
+        Self { responder, fragment_bytes, shared: BTreeMap::new(), first_watcher: None, is_sharing: false }
     }
 
     /// Ends a batch. Call this after the responses of one step of the hub.
@@ -166,6 +171,12 @@ impl Encoder {
 
     /// The messages of one response: several if it is too large for one and the client accepts fragments.
     pub fn replies(&mut self, term: Term, response: Response) -> Vec<WatchReply> {
+        self.is_sharing |= response.watch.is_some_and(|watch| *self.first_watcher.get_or_insert(watch) != watch);
+        let events = if self.is_sharing {
+            response.events.iter().map(|event| self.shared_encoding(event)).collect()
+        } else {
+            events::encode(&response.events)
+        };
         let whole = WatchReply {
             header: Some(self.responder.header(term, response.revision.unwrap_or(Revision(0)))),
             watch_id: response.watch.map_or(WHOLE_STREAM, |watch| watch.0),
@@ -174,28 +185,16 @@ impl Encoder {
             compact_revision: response.compact_revision.map_or(0, |revision| revision.0),
             cancel_reason: response.cancel_reason,
             fragment: false,
-            events: response.events.iter().map(|event| self.encoded(event)).collect(),
+            events,
         };
         if response.fragment { fragments(whole, self.fragment_bytes) } else { vec![whole] }
     }
 
-    fn encoded(&mut self, delivered: &Delivered) -> Bytes {
+    fn shared_encoding(&mut self, delivered: &Delivered) -> Bytes {
         let previous = delivered.prev_kv.as_ref().map_or(0, |kv| Arc::as_ptr(kv).addr());
         let identity = (Arc::as_ptr(&delivered.event).addr(), previous);
-        let (_, bytes) = self.shared.entry(identity).or_insert_with(|| {
-            let message = event(&delivered.event, delivered.prev_kv.as_deref());
-            (delivered.clone(), message.encode_to_vec().into())
-        });
-        bytes.clone()
-    }
-}
-
-fn event(event: &Event, previous: Option<&KeyValue>) -> mvccpb::Event {
-    use mvccpb::event::EventType;
-    mvccpb::Event {
-        r#type: if event.deleted { EventType::Delete } else { EventType::Put } as i32,
-        kv: Some(response::key_value(event.kv.clone())),
-        prev_kv: previous.cloned().map(response::key_value),
+        let encode = || (delivered.clone(), events::encode(std::slice::from_ref(delivered)).remove(0));
+        self.shared.entry(identity).or_insert_with(encode).1.clone()
     }
 }
 

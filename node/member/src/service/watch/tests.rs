@@ -1,7 +1,10 @@
+use quorate_api::mvccpb;
+use quorate_core::request::KeyValue;
+use quorate_core::store::Event;
 use quorate_core::{ClusterId, LeaseId, NodeId};
 
 use super::*;
-use crate::wire::Limits;
+use crate::wire::{Limits, response};
 
 const RESPONDER: Responder = Responder { cluster: ClusterId(7), member: NodeId(8) };
 
@@ -74,9 +77,12 @@ fn watchers_of_one_event_share_its_bytes_within_a_batch() {
     let mut encoder = Encoder::new(RESPONDER, u64::MAX);
     let event = delivered("a", 100, false);
     let with_previous = Delivered { prev_kv: Some(Arc::new(kv("a", vec![]))), ..event.clone() };
-    let mut send =
-        |event: &Delivered| encoder.replies(Term(1), response(vec![event.clone()])).remove(0).events.remove(0);
-    let (first, second, third) = (send(&event), send(&event), send(&with_previous));
+    encoder.replies(Term(1), response(vec![]));
+    let mut send = |watch, event: &Delivered| {
+        let response = Response { watch: Some(WatchId(watch)), ..response(vec![event.clone()]) };
+        encoder.replies(Term(1), response).remove(0).events.remove(0)
+    };
+    let (first, second, third) = (send(4, &event), send(3, &event), send(5, &with_previous));
     assert_eq!(first.as_ptr(), second.as_ptr());
     assert_ne!(first, third, "a previous state makes it another message");
     encoder.end_batch();
