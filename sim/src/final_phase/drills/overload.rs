@@ -30,6 +30,9 @@ use crate::trace::Kind;
 /// The number of keys under the prefix that the huge requests touch. See `env/member/work.rs` for their weight.
 const KEYS: usize = 25;
 
+/// The drill's lease IDs are above this one. An ID that a member chose could collide with one that a script has recorded.
+const LEASE_BASE: i64 = 1 << 60;
+
 /// The pause between a keep-alive's answer and the next keep-alive. It is shorter than any checkpoint interval, so no
 /// keep-alive has to wait for a sync that clears a checkpoint.
 const RENEWAL_PAUSE: Nanos = 200 * MILLI;
@@ -111,7 +114,8 @@ impl OverloadDrill {
                 self.stage = Stage::Overloaded;
             }
             Stage::Filling | Stage::Granting if is_idle => {
-                self.send_op(env, oracles, probe, now, leader, Op::LeaseGrant { id: None, ttl: Ttl(1) });
+                let id = Some(LeaseId(LEASE_BASE + now.cast_signed()));
+                self.send_op(env, oracles, probe, now, leader, Op::LeaseGrant { id, ttl: Ttl(1) });
                 self.stage = Stage::Granting;
             }
             Stage::Overloaded if is_idle => {
