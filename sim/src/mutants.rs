@@ -13,6 +13,12 @@ mod ledger;
 pub use first_seeds::{FirstSeeds, FirstSeedsError};
 pub use ledger::{Ledger, Try};
 
+/// Returns the mutant with this ID, in upper or lower case.
+#[must_use]
+pub fn find(id: &str) -> Option<Mutant> {
+    Mutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
+}
+
 /// How long to try.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {

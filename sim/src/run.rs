@@ -9,6 +9,9 @@ use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
 use crate::simulation::World;
 
+/// The highest seed at which a search may start. It leaves room for the seeds that follow.
+pub const FROM_MAX: u64 = u64::MAX / 2;
+
 thread_local! {
     /// The message of the panic that this thread is about to catch.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };

@@ -197,7 +197,7 @@ mutants! {
     KeepLeaseTimersOnRestore "K25" "the table of lease timers is not replaced when a snapshot is restored",
     DropRefusedExpiry "K26" "a lease expiry that Raft rejected is not proposed again",
     KeepClearedCheckpointRow "K27" "a lease's row keeps a checkpoint that a renewal has cleared",
-    RenewBeforeCheckpointClears "K28" "a keep-alive is answered as soon as the command that clears its checkpoint is proposed, before it is applied",
+    RenewBeforeCheckpointClears "K28" "a keep-alive is answered as soon as the command that clears its checkpoint is proposed, before it is committed",
     KeepCreateRevisionOfDeleted "L01" "a deleted key still has a create revision in compares",
     FilterCreateByModRevision "L02" "the create revision filters are applied to the mod revision",
     ExpireWithoutDelete "L03" "the keys of an expired lease are not deleted",

@@ -8,6 +8,8 @@ use std::str::FromStr;
 
 use quorate_core::mutant::Mutant;
 
+use crate::run::FROM_MAX;
+
 /// The first seeds, by mutant ID. In the text form, each line has an ID and a seed, and `#` starts a comment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirstSeeds(BTreeMap<&'static str, u64>);
@@ -41,11 +43,9 @@ impl FromStr for FirstSeeds {
                 [id, seed] => (id, seed),
                 _ => return Err(error("expected a mutant and a seed")),
             };
-            let mutant = Mutant::ALL.iter().find(|mutant| mutant.id().eq_ignore_ascii_case(id));
-            let mutant = mutant.ok_or(error("unknown mutant"))?;
-            // The limit leaves room for the seeds that follow.
-            let seed: u32 = seed.parse().map_err(|_| error("expected a seed from 0 to 4294967295"))?;
-            if seeds.insert(mutant.id(), u64::from(seed)).is_some() {
+            let mutant = super::find(id).ok_or(error("unknown mutant"))?;
+            let seed = seed.parse().ok().filter(|seed| *seed <= FROM_MAX).ok_or(error("expected a seed below 2^63"))?;
+            if seeds.insert(mutant.id(), seed).is_some() {
                 return Err(error("the mutant is listed twice"));
             }
         }
@@ -66,7 +66,7 @@ mod tests {
             ("R01", "line 1: expected a mutant and a seed"),
             ("R01 1 2", "line 1: expected a mutant and a seed"),
             ("\nX99 1", "line 2: unknown mutant"),
-            ("R01 -1", "line 1: expected a seed from 0 to 4294967295"),
+            ("R01 -1", "line 1: expected a seed below 2^63"),
             ("R01 1\nR01 2", "line 2: the mutant is listed twice"),
         ] {
             assert_eq!(text.parse::<FirstSeeds>().unwrap_err().to_string(), error);

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
+use quorate_sim::run::FROM_MAX;
 
 use crate::campaign::plan::Shard;
 use crate::seeds::Seeds;
-
-/// The highest first seed of a kill matrix. More seeds follow it than a matrix can ever run.
-const FROM_MAX: u64 = u64::MAX / 2;
 
 const EXIT_CODES: &str = "The exit code is 0 if all checks passed, 1 if a check failed, and 2 if the command line is \
                           invalid or a file cannot be used.";

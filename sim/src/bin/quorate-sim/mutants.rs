@@ -26,8 +26,7 @@ mod enabled {
     }
 
     fn find(name: &str) -> anyhow::Result<Mutant> {
-        let found = Mutant::ALL.iter().find(|mutant| mutant.id().eq_ignore_ascii_case(name));
-        found.copied().with_context(|| format!("unknown mutant {name}"))
+        quorate_sim::mutants::find(name).with_context(|| format!("unknown mutant {name}"))
     }
 
     /// Enables the mutant with this ID for the whole process.
