@@ -186,8 +186,9 @@ async fn watchers_that_do_not_read_fall_behind_and_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_and_other_watches_are_served_on_the_connection_of_a_paused_watch() {
     // Small events fill the bytes that bypass the budget and then the share for small replies.
-    for (puts, bytes) in [(128, 16 << 10), (12, MIB)] {
-        let (_directory, node, mut writer) = start(8, 1).await;
+    for (puts, bytes) in [(192, 16 << 10), (16, MIB)] {
+        // The paused watch takes half of the budget, and the other calls need 4 MiB at once.
+        let (_directory, node, mut writer) = start(16, 1).await;
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", node.client_port)).unwrap();
         let channel = endpoint.initial_stream_window_size(64 << 10).connect().await.unwrap();
         let watch = async |key: &'static str| {

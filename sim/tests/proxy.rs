@@ -13,13 +13,17 @@ fn a_run_with_a_proxy_is_deterministic() {
 }
 
 /// Runs the first seeds that have a proxy. `QUORATE_PROXY_SEEDS` is their number, and `QUORATE_PROXY_FROM` the seed at
-/// which the search for them begins.
+/// which the search for them begins. Cache hits are rare, so up to 50 more seeds run until there has been one.
 #[test]
 fn clients_of_a_proxy_get_what_members_would_give_them() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let setups = (number("QUORATE_PROXY_FROM", 0)..).map(|seed| Setup::draw_with(seed as u64, Some(20 * SECOND)));
     let mut totals = Totals::default();
-    for setup in setups.filter(|setup| setup.proxy().is_some()).take(number("QUORATE_PROXY_SEEDS", 14)) {
+    let seeds = number("QUORATE_PROXY_SEEDS", 14);
+    for (done, setup) in setups.filter(|setup| setup.proxy().is_some()).take(seeds + 50).enumerate() {
+        if done >= seeds && totals.proxy.cache_hits > 0 {
+            break;
+        }
         let report = run(setup, false);
         if let Some((violation, at)) = report.violation {
             panic!("`--seed {} --duration 20` broke a promise after {at} ns: {violation}", report.seed);

@@ -153,7 +153,7 @@ impl<'a> Selection<'a> {
         (best.heap.into_sorted_vec().into_iter().map(|Ranked(_, found)| found).collect(), best.more)
     }
 
-    /// Whether the allowance has room for the candidates themselves. If not, takes a lower bound of the reply's size.
+    /// Whether the allowance has room for the candidates themselves. If not, takes the reply's size or a lower bound.
     fn has_room_for_candidates(&self, limit: usize, allowance: &mut Allowance) -> bool {
         if allowance.has_room(PAIR_BYTES.saturating_mul(limit as u64)) {
             return true;
