@@ -85,7 +85,7 @@ impl Host<'_> {
         }
         if !actions.answers.is_empty() {
             for (call, answer) in actions.answers.drain(..) {
-                self.answer(now, member, call, answer)?;
+                self.answer(now, member, call, answer, None)?;
             }
         }
         if !actions.used_tokens.is_empty() || !actions.watch_decisions.is_empty() {

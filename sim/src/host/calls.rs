@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::LeaseId;
 use quorate_core::error::Error;
+use quorate_core::{LeaseId, Term};
 use quorate_member::status::Status;
 
 use super::Host;
@@ -63,15 +63,15 @@ impl Host<'_> {
             self.env.send_answer(now, resumed.call(), Err(CallError::Broken));
             return Ok(());
         };
-        let call = resumed.call();
+        let (call, built_in) = (resumed.call(), resumed.built_in());
         let progress = process.finish(local, resumed);
         self.oracles.audit.observe_call_progress(call.client, call.call, member, local);
         match progress {
-            CallProgress::Answered(answer) => self.answer(now, member, call, answer)?,
+            CallProgress::Answered(answer) => self.answer(now, member, call, answer, built_in)?,
             CallProgress::Waiting => {}
             // As in `answer`, clients must not see data from a diverged state.
             CallProgress::Streaming(_) if self.env.is_diverged(member) || self.env.is_state_lost(member) => {
-                self.answer(now, member, call, Err(Error::Stopped.into()))?;
+                self.answer(now, member, call, Err(Error::Stopped.into()), None)?;
             }
             CallProgress::Streaming(resumed) => {
                 let at = now + 1 + long_tail(&mut self.env.machines[member].rng, 5 * MILLI);
@@ -95,8 +95,15 @@ impl Host<'_> {
     }
 
     /// Checks a member's answer and sends it. If the member's state is diverged or lost, the client sees a broken
-    /// connection instead.
-    pub(crate) fn answer(&mut self, now: Nanos, member: usize, call: CallId, answer: Result<Bytes, Status>) -> Verdict {
+    /// connection instead. `built_in` is the term in which the answer was built, unless that happened just now.
+    pub(crate) fn answer(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        call: CallId,
+        answer: Result<Bytes, Status>,
+        built_in: Option<Term>,
+    ) -> Verdict {
         self.oracles.leases.observe_renewal_reply(now, member, &Requester::of(call));
         self.finish_in_flight(now, member, call, &answer)?;
         if self.env.is_diverged(member) || self.env.is_state_lost(member) {
@@ -106,7 +113,7 @@ impl Host<'_> {
         }
         if let (Ok(bytes), Some(process)) = (&answer, &self.env.machines[member].process) {
             let raft = process.replica().raft();
-            header::check(raft.identity().member, raft.status().term, bytes)?;
+            header::check(raft.identity().member, built_in.unwrap_or(raft.status().term), bytes)?;
         }
         self.oracles.check_answer(self.env, now, member, call, &answer)?;
         self.env.send_answer(now, call, answer.map_err(CallError::Status));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_core::rng::Rng;
 use quorate_core::store::Allowance;
 use quorate_core::watch::{Input, Response};
-use quorate_core::{Instant, StreamId};
+use quorate_core::{Instant, StreamId, Term};
 use quorate_member::applier;
 use quorate_member::budget::{
     Backlog, Backlogs, Budget, Builder, Built, Charge, Client, Lane, Limits, Place, Progress, Ticket, Unpaid,
@@ -79,7 +79,15 @@ pub(super) struct Waiter {
 
 enum Pending {
     Call(Box<dyn AnyCall>),
-    Reply(Built<Bytes>),
+    /// A reply, and the term in which it was built.
+    Reply(Built<Bytes>, Term),
+}
+
+impl Waiter {
+    /// Returns the term in which the reply was built, if it was built before the wait.
+    pub(super) fn built_in(&self) -> Option<Term> {
+        if let Pending::Reply(_, term) = self.pending { Some(term) } else { None }
+    }
 }
 
 /// The result of an attempt to answer.
@@ -201,8 +209,8 @@ impl Process {
         match (pending, decision) {
             (Pending::Call(call), Ok(charge)) => self.build(now, client, token, call, Some(charge)),
             (Pending::Call(call), Err(_)) => self.reply_outside_budget(now, token, call),
-            (Pending::Reply(built), Ok(charge)) => budget.send(now, client, Built { charge, ..built }),
-            (Pending::Reply(built), Err(_)) => Replied::Answer(Ok(built.reply)),
+            (Pending::Reply(built, _), Ok(charge)) => budget.send(now, client, Built { charge, ..built }),
+            (Pending::Reply(built, _), Err(_)) => Replied::Answer(Ok(built.reply)),
         }
     }
 
@@ -241,7 +249,7 @@ impl Process {
             Ok(Progress::Built(built)) => {
                 return self.budget.as_mut().expect("it was there above").send(now, client, built);
             }
-            Ok(Progress::Unpaid(Unpaid { built, ticket })) => (ticket, Pending::Reply(built)),
+            Ok(Progress::Unpaid(Unpaid { built, ticket })) => (ticket, Pending::Reply(built, self.status().term)),
             Ok(Progress::Wait((), ticket)) => (ticket, Pending::Call(call.expect("the attempt was short"))),
             Ok(Progress::WouldBlock(())) => unreachable!("this thread may block"),
             Err(status) => {

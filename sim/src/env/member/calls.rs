@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_core::{Instant, RequestId, Revision};
+use quorate_core::{Instant, RequestId, Revision, Term};
 use quorate_member::service::authorization::session_author;
 use quorate_member::service::call::{self, Event, Step};
 use quorate_member::status::Status;
@@ -93,6 +93,11 @@ impl ResumedCall {
     #[must_use]
     pub fn may_read(&self) -> bool {
         matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
+    }
+
+    /// Returns the term in which the reply was built, if the call has a reply that is waiting for memory.
+    pub(crate) fn built_in(&self) -> Option<Term> {
+        if let Next::Share(waiter) = &self.next { waiter.built_in() } else { None }
     }
 
     /// Which call.
