@@ -25,7 +25,7 @@ use crate::telemetry::metrics::refusals::Limit;
 /// A poll starts no further read once it has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 /// A poll accepts no further write once it has accepted this many bytes.
-const WRITE_BYTES_MAX: usize = 1 << 20;
+const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// A stream that is flushed by [`Corked::run`], and not by its writer. Clones are the same stream.
 pub(super) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
