@@ -247,6 +247,21 @@ fn cors_and_host_whitelist_limit_browsers() {
 }
 
 #[test]
+fn only_a_member_with_the_console_serves_it_and_refuses_other_sites() {
+    let other_site = "Origin: http://other.example\r\n";
+    for (flags, page, from_other_site) in [(&[][..], 404, 200), (&["--enable-console=true"][..], 200, 403)] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = started(&folder, flags);
+        let (status, headers) = head(&mut send(&node, "GET /console/", "", ""));
+        assert_eq!(status, page, "{flags:?}");
+        assert_eq!(headers.contains(&format!(":{}", node.client_port)), page == 200, "the policy names the member");
+        let status = |headers| head(&mut send(&node, "POST /v3/maintenance/status", headers, "")).0;
+        assert_eq!(status(other_site), from_other_site, "{flags:?}");
+        assert_eq!((status(""), status("Origin: http://localhost\r\n")), (200, 200), "{flags:?}");
+    }
+}
+
+#[test]
 fn plain_http_has_gos_manners() {
     let folder = tempfile::tempdir().unwrap();
     let node = started(&folder, &[]);

@@ -4,6 +4,7 @@
 
 mod definition;
 mod discovery;
+mod extras;
 mod file;
 mod flags;
 mod from_flags;
@@ -27,6 +28,7 @@ use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
+pub use self::extras::Extras;
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::invocation::Invocation;
 pub use self::memory_budget::MemoryBudget;

@@ -29,14 +29,14 @@ use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
 use crate::auth::{Authenticator, Jwt, Tokens};
-use crate::config::{AuthToken, ClusterState, Config, MemoryBudget, Tls};
+use crate::config::{AuthToken, ClusterState, Config, Extras, Tls};
 use crate::grpc::{self, Resources, Server, SlowRequests};
 use crate::listener::{self, Listener, Security, Tuning};
 use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Member, Parts};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
-use crate::{http, task};
+use crate::{console, http, task};
 
 mod configure;
 mod leaderless;
@@ -114,22 +114,22 @@ pub struct Running {
 /// # Errors
 /// See [`LaunchError`]. Ports are bound before the data directory is modified.
 pub fn launch(config: &Config, is_excluded: bool) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
-    launch_with_budget(config, MemoryBudget::default(), is_excluded)
+    launch_with_extras(config, Extras::default(), is_excluded)
 }
 
-/// Starts a member as [`launch`] does, with this memory budget instead of the default.
+/// Starts a member as [`launch`] does, with these additional settings instead of their defaults.
 ///
 /// # Errors
 /// See [`LaunchError`].
-pub fn launch_with_budget(
+pub fn launch_with_extras(
     config: &Config,
-    budget: MemoryBudget,
+    extras: Extras,
     is_excluded: bool,
 ) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
-    Box::pin(start(config, budget, is_excluded))
+    Box::pin(start(config, extras, is_excluded))
 }
 
-async fn start(config: &Config, budget: MemoryBudget, is_excluded: bool) -> Result<Running, LaunchError> {
+async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     let found;
     let config = match &config.discovery {
@@ -191,7 +191,7 @@ async fn start(config: &Config, budget: MemoryBudget, is_excluded: bool) -> Resu
     };
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
-    let resources = Resources::new(budget.bytes());
+    let resources = Resources::new(extras.budget.bytes());
     let applier = resources.limit(applier, config.limits.message_bytes_max());
     let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
 
@@ -230,11 +230,15 @@ async fn start(config: &Config, budget: MemoryBudget, is_excluded: bool) -> Resu
         let routes = peer::router(&server, &directory);
         servers.spawn(listener::serve_peers(listener, security, routes));
     }
+    let with_console = |routes| match extras.has_console {
+        true => console::member_routes(routes, &server, &config.plain.browser_access),
+        false => routes,
+    };
     let (traffic, routes) = match http_listeners.is_empty() {
-        true => ("grpc+http", http::client_routes(&server, &config.plain)),
+        true => ("grpc+http", with_console(http::client_routes(&server, &config.plain))),
         false => ("grpc", http::grpc_routes(&server)),
     };
-    let plain = ("http", http_listeners, http::plain_router(&server, &config.plain).into());
+    let plain = ("http", http_listeners, with_console(http::plain_router(&server, &config.plain).into()));
     for (traffic, listeners, routes) in [(traffic, client_listeners, routes), plain] {
         for (listener, security) in listeners {
             let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));

@@ -9,6 +9,7 @@
 //! | [`launch`], [`proxy`] | start and stop a member or a proxy |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
 //! | [`peer`] | discover other members, join them and exchange Raft messages |
+//! | `console` | the web console |
 //! | [`http`] | health checks, metrics and debug pages |
 //! | [`grpc`], `json_gateway` | etcd's API, over gRPC and as JSON |
 //! | [`runtime`] | the threads that run the driver, the log writer and the applier |
@@ -20,6 +21,7 @@ const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built wi
 
 pub mod auth;
 pub mod config;
+mod console;
 pub mod grpc;
 pub mod http;
 mod json_gateway;

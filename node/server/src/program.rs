@@ -18,7 +18,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::task::JoinSet;
 use tracing::{Level, error, info, warn};
 
-use crate::config::{Config, FLAGS_TEXT, Invocation, MemoryBudget, USAGE_TEXT};
+use crate::config::{Config, Extras, FLAGS_TEXT, Invocation, USAGE_TEXT};
 use crate::launch::{self, LaunchError, Running};
 use crate::telemetry::logging;
 use crate::{http, proxy};
@@ -41,8 +41,8 @@ pub fn main() -> ExitCode {
     if let Some(code) = proxy::run(&args) {
         return code;
     }
-    match Invocation::parse_with_budget(&args, &env) {
-        Ok((Invocation::Serve(config), budget)) => serve(&config, budget),
+    match Invocation::parse_with_extras(&args, &env) {
+        Ok((Invocation::Serve(config), extras)) => serve(&config, extras),
         Ok((Invocation::Version, _)) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
             println!("etcd Version: {ETCD_VERSION}");
@@ -102,7 +102,7 @@ enum End {
     Signal(SignalKind),
 }
 
-fn serve(config: &Config, budget: MemoryBudget) -> ExitCode {
+fn serve(config: &Config, extras: Extras) -> ExitCode {
     if let Err(why) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
         refuse(&why);
         return ExitCode::FAILURE;
@@ -145,7 +145,7 @@ fn serve(config: &Config, budget: MemoryBudget) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let end = runtime.block_on(run(config, budget));
+    let end = runtime.block_on(run(config, extras));
     // Only client streams are still running.
     runtime.shutdown_timeout(Duration::from_millis(100));
     logging::flush();
@@ -155,7 +155,7 @@ fn serve(config: &Config, budget: MemoryBudget) -> ExitCode {
     }
 }
 
-async fn run(config: &Config, budget: MemoryBudget) -> End {
+async fn run(config: &Config, extras: Extras) -> End {
     info!(
         name = config.name,
         data_dir = config.data_dir.display().to_string(),
@@ -168,7 +168,7 @@ async fn run(config: &Config, budget: MemoryBudget) -> End {
         snapshot_count = config.snapshot_count,
         snapshot_catchup_entries = config.catchup_entries,
         quota_backend_bytes = config.quota_bytes.unwrap_or(0),
-        memory_budget_bytes = budget.bytes(),
+        memory_budget_bytes = extras.budget.bytes(),
         max_request_bytes = config.limits.request_bytes_max,
         listen_client_urls = listed(&config.listen_client_urls),
         advertise_client_urls = listed(&config.advertise_client_urls),
@@ -186,7 +186,7 @@ async fn run(config: &Config, budget: MemoryBudget) -> End {
     loop {
         let launched = tokio::select! {
             biased;
-            launched = launch::launch_with_budget(config, budget, is_excluded) => launched,
+            launched = launch::launch_with_extras(config, extras, is_excluded) => launched,
             signal = signals.next() => return stopping(signal),
         };
         let ended = match launched {

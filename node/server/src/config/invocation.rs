@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_etcd::config_error::ConfigError;
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{Config, DefaultHost, HoldsMember, MemoryBudget, file, flags, legacy, tls};
+use super::{Config, DefaultHost, Extras, HoldsMember, file, flags, legacy, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,11 +29,11 @@ impl Invocation {
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
         default_host: DefaultHost,
-    ) -> Result<(Self, MemoryBudget), ConfigError> {
+    ) -> Result<(Self, Extras), ConfigError> {
         let mut flags = flags::Flags::default();
         match flags.parse_args(args)? {
-            flags::Action::Help => return Ok((Self::Help, MemoryBudget::default())),
-            flags::Action::Version => return Ok((Self::Version, MemoryBudget::default())),
+            flags::Action::Help => return Ok((Self::Help, Extras::default())),
+            flags::Action::Version => return Ok((Self::Version, Extras::default())),
             flags::Action::Serve => {}
         }
         let file = match flags.text("config-file") {
@@ -85,7 +85,7 @@ impl Invocation {
         }
         warnings.extend(tls::warnings(&config, &flags));
         config.warnings.extend(warnings);
-        Ok((Self::Serve(Box::new(config)), MemoryBudget::from_flags(&flags)?))
+        Ok((Self::Serve(Box::new(config)), Extras::from_flags(&flags)?))
     }
 }
 

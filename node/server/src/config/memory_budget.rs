@@ -9,8 +9,6 @@ const BYTES_MIN: u64 = 1 << 20;
 const BYTES_FALLBACK: u64 = 1 << 30;
 
 /// The size of a member's memory budget. The default depends on the machine.
-///
-/// It is not a field of [`Config`](super::Config), because a new field would break programs that construct one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryBudget(Option<u64>);
 

@@ -8,7 +8,7 @@
 //!    `peer-transport-security`, add it to `SECTIONS` in `config/file.rs`.
 //! 2. Regenerate the reference page: `UPDATE=1 cargo test -p quorate-server --lib reference`. An ignored flag needs
 //!    nothing more.
-//! 3. Add a field to `Config`, and set it in `Config::from_flags`. The parser has already checked the value's type.
+//! 3. Add a field to `Extras`, and set it in `Extras::from_flags`. The parser has already checked the value's type.
 //!    Reject an invalid value with a `ConfigError`, in etcd's words if etcd rejects it too.
 //! 4. Use the field in `launch`. If request handlers need it, pass it through the service's `Settings`.
 //! 5. Add a test to `config/tests.rs`.
@@ -135,6 +135,9 @@ pub(crate) const GROUPS: &[Group] = &[
     group("HTTP", "", &[
         served("enable-grpc-gateway", Bool, "true",
             "Serve the API as JSON under `/v3`."),
+        served("enable-console", Bool, "false",
+            "Serve the web console under `/console/`. Web pages can then call the server only if a member serves them \
+             or --cors lists their origin, even if --cors is `*`."),
         served("cors", Text, "*",
             "Comma-separated origins of the web pages that can call the server (CORS). `*` allows all origins."),
         served("host-whitelist", Text, "*",

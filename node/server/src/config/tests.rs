@@ -346,9 +346,19 @@ fn large_requests_are_taken_with_a_warning() {
 fn the_memory_budget_has_a_default_and_a_minimum() {
     let budget = |flag: &str| {
         let parsed = Invocation::parse_with(&[flag.to_owned()], &Default::default(), |_, _| false, || None);
-        parsed.map(|(_, budget)| budget)
+        parsed.map(|(_, extras)| extras.budget)
     };
     assert_eq!(budget("--memory-budget-bytes=0"), Ok(MemoryBudget::default()));
     assert_eq!(budget("--memory-budget-bytes=1048576").map(MemoryBudget::bytes), Ok(1 << 20));
     assert!(budget("--memory-budget-bytes=1048575").unwrap_err().message.contains("at least 1048576"));
+}
+
+#[test]
+fn the_console_is_off_by_default_and_needs_the_gateway() {
+    let has_console = |args: &[String]| {
+        Invocation::parse_with(args, &Default::default(), |_, _| false, || None).unwrap().1.has_console
+    };
+    assert!(!has_console(&[]));
+    assert!(has_console(&["--enable-console".to_owned()]));
+    assert!(refusal(&["--enable-console", "--enable-grpc-gateway=false"], &[]).1.contains("needs the JSON gateway"));
 }

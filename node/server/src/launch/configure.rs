@@ -10,7 +10,7 @@ use quorate_storage::datadir::{has_log, holds_log, is_etcd};
 use tracing::info;
 
 use super::route::default_host;
-use crate::config::{Config, Invocation, MemoryBudget};
+use crate::config::{Config, Extras, Invocation};
 use crate::peer::discovery::{Discovery, srv};
 
 impl Invocation {
@@ -20,17 +20,14 @@ impl Invocation {
     /// # Errors
     /// A [`ConfigError`] with etcd's text and exit code.
     pub fn parse(args: &[String], env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        Self::parse_with_budget(args, env).map(|(invocation, _)| invocation)
+        Self::parse_with_extras(args, env).map(|(invocation, _)| invocation)
     }
 
-    /// Reads the configuration as [`Invocation::parse`] does, and also returns the memory budget.
+    /// Reads the configuration as [`Invocation::parse`] does, and also returns the settings that [`Config`] lacks.
     ///
     /// # Errors
     /// A [`ConfigError`] with etcd's text and exit code.
-    pub fn parse_with_budget(
-        args: &[String],
-        env: &BTreeMap<String, String>,
-    ) -> Result<(Self, MemoryBudget), ConfigError> {
+    pub fn parse_with_extras(args: &[String], env: &BTreeMap<String, String>) -> Result<(Self, Extras), ConfigError> {
         Self::parse_with(args, env, holds_member, default_host)
     }
 }

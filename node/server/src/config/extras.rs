@@ -1,0 +1,29 @@
+//! The settings that are not fields of [`Config`](super::Config), because a new field would break programs that
+//! construct one.
+
+use quorate_etcd::config_error::ConfigError;
+
+use super::MemoryBudget;
+use super::flags::Flags;
+
+/// The settings of a member in addition to its [`Config`](super::Config).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Extras {
+    /// The memory for replies and watch events. (`--memory-budget-bytes`)
+    pub budget: MemoryBudget,
+    /// Whether the web console is served. (`--enable-console`)
+    pub has_console: bool,
+}
+
+impl Extras {
+    pub(super) fn from_flags(flags: &Flags) -> Result<Self, ConfigError> {
+        let has_console = flags.bool("enable-console");
+        if has_console && !flags.bool("enable-grpc-gateway") {
+            return Err(ConfigError::invalid(
+                "--enable-console needs the JSON gateway: remove --enable-grpc-gateway=false".to_owned(),
+            ));
+        }
+        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console })
+    }
+}

@@ -1,0 +1,81 @@
+//! The web console: a page that is embedded in the binary, and the checks that keep other web sites away from it.
+//!
+//! The page calls the JSON gateway and `/metrics` with the user's own login, so this module serves no cluster data
+//! apart from the members' client URLs. The page's source is in `console/page`, and `ci/console.sh` tests it.
+
+mod files;
+mod guard;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::map_response;
+use axum::response::Response;
+use quorate_core::rows::Rows;
+use quorate_member::service::cluster::members;
+use quorate_member::url::{Address, Url};
+
+use crate::grpc::Server;
+use crate::http::BrowserAccess;
+use crate::listener::{Routes, fallback, not_found};
+
+/// Describes the server that serves the console.
+struct Site {
+    /// Whether the server has the playground and the relay of `quorate dev`.
+    has_playground: bool,
+    /// Returns the current client URLs of all members.
+    client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// The additional origins and host names that the operator allows. Here, `*` matches nothing.
+    access: BrowserAccess,
+}
+
+impl Site {
+    /// Returns the origins of the members' client URLs. The page may call them, and their pages may call this server.
+    fn member_origins(&self) -> Vec<String> {
+        (self.client_urls)().iter().filter_map(|url| origin(url)).collect()
+    }
+
+    /// Adds the page to `router`, and puts all routes behind the guard.
+    fn serve(self: &Arc<Self>, router: Router) -> Router {
+        guard::protect(router.merge(files::routes(self)), self)
+    }
+}
+
+/// Adds the console to the routes of a member's client port. (`--enable-console`)
+pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
+    routes: Routes,
+    server: &Arc<Server<S>>,
+    access: &BrowserAccess,
+) -> Routes {
+    let server = Arc::clone(server);
+    let client_urls = move || members(&server.snapshot().state()).into_iter().flat_map(|it| it.client_urls).collect();
+    let site = Arc::new(Site { has_playground: false, client_urls: Box::new(client_urls), access: access.clone() });
+    Routes { http2: site.serve(routes.http2), http1: site.serve(routes.http1) }
+}
+
+/// Adds the console to `routes`, which are the playground and the relay of `quorate dev`. Other web sites cannot call
+/// the resulting routes, provided that only POST requests change anything.
+#[cfg_attr(not(test), allow(dead_code))]
+pub(crate) fn playground_router(routes: Router) -> Router {
+    let access = BrowserAccess { origins: Vec::new(), hosts: Vec::new() };
+    let site = Arc::new(Site { has_playground: true, client_urls: Box::new(Vec::new), access });
+    let to_page = async |request: Request| fallback::redirect_to(request.method(), files::PREFIX);
+    let restrict = async |response: Response| files::restrict(response, &[]);
+    site.serve(routes.route("/", fallback::get(to_page)).fallback(not_found)).layer(map_response(restrict))
+}
+
+/// Returns the origin of `url` as browsers write it, or `None` if a content security policy cannot name it. That
+/// excludes Unix sockets, IPv6 addresses, and host names with characters that have a meaning in a policy.
+fn origin(url: &str) -> Option<String> {
+    let url: Url = url.parse().ok()?;
+    let Address::Tcp { host, port } = url.address() else { return None };
+    if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
+        return None;
+    }
+    let (scheme, default_port) = if url.is_secure() { ("https", 443) } else { ("http", 80) };
+    let origin = format!("{scheme}://{}", host.to_ascii_lowercase());
+    Some(if *port == default_port { origin } else { format!("{origin}:{port}") })
+}

@@ -1,0 +1,151 @@
+// The panel that shows one key with its value, its lease and its history.
+
+import { ApiError, call } from './api.js';
+import { repeat } from './async.js';
+import { escapeKey } from './bytes.js';
+import { h, patch } from './dom.js';
+import { hexId, integer, size } from './format.js';
+import { deleteKey, editKey } from './key-dialogs.js';
+import { KeyHistory, readKey } from './key-history.js';
+import { createValueView } from './value-view.js';
+import { button, empty, icon, notice, toast } from './widgets.js';
+
+/** @import {Child} from './dom.js' */
+/** @import {Bytes, KeyValue, Replies} from './types.js' */
+
+/**
+ * @param {Bytes} key
+ * @param {{isLive: () => boolean, written: () => void, close: () => void}} page
+ * @param {AbortSignal} signal
+ */
+export function keyDetail(key, page, signal) {
+  /** @type {KeyValue | null | undefined} Null if the key does not exist, and undefined until that is known. */
+  let current;
+  /** @type {KeyValue | undefined} The older version that the user has selected. */
+  let older;
+  /** @type {Replies['lease/timetolive'] | undefined} */
+  let lease;
+  let problem = '';
+  /** Runs the updates of this panel one after another. */
+  let queue = Promise.resolve();
+  const [history, value] = [new KeyHistory(key, signal), createValueView()];
+  const [actions, facts, versions] = [h('div', { class: 'actions' }), h('div'), h('div')];
+
+  /** @param {() => Promise<unknown>} task */
+  function run(task) {
+    const report = (/** @type {unknown} */ error) => void (problem = ApiError.from(error).message);
+    return (queue = queue
+      .then(task)
+      .then(() => void (problem = ''), report)
+      .then(render));
+  }
+
+  async function refresh() {
+    // Polling without the value stays cheap for a large value, and for a key that changes all the time.
+    if (!current || (await readKey(key, { keysOnly: true, signal }))?.mod_revision !== current.mod_revision) {
+      current = (await readKey(key, { signal })) ?? null;
+      render();
+    }
+    if (current && BigInt(current.mod_revision) !== history.versions.at(0)?.revision) await history.update(current);
+    // This call needs the leader, so its failure must not hide the key.
+    const options = { signal, timeout: 1500 };
+    lease = current?.lease
+      ? await call('lease/timetolive', { ID: current.lease }, options).catch(() => undefined)
+      : undefined;
+  }
+
+  /** @param {Promise<unknown>} dialog */
+  async function write(dialog) {
+    if (!(await dialog)) return;
+    older = undefined;
+    page.written();
+    await run(refresh);
+  }
+
+  /** @param {bigint} revision */
+  async function showVersion(revision) {
+    try {
+      older = revision === BigInt(current?.mod_revision ?? 0) ? undefined : await readKey(key, { revision, signal });
+      render();
+    } catch (error) {
+      toast(`Revision ${revision} cannot be read: ${ApiError.from(error).message}.`, 'bad');
+    }
+  }
+
+  /** @param {KeyValue} kv */
+  function factList(kv) {
+    /** @type {(label: string, ...content: (Child | Child[])[]) => HTMLElement} */
+    const fact = (label, ...content) => h('div', {}, h('dt', {}, label), h('dd', {}, ...content));
+    const remaining = !older && lease && `${integer(lease.TTL)} of ${integer(lease.grantedTTL)} s left`;
+    return h(
+      'dl',
+      { class: 'facts' },
+      fact('Version', integer(kv.version)),
+      fact('Created', `rev ${integer(kv.create_revision)}`),
+      fact('Modified', `rev ${integer(kv.mod_revision)}`),
+      fact('Lease', kv.lease ? [h('code', {}, hexId(kv.lease)), h('span', { class: 'muted' }, remaining)] : 'None'),
+    );
+  }
+
+  /** @param {KeyValue | undefined} shown */
+  function versionList(shown) {
+    const items = history.versions.map((it) => {
+      const label = [
+        h('strong', {}, `v${it.version}`),
+        h('code', {}, it.text),
+        h('span', { class: 'muted' }, `${size(it.size)} · rev ${integer(it.revision)}`),
+      ];
+      const isShown = String(it.revision) === shown?.mod_revision;
+      return h(
+        'li',
+        {},
+        button(label, () => showVersion(it.revision), { 'aria-current': isShown && 'true' }),
+      );
+    });
+    const note = history.isCompacted
+      ? 'Older versions have been compacted.'
+      : !history.hasOlder && 'The key was created with version 1.';
+    const more = button('Show older', () => run(() => history.loadOlder()), { unavailable: !history.hasOlder });
+    return [
+      h('h3', {}, 'History'),
+      h('ul', { class: 'rows versions' }, items),
+      h('footer', {}, h('span', { class: 'muted' }, note), more),
+    ];
+  }
+
+  function render() {
+    const [shown, kv] = [older ?? current ?? undefined, current];
+    patch(
+      actions,
+      button('Edit', () => kv && write(editKey(key, kv)), { unavailable: !kv || !!older }),
+      button('Delete', () => kv && write(deleteKey(key, kv)), { class: 'danger', unavailable: !kv || !!older }),
+      button(icon('close'), page.close, { class: 'quiet', 'aria-label': 'Close the key' }),
+    );
+    patch(
+      facts,
+      h(
+        'div',
+        {},
+        problem && notice('bad', `The key cannot be read: ${problem}.`),
+        older && notice('info', `This is an older version, from revision ${integer(older.mod_revision)}.`),
+      ),
+      shown ? factList(shown) : !problem && empty(current === null ? 'This key does not exist' : 'Loading…'),
+    );
+    value.element.hidden = !shown;
+    if (shown) value.show(shown.value);
+    patch(versions, history.versions.length > 0 && versionList(shown));
+  }
+
+  render();
+  void repeat(1000, signal, () => (current === undefined || page.isLive()) && run(refresh));
+  const heading = h('h2', { tabindex: -1 }, h('code', {}, escapeKey(key)));
+  const element = h(
+    'section',
+    { class: 'card detail', 'aria-label': 'Key' },
+    h('header', {}, heading, actions),
+    facts,
+    value.element,
+    versions,
+  );
+  return { element, focus: () => heading.focus() };
+}

@@ -1,0 +1,68 @@
+// Reads one page of the keys under a prefix. The cost depends on the size of the page, and not on the number of keys.
+
+import { call } from './api.js';
+import { prefixRange } from './bytes.js';
+
+/** @import {Bytes, KeyValue} from './types.js' */
+
+/**
+ * A key, or a group of keys that are equal up to a slash.
+ * @typedef {object} Row
+ * @property {Bytes} name The key, or the prefix of the group.
+ * @property {KeyValue | undefined} kv The key without its value, or `undefined` for a group.
+ * @property {bigint} count The number of keys in the row.
+ */
+
+/**
+ * @typedef {object} Page
+ * @property {Row[]} rows
+ * @property {Bytes | undefined} next Where the next page starts, if there is one.
+ * @property {bigint} remaining The number of keys on this page and all later ones.
+ * @property {bigint} revision
+ */
+
+const ROWS_PER_PAGE = 50;
+
+/**
+ * Reads the page that starts at the key `from`. If a reply ends inside a group, the next request skips the rest of that
+ * group, so a page takes at most one request per row.
+ * @param {{prefix: Bytes, from: Bytes, isGrouped: boolean}} query
+ * @param {AbortSignal} signal
+ * @returns {Promise<Page>}
+ */
+export async function readPage({ prefix, from, isGrouped }, signal) {
+  const range = prefixRange(prefix);
+  /** @type {(Omit<Row, 'count'> & {remaining: bigint})[]} `remaining` counts the keys in this row and all later ones. */
+  const found = [];
+  let start = from > range.start ? from : range.start;
+  /** @type {string | undefined} All requests read the revision of the first one, so that their counts agree. */
+  let revision;
+  while (found.length <= ROWS_PER_PAGE) {
+    // Serializable reads also work while the cluster has no quorum.
+    const options = { limit: ROWS_PER_PAGE + 1, keys_only: true, serializable: true, revision };
+    const reply = await call('kv/range', { key: btoa(start), range_end: btoa(range.end), ...options }, { signal });
+    revision ??= reply.header.revision;
+    reply.kvs?.forEach((kv, index) => {
+      const key = atob(kv.key);
+      const group = key.slice(0, isGrouped ? key.indexOf('/', prefix.length) + 1 : 0);
+      if (group && group === found.at(-1)?.name) return;
+      found.push({
+        name: group || key,
+        kv: group ? undefined : kv,
+        remaining: BigInt(reply.count ?? 0) - BigInt(index),
+      });
+    });
+    const last = found.at(-1);
+    if (!reply.more || !last) break;
+    start = last.kv ? `${last.name}\0` : prefixRange(last.name).end;
+  }
+  const rows = found
+    .slice(0, ROWS_PER_PAGE)
+    .map(({ name, kv, remaining }, index) => ({ name, kv, count: remaining - (found.at(index + 1)?.remaining ?? 0n) }));
+  return {
+    rows,
+    next: found.at(ROWS_PER_PAGE)?.name,
+    remaining: found.at(0)?.remaining ?? 0n,
+    revision: BigInt(revision ?? 0),
+  };
+}

@@ -1,0 +1,35 @@
+// Shows a user who may not list a prefix which keys they may read instead.
+
+import { call } from './api.js';
+import { escapeKey, prefixRange } from './bytes.js';
+import { h } from './dom.js';
+import { keysLink } from './links.js';
+import { session } from './session.js';
+
+/** @import {Bytes, Permission} from './types.js' */
+
+/**
+ * Returns the permissions of the user's roles that allow reading.
+ * @param {AbortSignal} signal
+ */
+export async function readPermissions(signal) {
+  const { roles = [] } = await call('auth/user/get', { name: session.login?.user }, { signal });
+  const replies = await Promise.all(roles.map((role) => call('auth/role/get', { role }, { signal })));
+  return replies.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== 'WRITE');
+}
+
+/**
+ * @param {Permission[]} permissions
+ * @param {Bytes} prefix The prefix that is being listed.
+ */
+export function describePermissions(permissions, prefix) {
+  if (!permissions.length) return [h('p', {}, 'Your roles do not allow you to read any keys.')];
+  const items = permissions.slice(0, 50).map(({ key = '', range_end = '' }) => {
+    const [start, end] = [atob(key), atob(range_end)];
+    const name = h('code', {}, escapeKey(start));
+    if (!end) return h('li', {}, 'the key ', h('a', { href: keysLink(prefix, start) }, name));
+    if (end === prefixRange(start).end) return h('li', {}, 'the prefix ', h('a', { href: keysLink(start) }, name));
+    return h('li', {}, 'the keys from ', name, end !== '\0' && [' up to ', h('code', {}, escapeKey(end))]);
+  });
+  return [h('p', {}, 'Your roles allow you to read:'), h('ul', {}, items)];
+}

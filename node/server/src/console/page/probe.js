@@ -1,0 +1,69 @@
+// Polls the status and the metrics of one member.
+
+import { ApiError, call, request } from './api.js';
+import { hexId } from './format.js';
+import { parseMetrics } from './metrics.js';
+import { session } from './session.js';
+
+/** @import {Reading} from './metrics.js' */
+/** @import {Status} from './types.js' */
+
+const TIMEOUT_MS = 2000;
+
+export class Probe {
+  /** @type {Status | undefined} */
+  status;
+  /** @type {ApiError | undefined} Why the last poll failed. */
+  error;
+  /** The login that `status` and `error` belong to. */
+  login = session.login;
+  /** @type {Reading | undefined} */
+  reading;
+  /** @type {Reading | undefined} The reading before `reading`, if there was no failure between them. */
+  previous;
+  /** @type {AbortController | undefined} Set while a poll is running. */
+  #polling;
+  #failures = 0;
+
+  /**
+   * Polls the member, unless the previous poll is still running.
+   * @param {string[]} bases The URLs of the member. After a failure, the next one is tried.
+   * @param {boolean} wantsMetrics
+   * @param {string} [id] If given, the user's token is sent only to a server that reports this ID in its metrics. An
+   *   advertised URL such as `localhost:2379` can lead to an unrelated server when the browser is on another machine.
+   */
+  async poll(bases, wantsMetrics, id) {
+    if (this.#polling) return;
+    const { signal } = (this.#polling = new AbortController());
+    const login = session.login;
+    const base = bases[this.#failures % bases.length];
+    try {
+      if (wantsMetrics || !this.reading) {
+        const response = await request(`${base}/metrics`, {
+          signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
+        });
+        const reading = parseMetrics(await response.text());
+        if (id && reading.id !== hexId(id)) throw new ApiError(0, 'another server answers at this URL');
+        [this.previous, this.reading] = [this.reading, reading];
+      }
+      this.status = await call('maintenance/status', {}, { base, timeout: TIMEOUT_MS, signal });
+      this.error = undefined;
+    } catch (thrown) {
+      this.status = undefined;
+      this.error = ApiError.from(thrown);
+      if (!this.error.needsLogin) {
+        this.reading = this.previous = undefined;
+        this.#failures++;
+      }
+    } finally {
+      this.login = login;
+      this.#polling = undefined;
+    }
+  }
+
+  /** Cancels the current poll and discards all results. */
+  clear() {
+    this.#polling?.abort();
+    this.status = this.error = this.reading = this.previous = undefined;
+  }
+}

@@ -1,0 +1,105 @@
+use axum::body::Body;
+use axum::http::HeaderMap;
+use axum::routing::post;
+use http_body_util::BodyExt as _;
+use tower_service::Service as _;
+
+use super::*;
+
+fn api() -> Router {
+    Router::new().route("/action", post(async || "done"))
+}
+
+fn member(origins: &[&str], hosts: &[&str]) -> Router {
+    let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
+    let urls = texts(&["http://A.example:2379", "https://b.example:443", "http://127.0.0.1:22379", "unix://socket"]);
+    let access = BrowserAccess { origins: texts(origins), hosts: texts(hosts) };
+    Arc::new(Site { has_playground: false, client_urls: Box::new(move || urls.clone()), access }).serve(api())
+}
+
+/// Sends a request such as `GET /console/`, and returns the status, the headers and the body.
+async fn send(router: &Router, line: &str, host: &str, origin: Option<&str>) -> (u16, HeaderMap, String) {
+    let (method, path) = line.split_once(' ').unwrap();
+    let mut request = Request::builder().method(method).uri(path).header("host", host);
+    if let Some(origin) = origin {
+        request = request.header("origin", origin);
+    }
+    let (head, body) = router.clone().call(request.body(Body::empty()).unwrap()).await.unwrap().into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    (head.status.as_u16(), head.headers, String::from_utf8(body.to_vec()).unwrap())
+}
+
+#[tokio::test]
+async fn every_file_of_the_page_is_served_with_the_policy() {
+    let router = playground_router(api());
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/page")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let (status, headers, _) = send(&router, &format!("GET /console/{name}"), "localhost:1", None).await;
+        assert_eq!(status, 200, "add {name} to FILES");
+        assert_ne!(headers["content-type"], "application/octet-stream", "{name}");
+        let policy = headers["content-security-policy"].to_str().unwrap();
+        assert!(policy.starts_with("default-src 'none';") && policy.ends_with("connect-src 'self'"), "{policy}");
+        assert!(policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"), "{policy}");
+    }
+    for path in ["/", "/console"] {
+        assert_eq!(send(&router, &format!("GET {path}"), "localhost:1", None).await.1["location"], "/console/");
+    }
+    assert!(send(&router, "GET /console/", "localhost:1", None).await.2.starts_with("<!doctype html>"));
+    assert!(send(&router, "GET /console/config.json", "localhost:1", None).await.2.contains(r#""playground":true"#));
+    assert_eq!(send(&router, "GET /console/missing.js", "localhost:1", None).await.0, 404);
+}
+
+#[tokio::test]
+async fn the_policy_of_a_member_allows_the_client_urls_of_its_cluster() {
+    let (_, headers, config) = send(&member(&["*"], &["*"]), "GET /console/config.json", "localhost:1", None).await;
+    let policy = headers["content-security-policy"].to_str().unwrap();
+    assert!(policy.ends_with("connect-src 'self' http://a.example:2379 https://b.example http://127.0.0.1:22379"));
+    assert!(config.contains(r#""playground":false"#), "{config}");
+    for url in ["http://*:1", "http://a;script-src:1", "http://a,b:1", "http://[::1]:1", "http://:1", "a"] {
+        assert_eq!(origin(url), None, "{url}");
+    }
+}
+
+#[tokio::test]
+async fn the_playground_refuses_other_sites() {
+    let router = playground_router(api());
+    for (host, origin, expected) in [
+        ("127.0.0.1:1", None, 200),
+        ("127.0.0.1:1", Some("http://127.0.0.1:1"), 200),
+        ("localhost:9", Some("http://localhost:9"), 200),
+        ("[::1]:1", Some("http://[::1]:1"), 200),
+        ("127.0.0.1:1", Some("http://127.0.0.1:2"), 403),
+        ("127.0.0.1:1", Some("https://other.example"), 403),
+        ("127.0.0.1:1", Some("null"), 403),
+        ("other.example:1", Some("http://other.example:1"), 421),
+        ("localhost.other.example:1", None, 421),
+        ("", None, 421),
+    ] {
+        let (status, headers, _) = send(&router, "POST /action", host, origin).await;
+        assert_eq!(status, expected, "{host} {origin:?}");
+        assert!(!headers.contains_key("access-control-allow-origin"));
+        assert_eq!(headers["x-frame-options"], "DENY");
+    }
+}
+
+#[tokio::test]
+async fn a_member_accepts_only_the_pages_of_its_cluster_and_listed_sites() {
+    let (default, listed) = (member(&["*"], &["*"]), member(&["https://tool.example"], &["proxy.example"]));
+    for (router, host, origin, expected) in [
+        (&default, "any.example:1", None, 200),
+        (&default, "a.example:2379", Some("http://a.example:2379"), 200),
+        (&default, "10.0.0.1:2379", Some("https://b.example"), 200),
+        (&default, "127.0.0.1:2379", Some("http://localhost:22379"), 200),
+        (&default, "a.example:2379", Some("http://a.example:8080"), 403),
+        (&default, "a.example:2379", Some("https://tool.example"), 403),
+        (&default, "a.example:2379", Some("*"), 403),
+        (&default, "proxy.example", Some("https://proxy.example"), 421),
+        (&listed, "a.example:2379", Some("https://tool.example"), 200),
+        (&listed, "proxy.example", Some("https://proxy.example"), 200),
+    ] {
+        assert_eq!(send(router, "POST /action", host, origin).await.0, expected, "{host} {origin:?}");
+    }
+    assert_eq!(send(&default, "GET /console/", "any.example:1", None).await.0, 421);
+    let (_, headers, _) = send(&listed, "POST /action", "a.example:2379", Some("https://b.example")).await;
+    assert_eq!(headers["access-control-allow-origin"], "https://b.example");
+}
