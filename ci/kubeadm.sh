@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Follows the kubeadm recipe of docs/guides/kubernetes.md with the real kubeadm.
-#   ci/kubeadm.sh          a new member, and a member that takes over from etcd
-#   ci/kubeadm.sh --full   also runs kube-apiserver, joins a second control-plane node and removes it again
+#   ci/kubeadm.sh              a new member, and a member that takes over from etcd
+#   ci/kubeadm.sh --full       also runs kube-apiserver, joins a second control-plane node and removes it again
+#   ci/kubeadm.sh --failover   builds three control-plane nodes and kills the leader; ci/apps.sh runs this mode
 # Variables:
 #   QUORATE_BIN          the server, with quoratectl beside it; otherwise both are built
+#                        With --failover, it can also be etcd 3.7, with etcdctl beside it.
 #   QUORATE_KUBERNETES   a directory with kubeadm, kubectl and kube-apiserver; otherwise micromamba installs them
 #   KUBERNETES_VERSION   the version that micromamba installs from conda-forge
 # The script stands in for the kubelet and the container engine. It runs each manifest's command in a root directory that is
@@ -30,7 +32,8 @@ if [ "${1:-}" != --inside ]; then
     fi
   fi
   [ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
-  server=$(realpath "${QUORATE_BIN:-$target/debug/quorate}") etcd=$(realpath "$(ci/etcd.sh)/etcd")
+  server=$(realpath "${QUORATE_BIN:-$target/debug/quorate}") etcd=
+  [ "${1:-}" = --failover ] || etcd=$(realpath "$(ci/etcd.sh)/etcd")
   tmp=$(mktemp -d)
   # The mounts inside this directory disappear with their namespace.
   trap 'rm -rf --one-file-system "$tmp"' EXIT
@@ -40,6 +43,8 @@ if [ "${1:-}" != --inside ]; then
 fi
 
 tmp=$2 server=$3 etcd=$4 mode=$5
+client=${server%/*}/quoratectl
+[ -x "$client" ] || client=${server%/*}/etcdctl
 unset "${!ETCD@}" KUBECONFIG http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 export KUBECACHEDIR=$tmp/cache
 mount -t tmpfs tmpfs /run
@@ -145,8 +150,55 @@ stop() {
 # ctl N ARGS...: runs quoratectl on node N with the API server's client certificate.
 ctl() {
   local pki=$tmp/$1/etc/kubernetes/pki
-  on "$1" "${server%/*}/quoratectl" --endpoints https://127.0.0.1:2379 --command-timeout 30s --cacert "$pki/etcd/ca.crt" \
+  on "$1" "$client" --endpoints https://127.0.0.1:2379 --command-timeout 30s --cacert "$pki/etcd/ca.crt" \
     --cert "$pki/apiserver-etcd-client.crt" --key "$pki/apiserver-etcd-client.key" "${@:2}"
+}
+
+# register N: creates the objects that the kubelet of node N would create.
+register() {
+  kube create --filename - >/dev/null <<<"{\"apiVersion\": \"v1\", \"kind\": \"Node\", \"metadata\": {\"name\": \"node-$1\",
+    \"annotations\": {\"kubeadm.alpha.kubernetes.io/cri-socket\": \"unix:///none\"}}}"
+  for pod in etcd kube-apiserver; do
+    sed "s/^  name: $pod$/&-node-$1/; s/^spec:$/&\n  nodeName: node-$1/" "$(manifest "$1" $pod)" |
+      kube create --filename - >/dev/null
+  done
+}
+
+# join_node N: creates node N, and adds its member to the cluster.
+join_node() {
+  node "$1"
+  (cd "$tmp/1" && cp --parents etc/kubernetes/{admin.conf,pki/{ca.*,sa.*,front-proxy-ca.*,etcd/ca.*}} "$tmp/$1")
+  adm "$1" join phase control-plane-prepare certs --config /join.yaml
+  adm "$1" join phase control-plane-prepare control-plane --config /join.yaml
+  # kubeadm adds a learner, writes its manifest, and promotes the learner once the pod runs.
+  local phase=(control-plane-join etcd)
+  [[ $(kubeadm join phase --help) != *etcd-join* ]] || phase=(etcd-join)
+  adm "$1" join phase "${phase[@]}" --config /join.yaml &
+  local joining=$!
+  retry "kubeadm writes no manifest for node $1" test -s "$(manifest "$1" etcd)"
+  start "$1" etcd quorate
+  wait $joining
+  probes "$1" etcd
+  register "$1"
+}
+
+take_over() {
+  image etcd 0:0 "$etcd"
+  # The etcd version is not known, so run etcd without the version-specific flags.
+  node 3
+  init 3 certs all
+  init 3 etcd local
+  cp "$(manifest 3 etcd)" "$tmp/complete.yaml"
+  sed -i -E '/--(experimental-|feature-gates|watch-progress)/d' "$(manifest 3 etcd)"
+  start 3 etcd etcd
+  retry "etcd does not serve" ctl 3 put greeting etcd
+  stop 3 etcd
+  cp "$tmp/complete.yaml" "$(manifest 3 etcd)"
+  start 3 etcd quorate
+  probes 3 etcd
+  [ "$(ctl 3 get greeting --print-value-only)" = etcd ] || fail "etcd's key is gone"
+  stop 3 etcd
+  echo "ok: a member keeps etcd's data when its image changes"
 }
 
 # The configuration is the one in the manual.
@@ -155,8 +207,7 @@ kubernetesVersion: $(kubeadm version --output short | grep -oE '^v[0-9.]+')
 controlPlaneEndpoint: 10.0.0.1:6443"
 user=$(sed -n 's/^USER //p' node/deploy/Dockerfile)
 image quorate "${user:-0:0}" "$server"
-ln -s "${server##*/}" "$tmp/images/quorate/usr/local/bin/etcd"
-image etcd 0:0 "$etcd"
+[ "${server##*/}" = etcd ] || ln -s "${server##*/}" "$tmp/images/quorate/usr/local/bin/etcd"
 
 node 1
 init 1 certs all
@@ -170,22 +221,8 @@ minor=$("$server" --version | sed -n 's/^etcd Version: \([0-9]*\.[0-9]*\)\..*/\1
 [[ ${name##*:} =~ ^$minor\.[0-9]+-quorate$ ]] || fail "the tag of $name is not a version of etcd $minor"
 echo "ok: a new member from kubeadm $(kubeadm version --output short) passes its probes and serves"
 
-# The etcd version is not known, so run etcd without the version-specific flags.
-node 3
-init 3 certs all
-init 3 etcd local
-cp "$(manifest 3 etcd)" "$tmp/complete.yaml"
-sed -i -E '/--(experimental-|feature-gates|watch-progress)/d' "$(manifest 3 etcd)"
-start 3 etcd etcd
-retry "etcd does not serve" ctl 3 put greeting etcd
-stop 3 etcd
-cp "$tmp/complete.yaml" "$(manifest 3 etcd)"
-start 3 etcd quorate
-probes 3 etcd
-[ "$(ctl 3 get greeting --print-value-only)" = etcd ] || fail "etcd's key is gone"
-stop 3 etcd
-echo "ok: a member keeps etcd's data when its image changes"
-[ "$mode" = --full ] || exit 0
+[ "$mode" = --failover ] || take_over
+[[ $mode == --full || $mode == --failover ]] || exit 0
 
 # Include a shell to get the dynamic loader. kube-apiserver may need the loader even though ldd lists no libraries.
 image kube-apiserver 0:0 "$(command -v kube-apiserver)" /bin/sh
@@ -193,35 +230,19 @@ init 1 kubeconfig all
 init 1 control-plane apiserver
 start 1 kube-apiserver kube-apiserver
 probes 1 kube-apiserver
-# The kubelet and the controller manager would create these objects.
+# The controller manager would create this account.
 retry "no service account" kube --namespace kube-system create serviceaccount default
-register() {
-  kube create --filename - >/dev/null <<<"{\"apiVersion\": \"v1\", \"kind\": \"Node\", \"metadata\": {\"name\": \"node-$1\",
-    \"annotations\": {\"kubeadm.alpha.kubernetes.io/cri-socket\": \"unix:///none\"}}}"
-  for pod in etcd kube-apiserver; do
-    sed "s/^  name: $pod$/&-node-$1/; s/^spec:$/&\n  nodeName: node-$1/" "$(manifest "$1" $pod)" |
-      kube create --filename - >/dev/null
-  done
-}
 register 1
 init 1 upload-config all
 init 1 bootstrap-token
 echo "ok: kube-apiserver from kubeadm's manifest is ready"
 
-node 2
-(cd "$tmp/1" && cp --parents etc/kubernetes/{admin.conf,pki/{ca.*,sa.*,front-proxy-ca.*,etcd/ca.*}} "$tmp/2")
-adm 2 join phase control-plane-prepare certs --config /join.yaml
-adm 2 join phase control-plane-prepare control-plane --config /join.yaml
-# kubeadm adds a learner, writes its manifest, and promotes the learner once the pod runs.
-phase=(control-plane-join etcd)
-[[ $(kubeadm join phase --help) != *etcd-join* ]] || phase=(etcd-join)
-adm 2 join phase "${phase[@]}" --config /join.yaml &
-joining=$!
-retry "kubeadm writes no manifest for the second member" test -s "$(manifest 2 etcd)"
-start 2 etcd quorate
-wait $joining
-probes 2 etcd
-register 2
+if [ "$mode" = --failover ]; then
+  . ci/apps/kubeadm.sh
+  exit
+fi
+
+join_node 2
 [ "$(ctl 2 member list | grep -c ', started, .*, false$')" = 2 ] || fail "the second member is not a voter"
 [ "$(ctl 2 get greeting --print-value-only)" = quorate ] || fail "the second member lacks the first one's key"
 echo "ok: kubeadm joins a second member"

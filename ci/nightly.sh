@@ -63,6 +63,7 @@ part ci/deploy.sh --release
 part ci/fuzz.sh
 part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh
+part env QUORATE_CI=1 ci/apps.sh
 part ci/bench.sh
 part ci/bench.sh production
 part ci/bench.sh neighbours
