@@ -21,6 +21,7 @@ mod level;
 mod lifecycle;
 mod maintenance;
 mod members;
+mod messages;
 mod monitoring;
 mod observe;
 mod offline;

@@ -103,5 +103,8 @@ fn a_failed_start_is_logged_as_fatal() {
     assert_eq!(node.wait_end(Duration::from_secs(60)), Some(1));
     let log = node.log();
     let last = log.lines().last().unwrap();
-    assert!(last.contains(FATAL) && last.contains("discovery failed") && !last.contains("is-fatal"), "{log}");
+    assert!(
+        last.contains(FATAL) && last.contains("cannot use the data directory") && !last.contains("is-fatal"),
+        "{log}"
+    );
 }

@@ -243,7 +243,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         for (listener, security) in listeners {
             let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
             if security.is_plain() {
-                info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
+                let readable = format!("serving client traffic without TLS address={address}");
+                info!(readable, traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             } else {
                 info!(traffic, address, "serving client traffic securely");
             }

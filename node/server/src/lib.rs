@@ -33,4 +33,5 @@ pub mod proxy;
 pub mod runtime;
 mod task;
 pub mod telemetry;
+mod terminal;
 mod workers;

@@ -1,13 +1,14 @@
 //! The `quorate` program. It parses the command line, runs a member with [`launch`], and handles signals.
 
+mod failure;
+mod next_step;
 #[cfg(test)]
 mod reference;
+mod usage;
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_etcd::config_error::ConfigError;
 use quorate_member::lifecycle::handover_timeout;
 use quorate_member::service::ETCD_VERSION;
 use quorate_member::url::Url;
@@ -18,9 +19,11 @@ use tokio::signal::unix::SignalKind;
 use tokio::task::JoinSet;
 use tracing::{Level, error, info, warn};
 
-use crate::config::{Config, Extras, FLAGS_TEXT, Invocation, USAGE_TEXT};
-use crate::launch::{self, LaunchError, Running};
-use crate::telemetry::logging;
+use self::failure::Failure;
+use crate::config::{Config, Extras, FLAGS_TEXT, Invocation};
+use crate::launch::{self, Running};
+use crate::telemetry::logging::{self, LogOutput};
+use crate::terminal::is_called_etcd;
 use crate::{http, proxy};
 
 /// Runs the program with the arguments and the environment of this process.
@@ -32,7 +35,7 @@ pub fn main() -> ExitCode {
     let args = argv::args(std::env::args_os().skip(1));
     let env = argv::variables(std::env::vars_os(), "ETCD_");
     let (args, env) = match (args, env) {
-        (Ok(args), Ok(env)) => (args, env),
+        (Ok(args), Ok(env)) => (usage::expand(args), env),
         (Err(error), _) | (_, Err(error)) => {
             eprintln!("{error}");
             return ExitCode::from(2);
@@ -54,35 +57,10 @@ pub fn main() -> ExitCode {
         }
         Ok((Invocation::Help, _)) => {
             println!("{FLAGS_TEXT}");
-            eprintln!("{}", usage());
+            eprintln!("{}", usage::text());
             ExitCode::SUCCESS
         }
-        Err(ConfigError { message, exit_code: 2 }) => {
-            eprintln!("{message}\n{}", usage());
-            ExitCode::from(2)
-        }
-        Err(ConfigError { message, exit_code }) => {
-            refuse(&message);
-            ExitCode::from(exit_code)
-        }
-    }
-}
-
-/// Logs to stderr why the configuration is invalid.
-fn refuse(why: &str) {
-    logging::start_on_stderr(Level::INFO);
-    warn!(error = why, "failed to verify flags");
-}
-
-/// Returns whether the program was started through a link or copy named `etcd`.
-fn is_called_etcd() -> bool {
-    std::env::args_os().next().is_some_and(|path| Path::new(&path).file_name() == Some("etcd".as_ref()))
-}
-
-fn usage() -> String {
-    match is_called_etcd() {
-        true => USAGE_TEXT.replace("quorate", "etcd").replace("a Quorate", "an etcd"),
-        false => USAGE_TEXT.to_owned(),
+        Err(error) => usage::refuse(&error, &args, &env),
     }
 }
 
@@ -103,8 +81,10 @@ enum End {
 }
 
 fn serve(config: &Config, extras: Extras) -> ExitCode {
-    if let Err(why) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
-        refuse(&why);
+    let format = extras.has_log_format.then_some(config.log_format);
+    if let Err(why) = logging::start_in_background(config.log_level, format, &config.log_outputs) {
+        logging::start_on_stderr_as(Level::INFO, format);
+        Failure::new("cannot start logging", &why).log(&[LogOutput::Stderr]);
         return ExitCode::FAILURE;
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
@@ -140,7 +120,7 @@ fn serve(config: &Config, extras: Extras) -> ExitCode {
     let runtime = match runtime.build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            error!(is_fatal = true, error = error.to_string(), "discovery failed");
+            Failure::new("cannot start threads", &error).log(&config.log_outputs);
             logging::flush();
             return ExitCode::FAILURE;
         }
@@ -156,7 +136,9 @@ fn serve(config: &Config, extras: Extras) -> ExitCode {
 }
 
 async fn run(config: &Config, extras: Extras) -> End {
+    let (version, data_dir) = (http::QUORATE_VERSION, config.data_dir.display());
     info!(
+        readable = format!("starting Quorate {version} name={} data-dir={data_dir}", config.name),
         name = config.name,
         data_dir = config.data_dir.display().to_string(),
         member_id = format!("{:x}", config.member.0),
@@ -178,9 +160,12 @@ async fn run(config: &Config, extras: Extras) -> End {
         v2_deprecation = "write-only",
         "starting an etcd server"
     );
-    let Ok(mut signals) = Signals::new() else {
-        error!(is_fatal = true, "discovery failed: cannot install signal handlers");
-        return End::Code(ExitCode::FAILURE);
+    let mut signals = match Signals::new() {
+        Ok(signals) => signals,
+        Err(error) => {
+            Failure::new("cannot install signal handlers", &error).log(&config.log_outputs);
+            return End::Code(ExitCode::FAILURE);
+        }
     };
     let mut is_excluded = false;
     loop {
@@ -191,12 +176,8 @@ async fn run(config: &Config, extras: Extras) -> End {
         };
         let ended = match launched {
             Ok(running) => until_end(config, running, &mut signals).await,
-            Err(reason @ LaunchError::Removed) => {
-                error!(is_fatal = true, error = reason.to_string(), "listener failed");
-                Some(End::Code(ExitCode::FAILURE))
-            }
-            Err(reason) => {
-                error!(is_fatal = true, error = reason.to_string(), "discovery failed");
+            Err(error) => {
+                Failure::of_launch(config, &error).log(&config.log_outputs);
                 Some(End::Code(ExitCode::FAILURE))
             }
         };
@@ -230,12 +211,12 @@ fn notify(state: State) {
 async fn until_end(config: &Config, mut running: Running, signals: &mut Signals) -> Option<End> {
     /// How long a removed member keeps running, so that clients and peers learn of its removal. (etcd)
     const REMOVED_DELAY: Duration = Duration::from_secs(1);
-    let ready = running.ready();
+    let (ready, next_step) = (running.ready(), next_step::line(config));
     // These tasks are aborted when this function returns.
     let mut announcing = JoinSet::new();
     announcing.spawn(async move {
         ready.await;
-        info!("ready to serve client requests");
+        info!(next_step, "ready to serve client requests");
         service_manager::announce();
     });
     if let Some(timeout) = service_manager::watchdog_timeout() {
@@ -265,8 +246,9 @@ async fn until_end(config: &Config, mut running: Running, signals: &mut Signals)
             return Some(End::Code(ExitCode::FAILURE));
         }
     };
-    info!(name = config.name, data_dir = config.data_dir.display().to_string(), "closing etcd server");
+    let (name, data_dir) = (&config.name, config.data_dir.display().to_string());
+    info!(readable = "stopping", name, data_dir, "closing etcd server");
     running.stop(handover_timeout(config.election_timeout)).await;
-    info!(name = config.name, data_dir = config.data_dir.display().to_string(), "closed etcd server");
+    info!(readable = "stopped", name, data_dir, "closed etcd server");
     Some(end)
 }

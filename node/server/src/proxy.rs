@@ -12,6 +12,7 @@ use quorate_system::service_manager;
 use quorate_system::signals::{Signals, end_by};
 
 use self::command_line::{Command, Request};
+use crate::terminal::is_called_etcd;
 
 /// Why a proxy cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +25,11 @@ impl StartError {
     }
 }
 
+/// Returns the last line that a starting proxy shows on a terminal.
+fn next_step(address: &str) -> String {
+    format!("Ready at {address}. Pass this address to your clients as their endpoint.")
+}
+
 /// Notifies the service manager that the proxy is ready, and waits for a signal to exit.
 async fn until_signal() -> Result<ExitCode, StartError> {
     let signals = Signals::new();
@@ -34,6 +40,11 @@ async fn until_signal() -> Result<ExitCode, StartError> {
 
 /// The subcommands. Each has one subcommand itself, `start`.
 const COMMANDS: &[&Command] = &[&tcp::COMMAND, &grpc::COMMAND];
+
+/// Returns the names of the subcommands.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    COMMANDS.iter().map(|command| command.name)
+}
 
 /// Runs the subcommand named by the first of `args`, which exclude the program name. Returns `None` if there is no such
 /// subcommand, in which case the arguments are a member's flags.
@@ -49,6 +60,9 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
         }
         Err(error) => {
             eprintln!("Error: {error}\n{}\n{error}", command.usage());
+            if let Some(flag) = command.flag_meant(&error).filter(|_| !is_called_etcd()) {
+                eprintln!("Did you mean --{flag}?");
+            }
             return Some(ExitCode::FAILURE);
         }
     };

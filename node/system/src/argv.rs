@@ -1,4 +1,4 @@
-//! A program's arguments and environment variables as UTF-8.
+//! A program's arguments and environment variables as UTF-8, and suggestions for mistyped arguments.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -35,6 +35,25 @@ pub fn variables(
     ours.map(text).collect()
 }
 
+/// Returns the name that the user probably meant by `typed`: the name with the fewest typing errors, or else the shortest
+/// name that contains `typed`. Returns `None` if no name is similar.
+pub fn closest<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// Shorter texts are similar to too many names.
+    const LENGTH_MIN: usize = 3;
+    /// No name is this long, and the time to compare grows with the length.
+    const LENGTH_MAX: usize = 100;
+    if !(LENGTH_MIN..=LENGTH_MAX).contains(&typed.len()) {
+        return None;
+    }
+    let typed = typed.to_lowercase().replace('_', "-");
+    let errors_max = (1 + typed.len() / 8).min(3);
+    let rank = |name: &'a str| match strsim::osa_distance(&typed, name) {
+        errors if errors <= errors_max => Some((errors, name)),
+        _ => name.contains(&typed).then_some((errors_max + name.len(), name)),
+    };
+    names.into_iter().filter_map(rank).min().map(|(_, name)| name)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::ffi::OsStringExt as _;
@@ -50,6 +69,23 @@ mod tests {
         let given = |list: &[&[u8]]| args(list.iter().map(|arg| os(arg)));
         assert_eq!(given(&[b"put", "ü".as_bytes()]).unwrap(), ["put", "ü"]);
         assert_eq!(given(&[b"put", b"k", b"\xff"]).unwrap_err().to_string(), r#"argument 3 is not UTF-8: "\xFF""#);
+    }
+
+    #[test]
+    fn only_similar_names_are_suggested() {
+        let names = ["data-dir", "name", "listen-client-urls", "listen-client-http-urls", "peer-auto-tls", "wal-dir"];
+        for (typed, expected) in [
+            ("datadir", Some("data-dir")),
+            ("DATA_DIR", Some("data-dir")),
+            ("nmae", Some("name")),
+            ("listen-clients-url", Some("listen-client-urls")),
+            ("listen-client", Some("listen-client-urls")),
+            ("peer-urls", None),
+            ("nope", None),
+            ("a", None),
+        ] {
+            assert_eq!(closest(typed, names), expected, "{typed}");
+        }
     }
 
     #[test]

@@ -45,9 +45,10 @@ pub fn notify(state: State) -> io::Result<()> {
 
 /// Tells the service manager that the process serves, and logs that. (etcd)
 pub fn announce() {
-    info!("notifying init daemon");
+    // The empty field `readable` hides these lines on a terminal, where there is usually no service manager.
+    info!(readable = "", "notifying init daemon");
     match notify(State::Ready) {
-        Ok(()) => info!("successfully notified init daemon"),
+        Ok(()) => info!(readable = "", "successfully notified init daemon"),
         Err(error) => error!(error = error.to_string(), "failed to notify systemd for readiness"),
     }
 }

@@ -14,6 +14,8 @@ pub struct Extras {
     pub budget: MemoryBudget,
     /// Whether the web console is served. (`--enable-console`)
     pub has_console: bool,
+    /// Whether the user has chosen the format of the log. (`--log-format`)
+    pub has_log_format: bool,
 }
 
 impl Extras {
@@ -24,6 +26,7 @@ impl Extras {
                 "--enable-console needs the JSON gateway: remove --enable-grpc-gateway=false".to_owned(),
             ));
         }
-        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console })
+        let has_log_format = flags.is_set("log-format") && !flags.text("log-format").is_empty();
+        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console, has_log_format })
     }
 }

@@ -20,8 +20,8 @@ pub const USAGE_TEXT: &str = "Usage:
   quorate --version
     Show the version.
 
-  quorate -h | --help
-    Show the help information about quorate.
+  quorate help [command] | -h | --help
+    Show the flags of a member, or the help of a command.
 ";
 
 /// All flags with their defaults, types and descriptions. `--help` prints this text to stdout.

@@ -252,7 +252,8 @@ pub(crate) const GROUPS: &[Group] = &[
         served("log-level", Text, "info",
             "The lowest level that is logged: `debug`, `info`, `warn` or `error`."),
         served("log-format", Text, "json",
-            "The format of log lines: `json` or `console`."),
+            "The format of log lines: `json` or `console`. If this flag is not set and the log goes only to a terminal \
+             on stderr, the lines are formatted for people."),
         served("log-outputs", Text, "default",
             "Comma-separated destinations of the log: `stderr`, `stdout` and file paths. The values `default` \
              (stderr) and `systemd/journal` cannot be combined with others."),

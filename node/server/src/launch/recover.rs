@@ -64,8 +64,12 @@ pub(super) async fn recover(
 
 fn log(event: StartEvent) {
     match event {
-        StartEvent::LogOpened(BootResult::Created) => info!("Initialize and start etcd server"),
-        StartEvent::LogOpened(BootResult::Opened) => info!("server has already been initialized"),
+        StartEvent::LogOpened(BootResult::Created) => {
+            info!(readable = "starting as a new member, without data", "Initialize and start etcd server");
+        }
+        StartEvent::LogOpened(BootResult::Opened) => {
+            info!(readable = "starting from the existing data", "server has already been initialized");
+        }
         StartEvent::LogOpened(BootResult::DiscardFinished { aside }) => {
             warn!(aside, "an earlier start began to move the write-ahead log aside; recovering from the other members");
         }
@@ -90,7 +94,8 @@ fn log(event: StartEvent) {
         }
         StartEvent::StatePutAside(error) => warn!(error, "the applied state cannot be used and was moved aside"),
         StartEvent::StateOpened { revision, applied } => {
-            info!(current_rev = revision.0, applied_index = applied.0, "kvstore restored");
+            let readable = format!("loaded the store at revision {}", revision.0);
+            info!(readable, current_rev = revision.0, applied_index = applied.0, "kvstore restored");
         }
         StartEvent::Forced(others) => {
             let removed = others.iter().map(|id| format!("{:x}", id.0)).collect::<Vec<_>>().join(", ");
@@ -186,7 +191,8 @@ fn from_cluster(joined: Joined) -> Result<(BootOptions, Others), LaunchError> {
 }
 
 fn random() -> io::Result<u64> {
-    Ok(getrandom::u64()?)
+    // Keep the error's type, so that the failure is not attributed to the data directory.
+    getrandom::u64().map_err(io::Error::other)
 }
 
 fn options(config: &Config, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {

@@ -125,6 +125,7 @@ impl Dial {
                     // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
                     // stream would not prove that, because peers also dial removed members.
                     info!(
+                        readable = "",
                         local_member_id = format!("{:x}", identity.member.0),
                         remote_peer_id = format!("{:x}", to.0),
                         "established TCP streaming connection with remote peer"

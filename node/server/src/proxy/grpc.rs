@@ -38,7 +38,7 @@ use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
 use super::flag_tables::GRPC_PROXY;
-use super::{StartError, until_signal};
+use super::{StartError, next_step, until_signal};
 use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
 use crate::task;
@@ -126,7 +126,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         tokio::spawn(listener::serve(listener, security, Tuning::default(), routes));
     }
     let serving = listener::serve(listener, options.security.clone(), options.tuning, routes(&proxy, &options));
-    info!(address, "started gRPC proxy");
+    info!(next_step = next_step(address), address, "started gRPC proxy");
     tokio::select! {
         () = serving => unreachable!("it serves until it is dropped"),
         ended = until_signal() => ended,

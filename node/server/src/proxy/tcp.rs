@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use super::command_line::Command;
 use super::discovery::{Discovered, discover};
 use super::flag_tables::GATEWAY;
-use super::{StartError, until_signal};
+use super::{StartError, next_step, until_signal};
 use crate::task;
 use crate::telemetry::logging;
 
@@ -46,7 +46,8 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         delay => delay,
     };
     let endpoints = Arc::new(Endpoints::new(endpoints));
-    info!(endpoints = endpoints.addresses(), "ready to proxy client requests");
+    let next_step = next_step(listen_addr);
+    info!(next_step, endpoints = endpoints.addresses(), "ready to proxy client requests");
     tokio::select! {
         () = serve(listener, &endpoints, retry_delay) => unreachable!("it serves until it is dropped"),
         ended = until_signal() => ended,

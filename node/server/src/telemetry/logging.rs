@@ -1,9 +1,17 @@
 //! Writes log lines in etcd's format, as JSON or for a console: `level`, `ts`, `caller`, `msg`, and then other fields.
+//! A person at a terminal gets the format of `readable` instead.
 //!
-//! An error with the field `is_fatal = true` gets etcd's level `fatal`, which start scripts search for.
+//! Three fields control the output, and are not written as fields:
+//!
+//! | Field | Effect |
+//! |---|---|
+//! | `is_fatal = true` | An error gets etcd's level `fatal`, which start scripts search for. |
+//! | `readable` | On a terminal, this text replaces the message and its fields. If it is empty, the line is hidden. |
+//! | `next_step` | On a terminal, this text follows as a paragraph of its own. |
 
 mod background;
 mod output;
+mod readable;
 mod rotation;
 
 use std::fmt::{self, Write as _};
@@ -26,7 +34,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use self::background::Background;
 pub use self::output::LogOutput;
 use self::output::Outputs;
+use self::readable::Readable;
 pub use self::rotation::Rotation;
+use crate::terminal::is_read_by_person;
 
 /// The format of log lines. (etcd: `--log-format`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,13 +57,18 @@ static BACKGROUND: OnceLock<Background> = OnceLock::new();
 /// # Panics
 /// If logging was started before.
 pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
-    subscribe(level, format, Outputs::open(outputs).map_err(|error| error.to_string())?);
+    subscribe(level, Lines::Etcd(format), Outputs::open(outputs).map_err(|error| error.to_string())?);
     Ok(())
 }
 
 /// Starts logging as [`start`] does, but a dedicated thread writes the lines, so logging never blocks. Call [`flush`]
-/// before the process exits.
-pub(crate) fn start_in_background(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
+/// before the process exits. If `format` is `None`, it is chosen as in [`start_on_stderr`].
+pub(crate) fn start_in_background(
+    level: Level,
+    format: Option<LogFormat>,
+    outputs: &[LogOutput],
+) -> Result<(), String> {
+    let format = Lines::new(format, outputs);
     let outputs = Outputs::open(outputs).map_err(|error| error.to_string())?;
     let background = Background::start(
         move |level, line| outputs.write(level, line),
@@ -72,26 +87,47 @@ pub(crate) fn flush() {
     }
 }
 
-fn subscribe(level: Level, format: LogFormat, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
+fn subscribe(level: Level, format: Lines, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     // The only library messages logged are the storage engine's errors, because it does not report them in any other
     // way.
     let filter = Targets::new()
         .with_target("quorate", level)
         .with_target("fjall", Level::ERROR)
         .with_target("lsm_tree", Level::ERROR);
-    let lines = tracing_subscriber::fmt::layer().event_format(Lines(format)).with_writer(writer);
+    let lines = tracing_subscriber::fmt::layer().event_format(format).with_writer(writer);
     tracing_subscriber::registry().with(lines).with(filter).init();
 }
 
-/// Starts logging as JSON on stderr, for programs without logging options.
+/// Starts logging on stderr, for programs without logging options. The format is JSON, unless a person reads stderr.
 ///
 /// # Panics
 /// If logging was started before.
 pub fn start_on_stderr(level: Level) {
-    start(level, LogFormat::Json, &[LogOutput::Stderr]).expect("stderr needs no opening");
+    start_on_stderr_as(level, None);
 }
 
-struct Lines(LogFormat);
+/// Starts logging on stderr, in `format` if the user has chosen one.
+pub(crate) fn start_on_stderr_as(level: Level, format: Option<LogFormat>) {
+    let outputs = [LogOutput::Stderr];
+    subscribe(level, Lines::new(format, &outputs), Outputs::open(&outputs).expect("stderr needs no opening"));
+}
+
+/// The formatter of log lines.
+enum Lines {
+    Etcd(LogFormat),
+    Readable(Readable),
+}
+
+impl Lines {
+    /// Returns the formatter for the format that the user has chosen, if any. All outputs get the same lines, so the
+    /// lines are readable only if stderr is the only output.
+    fn new(format: Option<LogFormat>, outputs: &[LogOutput]) -> Self {
+        match (format, outputs) {
+            (None, [LogOutput::Stderr]) if is_read_by_person() => Self::Readable(Readable::new()),
+            _ => Self::Etcd(format.unwrap_or(LogFormat::Json)),
+        }
+    }
+}
 
 impl<S, N> FormatEvent<S, N> for Lines
 where
@@ -109,13 +145,19 @@ where
             Level::INFO => "info",
             Level::DEBUG | Level::TRACE => "debug",
         };
+        let format = match self {
+            Self::Etcd(format) => *format,
+            Self::Readable(readable) => {
+                return writer.write_str(&readable.lines(level, OffsetDateTime::now_utc(), fields));
+            }
+        };
         let ts = timestamp(OffsetDateTime::now_utc());
         let caller = match (metadata.file(), metadata.line()) {
             _ if fields.is_of_library => fields.library_file.clone(),
             (Some(file), Some(line)) => format!("{}:{line}", short(file)),
             _ => metadata.target().to_owned(),
         };
-        writeln!(writer, "{}", line(self.0, level, &ts, &caller, fields))
+        writeln!(writer, "{}", line(format, level, &ts, &caller, fields))
     }
 }
 
@@ -157,6 +199,10 @@ struct Fields {
     rest: Map<String, Value>,
     /// The process exits because of this error.
     is_fatal: bool,
+    /// The text that replaces `message` and `rest` on a terminal.
+    readable: Option<String>,
+    /// A paragraph that only a terminal shows.
+    next_step: Option<String>,
     /// Whether the event comes from a library that uses the `log` crate. If so, `library_file` is its source location.
     is_of_library: bool,
     library_file: String,
@@ -188,7 +234,11 @@ impl Visit for Fields {
             }
             return;
         }
-        self.put(field, value.into());
+        match field.name() {
+            "readable" => self.readable = Some(value.to_owned()),
+            "next_step" => self.next_step = Some(value.to_owned()),
+            _ => self.put(field, value.into()),
+        }
     }
     fn record_u64(&mut self, field: &Field, value: u64) {
         if field.name() == "log.line" {

@@ -1,0 +1,122 @@
+//! Handles `quorate help`, and explains a command line or a configuration that is refused.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use quorate_etcd::config_error::ConfigError;
+use quorate_system::argv::closest;
+use tracing::{Level, warn};
+
+use crate::config::{USAGE_TEXT, table};
+use crate::proxy;
+use crate::telemetry::logging::{self, LogFormat};
+use crate::terminal::{escape, is_called_etcd, is_read_by_person};
+
+/// The exit code for a command line that cannot be parsed.
+const EXIT_USAGE: u8 = 2;
+
+/// Commands of `quoratectl` that users also try on the server.
+const CLIENT_COMMANDS: [&str; 9] = ["del", "doctor", "endpoint", "get", "member", "put", "snapshot", "status", "watch"];
+
+/// Rewrites the commands `help` and `version` to the equivalent flags.
+pub(super) fn expand(args: Vec<String>) -> Vec<String> {
+    let words: Vec<&str> = args.iter().map(String::as_str).collect();
+    let expanded = match words[..] {
+        ["version"] => vec!["--version"],
+        ["help"] | ["help", "help" | "version", ..] => vec!["--help"],
+        ["help", command, ..] if proxy::names().any(|name| name == command) => vec![command, "start", "--help"],
+        ["help", command, ..] => vec![command, "--help"],
+        _ => return args,
+    };
+    expanded.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the usage summary, with the name under which the program was started.
+pub(super) fn text() -> String {
+    match is_called_etcd() {
+        true => USAGE_TEXT.replace("quorate", "etcd").replace("a Quorate", "an etcd"),
+        false => USAGE_TEXT.to_owned(),
+    }
+}
+
+/// Reports on stderr why `args` and `env` are refused, and returns the exit code.
+pub(super) fn refuse(error: &ConfigError, args: &[String], env: &BTreeMap<String, String>) -> ExitCode {
+    let ConfigError { message, exit_code } = error;
+    let hint = hint(message).filter(|_| !is_called_etcd());
+    // The configuration is unusable, so look for the format in its sources.
+    let has_format = args.iter().any(|arg| arg.trim_start_matches('-').starts_with("log-format"))
+        || env.contains_key("ETCD_LOG_FORMAT");
+    if is_read_by_person() && !has_format {
+        eprintln!("Error: {}", escape(message));
+        eprintln!("{}", hint.as_deref().unwrap_or("Run \"quorate help\" for the commands and flags."));
+    } else if *exit_code == EXIT_USAGE {
+        eprintln!("{message}\n{}", text());
+        hint.iter().for_each(|hint| eprintln!("{hint}"));
+    } else {
+        logging::start_on_stderr_as(Level::INFO, Some(LogFormat::Json));
+        warn!(error = message, "failed to verify flags");
+    }
+    ExitCode::from(*exit_code)
+}
+
+/// Suggests a correction for an unknown flag or command. `message` is etcd's error message.
+fn hint(message: &str) -> Option<String> {
+    if let Some(typed) = message.strip_prefix("flag provided but not defined: -") {
+        return flag_meant(typed);
+    }
+    let word = message.strip_suffix("\" is not a valid flag")?.strip_prefix('"')?;
+    Some(match word {
+        "true" | "false" => format!("Join a boolean flag and its value with \"=\", as in --enable-pprof={word}."),
+        "run" | "serve" | "server" | "start" => "To start a member, run quorate without a command.".to_owned(),
+        _ if CLIENT_COMMANDS.contains(&word) => format!("Did you mean \"quoratectl {word}\"?"),
+        _ => match closest(word, proxy::names().chain(["help", "version"])) {
+            Some(command) => format!("Did you mean \"quorate {command}\"?"),
+            None => flag_meant(word)?,
+        },
+    })
+}
+
+fn flag_meant(typed: &str) -> Option<String> {
+    let names = table::GROUPS.iter().flat_map(|group| group.flags).map(|flag| flag.name);
+    closest(typed, names.chain(["help"])).map(|name| format!("Did you mean --{name}?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Invocation;
+
+    fn words(line: &str) -> Vec<String> {
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn help_and_version_are_commands_only_as_the_first_word() {
+        for (line, expected) in [
+            ("help", "--help"),
+            ("help gateway", "gateway start --help"),
+            ("version", "--version"),
+            ("--name help", "--name help"),
+        ] {
+            assert_eq!(expand(words(line)), words(expected));
+        }
+    }
+
+    #[test]
+    fn the_parsers_messages_get_hints() {
+        let hint = |line| hint(&Invocation::parse(&words(line), &[].into()).unwrap_err().message);
+        for (line, expected) in [
+            ("--datadir=x", "Did you mean --data-dir?"),
+            ("-listen-client-url x", "Did you mean --listen-client-urls?"),
+            ("--hlep", "Did you mean --help?"),
+            ("data-dir x", "Did you mean --data-dir?"),
+            ("gatway start", "Did you mean \"quorate gateway\"?"),
+            ("put a b", "Did you mean \"quoratectl put\"?"),
+            ("serve", "To start a member, run quorate without a command."),
+            ("--enable-pprof false", "Join a boolean flag and its value with \"=\", as in --enable-pprof=false."),
+        ] {
+            assert_eq!(hint(line).as_deref(), Some(expected));
+        }
+        assert_eq!([hint("--nope"), hint("nonsense"), hint("--election-timeout=1")], [None, None, None]);
+    }
+}
