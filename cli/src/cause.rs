@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use crate::{terminal, web};
 /// The diagnosis of an endpoint that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// The machine-readable category: `unreachable`, `certificate`, `tls` or `access`.
+    /// The machine-readable category: `unreachable`, `starting`, `certificate`, `tls` or `access`.
     pub kind: &'static str,
     /// The problem, phrased to follow the endpoint's name, such as "refuses connections".
     pub problem: String,
@@ -78,7 +79,7 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
         // TLS servers react to plain text in different ways, so only an attempt with TLS can identify them.
         Some(Problem::TlsRequired)
     } else if matches!(error, ConnectError::TimedOut) && is_alive(config, endpoint).await {
-        Some(Problem::Starting)
+        return Err(awaited_members(config, endpoint).await.unwrap_or_else(|| Problem::Starting.into()));
     } else {
         Problem::of_connection(&error)
     };
@@ -97,6 +98,15 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), ConnectError> {
 async fn is_alive(config: &Config, endpoint: &str) -> bool {
     let limit = config.dial_timeout.min(Duration::from_millis(500));
     timeout(limit, web::fetch(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
+}
+
+/// Returns the diagnosis for a member of a new cluster that is waiting for other members, and `None` for any other
+/// server. The member names them in the reason why `/health` fails.
+pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<Cause> {
+    let page = web::fetch_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE);
+    let page = timeout(config.dial_timeout, page).await.ok()?.ok()?;
+    let (_, names) = page.text.split_once("waiting for initial members to start: ")?;
+    Some(Problem::AwaitingMembers(names.trim_end().strip_suffix("\"}")?.to_owned()).into())
 }
 
 /// Whether the server at the plain-text `endpoint` responds to a TLS handshake.

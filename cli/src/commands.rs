@@ -10,6 +10,7 @@ mod check;
 mod completion;
 mod doctor;
 mod endpoint;
+mod examine;
 mod find;
 mod global;
 mod help;
@@ -25,6 +26,7 @@ mod program;
 mod reference;
 mod role;
 mod snapshot;
+mod status;
 mod txn;
 mod user;
 mod watch;
@@ -313,6 +315,7 @@ pub const COMMANDS: &[Command] = &[
         "snapshot status backup.db -w table",
     )
     .of(ALL),
+    command("status", "", "Shows the cluster's state and its members", &[], "status").of(&[Tool::Quoratectl]),
     command("txn", "[options]", "Runs a transaction read from stdin", txn::FLAGS, "txn --interactive"),
     command("user add", "<user name or user:password> [options]", "Adds a user", user::ADD_FLAGS, "user add ann"),
     command("user delete", "<user name>", "Deletes a user", &[], "user delete ann"),
@@ -449,7 +452,13 @@ pub async fn run(name: &str, args: Vec<Word>, vars: BTreeMap<String, String>) ->
     if let Some(message) = failure.message {
         eprintln!("{} {}", Colour::Red.on_stderr("Error:"), escape::on_stderr(&message));
     }
-    advice.iter().for_each(|advice| eprintln!("{} {}", Colour::Cyan.on_stderr("Hint:"), escape::lines(advice)));
+    match advice.as_deref().map(escape::lines) {
+        Some(advice) if terminal::is_read_on(&std::io::stderr()) => {
+            eprintln!("{} {advice}", Colour::Cyan.on_stderr("Hint:"));
+        }
+        Some(suggestion) => eprintln!("{suggestion}"),
+        None => {}
+    }
     failure.code
 }
 
@@ -465,13 +474,15 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     }
     let (found, rest) = find(&program, raw.clone())
         .map_err(|failure| Failed { failure, advice: advice::of_unknown_command(&program, &raw) })?;
-    let flags = || found.flags().iter().chain(program.global_flags()).chain([&help::FLAG]);
+    let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags() };
+    let flags = || own.iter().chain(program.global_flags()).chain([&help::FLAG]);
     let mut args = Args::parse(flags(), &rest).map_err(|error| Failed {
         failure: program.misuse(&error, &found),
         advice: advice::of_flag(flags(), &error),
     })?;
     let command = match found {
         Found::Command(command) if !args.bool("help") => command,
+        Found::Nothing if args.is_given("version") && args.bool("version") => return Ok(help::version(&program)?),
         _ => return Ok(write_stdout(help::text(&program, &found).as_bytes())?),
     };
     find::check_text_arguments(command, args.words())?;
@@ -545,6 +556,7 @@ async fn dispatch(c: &Context) -> Result<()> {
         "snapshot restore" => snapshot::restore(c),
         "snapshot save" => backup::save(c).await,
         "snapshot status" => snapshot::status(c),
+        "status" => status::status(c).await,
         "txn" => txn::txn(c).await,
         "user add" => user::add(c).await,
         "user delete" => user::delete(c).await,

@@ -102,7 +102,8 @@ impl Finding {
 }
 
 impl Member {
-    fn label(&self) -> String {
+    /// The member's name, or its ID if it has no name yet.
+    pub(crate) fn label(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
     }
 }
@@ -367,6 +368,14 @@ mod tests {
         let found: Vec<_> = diagnose(&cluster).into_iter().map(|finding| (finding.subject, finding.kind)).collect();
         let expected = [("m2", "silent"), ("4", "unstarted"), ("m1", "alarm"), ("cluster", "even-voters")];
         assert_eq!(found, expected.map(|(subject, kind)| (subject.to_owned(), kind)));
+    }
+
+    #[test]
+    fn nobody_is_told_to_start_a_member_that_is_starting() {
+        let mut cluster = cluster();
+        let cause = Cause { kind: "starting", problem: "is starting".into(), advice: "wait".into() };
+        cluster.members[1].answer = Err(cause);
+        assert_eq!(diagnose(&cluster), [Finding::new("m2", "starting", "is starting", "wait")]);
     }
 
     #[test]

@@ -5,6 +5,9 @@
 
 use crate::escape;
 
+/// The width at which the sentences in a cell are wrapped.
+const CELL_COLUMNS: usize = 50;
+
 /// A table. Each row takes one line, unless [`left`](Self::left) enables wrapping.
 #[derive(Clone, Debug)]
 pub struct Table {
@@ -36,7 +39,7 @@ impl Table {
             self.rows.push(cells.iter().map(|cell| escape::on_stdout(cell)).collect());
             return;
         }
-        let cells: Vec<Vec<String>> = cells.iter().map(|cell| lines(&escape::name(cell))).collect();
+        let cells: Vec<Vec<String>> = cells.iter().map(|cell| wrap(&escape::name(cell), CELL_COLUMNS)).collect();
         for at in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             self.rows.push(cells.iter().map(|lines| lines.get(at).cloned().unwrap_or_default()).collect());
         }
@@ -63,15 +66,14 @@ impl Table {
     }
 }
 
-/// Wraps `text` to the width of a cell. A longer word gets a line of its own.
-fn lines(text: &str) -> Vec<String> {
-    const COLUMNS: usize = 50;
+/// Wraps `text` to this many columns. A longer word gets a line of its own.
+pub(crate) fn wrap(text: &str, columns: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
         let line = lines.last_mut().expect("there is one from the beginning");
         if line.is_empty() {
             line.push_str(word);
-        } else if width(line) + 1 + width(word) <= COLUMNS {
+        } else if width(line) + 1 + width(word) <= columns {
             line.push(' ');
             line.push_str(word);
         } else {

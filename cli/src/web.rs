@@ -40,8 +40,18 @@ impl Page {
 /// # Errors
 /// A message for the user if the request fails or the status is not 200.
 pub async fn fetch(config: &Config, endpoint: &str, path: &str) -> Result<Page, String> {
+    fetch_with_status(config, endpoint, path, StatusCode::OK).await
+}
+
+/// Fetches a page as [`fetch`] does, but expects `status`. A health check explains its failure in a page with status 503.
+pub(crate) async fn fetch_with_status(
+    config: &Config,
+    endpoint: &str,
+    path: &str,
+    status: StatusCode,
+) -> Result<Page, String> {
     let limit = config.command_timeout.unwrap_or(Duration::MAX);
-    let page = tokio::time::timeout(limit, fetch_now(config, endpoint, path));
+    let page = tokio::time::timeout(limit, fetch_now(config, endpoint, path, status));
     page.await.unwrap_or(Err(FetchError::TimedOut)).map_err(|error| error.to_string())
 }
 
@@ -64,11 +74,11 @@ enum FetchError {
     NotUtf8(String),
 }
 
-async fn fetch_now(config: &Config, endpoint: &str, path: &str) -> Result<Page, FetchError> {
+async fn fetch_now(config: &Config, endpoint: &str, path: &str, status: StatusCode) -> Result<Page, FetchError> {
     let (uri, mut connector) = config.target(endpoint)?;
     let connection = connector.call(uri.clone()).await.map_err(FetchError::Connect)?;
     let response = ask(connection, &uri, path).await.map_err(|error| FetchError::Http(error.into()))?;
-    if response.status() != StatusCode::OK {
+    if response.status() != status {
         return Err(FetchError::Status(path.to_owned(), response.status()));
     }
     let date = response.headers().get(header::DATE).and_then(|date| parse_date(date.to_str().ok()?));

@@ -18,6 +18,7 @@ pub(super) enum Problem {
     NotClientPort,
     TimedOut,
     Starting,
+    AwaitingMembers(String),
     NoTls,
     TlsRequired,
     UntrustedCa,
@@ -132,9 +133,18 @@ impl From<Problem> for Cause {
                 "use the port from --listen-client-urls, which is usually 2379",
             ),
             Problem::TimedOut => unreachable("does not respond", "check the address and the network connection"),
-            Problem::Starting => unreachable(
+            Problem::Starting => Self::new(
+                "starting",
                 "is starting and has not caught up with a leader yet",
-                "start a majority of the members; the member's log and /health show what it is waiting for",
+                "wait, or start the other members if no majority is running; the member's log shows what it is waiting for",
+            ),
+            Problem::AwaitingMembers(names) => Self::new(
+                "starting",
+                format!("is running, but its new cluster is waiting for {names}"),
+                format!(
+                    "start {names}; if that is done, check that the members have the same --initial-cluster and can \
+                     reach each other's peer URLs"
+                ),
             ),
             Problem::NoTls => tls("does not use TLS", "use http:// and remove the certificate flags"),
             Problem::TlsRequired => tls("requires TLS", "use https:// and pass the CA certificate with --cacert"),

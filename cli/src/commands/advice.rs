@@ -1,9 +1,10 @@
-//! Hints that follow an error message. They are shown only on a terminal.
+//! Hints that follow an error message. They are shown only on a terminal, except for the suggestion of a flag.
 
 use std::io::stderr;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::StatusRequest;
+use quorate_system::argv::closest;
 use tokio::time::timeout;
 
 use crate::cause::{Cause, probe_all};
@@ -11,7 +12,7 @@ use crate::client::{Client, Config};
 use crate::commands::{Context, Program, global};
 use crate::doctor::free_space;
 use crate::flags::{Flag, Word};
-use crate::terminal::is_read_on;
+use crate::terminal::{self, is_read_on};
 
 /// The timeout for contacting the cluster to improve a hint.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,10 +33,26 @@ const OTHER_NAMES: &[(&str, &str)] = &[
 
 /// Suggests commands for a command line whose command is unknown.
 pub(super) fn of_unknown_command(program: &Program, words: &[Word]) -> Option<String> {
-    if !is_read_on(&stderr()) {
-        return None;
+    let mut words = words.iter().filter_map(|word| str::from_utf8(word).ok());
+    let flag = global_flag_meant(program, words.clone()).filter(|_| terminal::is_enabled());
+    if flag.is_some() || !is_read_on(&stderr()) {
+        return flag;
     }
-    words.iter().filter_map(|word| str::from_utf8(word).ok()).find_map(|typed| meant(program, typed))
+    words.find_map(|typed| meant(program, typed))
+}
+
+/// Suggests a global flag for a mistyped one. An unknown flag consumes the next word, which may be the command.
+fn global_flag_meant<'a>(program: &Program, words: impl Iterator<Item = &'a str>) -> Option<String> {
+    let is_known = |typed: &&str| {
+        let mut flags = program.commands().flat_map(|command| command.flags).chain(program.global_flags());
+        flags.any(|flag| flag.name == *typed)
+    };
+    let mut unknown = words.filter_map(|word| word.strip_prefix("--")?.split('=').next()).filter(|it| !is_known(it));
+    unknown.find_map(|typed| similar_flag(program.global_flags().iter(), typed))
+}
+
+fn similar_flag<'a>(flags: impl Iterator<Item = &'a Flag>, typed: &str) -> Option<String> {
+    closest(typed, flags.map(|flag| flag.name)).map(|name| format!("Did you mean --{name}?"))
 }
 
 fn meant(program: &Program, typed: &str) -> Option<String> {
@@ -48,15 +65,17 @@ fn meant(program: &Program, typed: &str) -> Option<String> {
 
 /// Suggests a correction for the flag error `error`. `flags` are the flags that the command accepts.
 pub(super) fn of_flag<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<String> {
-    if is_read_on(&stderr()) { flag_meant(flags, error) } else { None }
+    let is_shown = is_read_on(&stderr()) || terminal::is_enabled() && error.starts_with("unknown ");
+    if is_shown { flag_meant(flags, error) } else { None }
 }
 
 fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<String> {
-    const SIMILARITY: f64 = 0.85;
     if let Some(typed) = error.strip_prefix("unknown flag: --") {
-        let similar = flags.map(|flag| (strsim::jaro_winkler(typed, flag.name), flag.name));
-        let (_, name) = similar.filter(|(it, _)| *it >= SIMILARITY).max_by(|(a, _), (b, _)| a.total_cmp(b))?;
-        return Some(format!("Did you mean --{name}?"));
+        return similar_flag(flags, typed);
+    }
+    // A long flag with one dash is read as a list of shorthands.
+    if let Some(rest) = error.strip_prefix("unknown shorthand flag: ") {
+        return similar_flag(flags, rest.split_once(" in -")?.1.split('=').next()?);
     }
     let value = error.strip_prefix("invalid argument \"")?.split('"').next()?;
     if error.contains("missing unit in duration") {
@@ -191,7 +210,11 @@ mod tests {
         let flags = [Flag::bool("prefix", ""), Flag::bool("prev-kv", ""), Flag::int("ttl", "10", "")];
         let meant = |error| flag_meant(flags.iter(), error);
         assert_eq!(meant("unknown flag: --prefx").unwrap(), "Did you mean --prefix?");
+        assert_eq!(meant("unknown shorthand flag: 'p' in -prefix").unwrap(), "Did you mean --prefix?");
         assert_eq!(meant("unknown flag: --nonsense"), None);
+        let global = |line: &str| global_flag_meant(&Program::named("quoratectl"), line.split(' '));
+        assert_eq!(global("--debgu get a").unwrap(), "Did you mean --debug?");
+        assert_eq!(global("--debug gte a --prefix"), None);
         let ttl = "invalid argument \"1m\" for \"--ttl\" flag: strconv.ParseInt: parsing \"1m\": invalid syntax";
         assert_eq!(meant(ttl).unwrap(), "The TTL must be a number of seconds: 60.");
         let unit = "invalid argument \"5\" for \"--every\" flag: time: missing unit in duration \"5\"";

@@ -1,19 +1,17 @@
 //! `doctor`: collects the state of every member and prints the findings of [`crate::doctor`].
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use quorate_api::etcdserverpb::{self as pb, AlarmRequest, MemberListRequest, StatusRequest};
+use quorate_api::etcdserverpb::{AlarmRequest, StatusRequest};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::Status;
 
-use crate::cause::{Cause, probe};
 use crate::client::Client;
+use crate::commands::examine::examine_all;
 use crate::commands::{Context, client_of};
-use crate::doctor::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, quantile};
+use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::verify;
 use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
@@ -23,7 +21,6 @@ use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, alarm_name};
 use crate::progress::Progress;
 use crate::table::Table;
-use crate::web;
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::string(
@@ -34,8 +31,6 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::string("max-backup-age", "24h", "maximum age of the latest backup in --backups, such as 36h or 7d"),
 ];
 
-/// The number of status calls that measure a member's response time.
-const ASKED: usize = 3;
 /// How long a member may take to apply the entries that other members had already committed.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
@@ -48,8 +43,9 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     })?;
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
-    let mut examined = examine_all(&client).await?;
+    let (mut examined, _) = examine_all(&client).await?;
     for cluster in &mut examined.clusters {
+        list_alarms(&client, cluster).await?;
         catch_up(&client, cluster).await;
     }
     let folder = context.args.string("backups");
@@ -84,137 +80,19 @@ fn age(text: &str) -> std::result::Result<Duration, AgeError> {
     age.ok_or(AgeError::Days)
 }
 
-/// Examines the given endpoints, and then the remaining members of their clusters.
-async fn examine_all(client: &Arc<Client>) -> Result<Examined> {
-    let mut given = JoinSet::new();
-    for endpoint in client.config().endpoints.clone() {
-        let client = client.clone();
-        given.spawn(async move { (endpoint.clone(), examine(&client, &endpoint).await) });
-    }
-    let (mut clusters, mut examined) = (BTreeMap::<u64, Vec<(u64, Answer)>>::new(), Examined::default());
-    for (endpoint, answer) in given.join_all().await {
-        match answer {
-            Ok((id, answer)) => {
-                let cluster = answer.status.header.as_ref().map_or(0, |header| header.cluster_id);
-                clusters.entry(cluster).or_default().push((id, answer));
-            }
-            Err(why) => examined.unreachable.push((endpoint, why)),
-        }
-    }
-    examined.unreachable.sort_by(|(a, _), (b, _)| a.cmp(b));
-    for (id, answers) in clusters {
-        let cluster = examine_cluster(client, id, answers, &mut examined.unreachable).await?;
-        examined.clusters.push(cluster);
-    }
-    Ok(examined)
-}
-
-/// Examines the members of cluster `id` that are not in `answers`, and removes their endpoints from `unreachable`.
-async fn examine_cluster(
-    client: &Arc<Client>,
-    id: u64,
-    mut answers: Vec<(u64, Answer)>,
-    unreachable: &mut Vec<(String, Cause)>,
-) -> Result<Cluster> {
-    answers.sort_by(|(_, a), (_, b)| a.endpoint.cmp(&b.endpoint));
-    let endpoints = answers.iter().map(|(_, answer)| answer.endpoint.clone()).collect();
-    let mut cluster = Cluster { id, endpoints, ..Cluster::default() };
-    let one = client.only(&cluster.endpoints[0]).map_err(Failure::bad_connection)?.silent();
+/// Adds the active alarms to `cluster`.
+async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
     // Alarms cannot be listed without a leader, and a missing leader is the more urgent finding.
-    if answers.iter().any(|(_, answer)| answer.status.leader != 0) {
-        match one.alarm(AlarmRequest::default()).await {
-            Ok(response) => {
-                let alarms = response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned()));
-                cluster.alarms.extend(alarms);
-            }
-            Err(status) => report!("Could not list the alarms: {}", status_text(&status)),
+    let mut answers = cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let Some(answer) = answers.find(|answer| answer.status.leader != 0) else { return Ok(()) };
+    let one = client.only(&answer.endpoint).map_err(Failure::bad_connection)?.silent();
+    match one.alarm(AlarmRequest::default()).await {
+        Ok(response) => {
+            cluster.alarms.extend(response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned())));
         }
+        Err(status) => report!("Could not list the alarms: {}", status_text(&status)),
     }
-    let mut others = JoinSet::new();
-    for member in one.member_list(MemberListRequest { linearizable: false }).await?.members {
-        match answers.iter().position(|(id, _)| *id == member.id) {
-            Some(at) => cluster.members.push(describe(&member, Ok(answers.swap_remove(at).1))),
-            None => {
-                let is_its = |endpoint: &str| member.client_ur_ls.iter().any(|url| is_same(url, endpoint));
-                unreachable.retain(|(endpoint, _)| !is_its(endpoint));
-                let client = client.clone();
-                others.spawn(async move { describe(&member, examine_any(&client, &member).await) });
-            }
-        }
-    }
-    cluster.members.extend(others.join_all().await);
-    cluster.members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
-    Ok(cluster)
-}
-
-fn describe(member: &pb::Member, answer: std::result::Result<Answer, Cause>) -> Member {
-    Member { id: member.id, name: member.name.clone(), is_learner: member.is_learner, answer }
-}
-
-fn is_same(url: &str, endpoint: &str) -> bool {
-    let host = |text: &str| text.split_once("://").map_or(text, |(_, host)| host).trim_end_matches('/').to_owned();
-    host(url) == host(endpoint)
-}
-
-async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Result<Answer, Cause> {
-    let wrong = |problem: String| Cause {
-        kind: "unreachable",
-        problem,
-        advice: "correct the member's --advertise-client-urls".to_owned(),
-    };
-    let mut last = wrong("has not published any client URLs".to_owned());
-    for url in &member.client_ur_ls {
-        match examine(client, url).await {
-            Ok((id, answer)) if id == member.id => return Ok(answer),
-            Ok((id, _)) => last = wrong(format!("advertises {url}, but member {id:x} responds at that URL")),
-            Err(why) => last = why,
-        }
-    }
-    Err(last)
-}
-
-/// Examines one endpoint. Returns its member ID and its state.
-async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
-    // Probe first, because a call would retry until its timeout.
-    probe(client.config(), endpoint).await?;
-    let refused = |status: Status| Cause::of_status(&status);
-    let one = client.only(endpoint).map_err(|error| Cause::unknown(&error))?.silent();
-    let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
-    // The first call is not timed, because it opens the connection.
-    answer.status = one.status(StatusRequest {}).await.map_err(refused)?;
-    for _ in 0..ASKED {
-        let asked = Instant::now();
-        one.status(StatusRequest {}).await.map_err(refused)?;
-        answer.took = answer.took.min(asked.elapsed());
-    }
-    // If metrics are served on another port, the clock and disk checks are skipped.
-    let asked = SystemTime::now();
-    if let Ok(page) = web::fetch(one.config(), endpoint, "/metrics").await {
-        answer.clock = page.date.map(|date| (seconds_from(SystemTime::now(), date), seconds_from(asked, date) + 1.0));
-        answer.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
-        if answer.status.db_size_quota == 0 {
-            answer.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
-        }
-    }
-    if let Ok(page) = web::fetch(one.config(), endpoint, "/version").await {
-        let version = page.text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
-        answer.quorate = version.map(str::to_owned);
-    }
-    if let Ok((uri, connector)) = one.config().target(endpoint)
-        && let Ok(Some(expiry)) = connector.certificate_expiry(uri).await
-    {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |now| now.as_secs());
-        answer.certificate_days = Some((expiry - i64::try_from(now).unwrap_or(i64::MAX)).div_euclid(86_400));
-    }
-    Ok((answer.status.header.as_ref().map_or(0, |header| header.member_id), answer))
-}
-
-/// How many seconds `to` is after `from`; negative if it is before.
-fn seconds_from(from: SystemTime, to: SystemTime) -> f64 {
-    match to.duration_since(from) {
-        Ok(after) => after.as_secs_f64(),
-        Err(before) => -before.duration().as_secs_f64(),
-    }
+    Ok(())
 }
 
 /// Polls lagging members for up to [`CATCH_UP`], and records whether they reached the highest index that any member

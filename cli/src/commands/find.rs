@@ -37,7 +37,9 @@ pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<
     let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
-    let Some(first) = unique(&typed, program.first_words()) else {
+    // `s` is short for `snapshot` in etcd's tools, so `status` must not make it ambiguous.
+    let older = unique(&typed, program.first_words().filter(|word| *word != "status"));
+    let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else {
         let more = format!("Run '{} --help' for usage.", program.name);
         return Err(program.refuse(&unknown(program, &typed), &more));
     };
@@ -132,6 +134,8 @@ mod tests {
         assert_eq!(ctl("--consistency s get foo").unwrap().0, "get");
         assert_eq!(ctl("comple bash").unwrap().0, "completion");
         assert_eq!(ctl("endpoint s").unwrap().0, "endpoint status");
+        assert_eq!(ctl("s status f").unwrap().0, "snapshot status");
+        assert_eq!(ctl("st").unwrap().0, "status");
         assert_eq!(ctl("--help get").unwrap().0, "get");
         assert!(ctl("--help member add").is_none(), "the help of a group");
         assert!(ctl("--prefix get foo").is_none(), "an unknown flag takes the next word");

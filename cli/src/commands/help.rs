@@ -40,7 +40,7 @@ pub(super) fn all(program: &Program) -> String {
     }
     let own: Vec<&Flag> = match program.tool {
         Tool::Etcdutl => program.global_flags().iter().chain([&FLAG]).collect(),
-        _ => vec![&FLAG],
+        _ => program.own_flags().iter().chain([&FLAG]).collect(),
     };
     text + &format!("\nFlags:\n{}{}", help_lines(own), more(program, "[command]"))
 }

@@ -82,6 +82,7 @@ pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
     ("auth", Section::Authentication, "Enables and disables authentication"),
     ("user", Section::Authentication, "Manages users"),
     ("role", Section::Authentication, "Manages roles"),
+    ("status", Section::Cluster, ""),
     ("doctor", Section::Cluster, ""),
     ("check", Section::Utility, "Runs load tests against the cluster"),
     ("completion", Section::Utility, ""),
@@ -130,6 +131,13 @@ impl Program {
         let begins = |command: &Command, word: &str| command.name.split(' ').next() == Some(word);
         let words = FIRST_WORDS.iter().map(|(word, ..)| *word);
         words.filter(move |word| program.commands().any(|command| begins(command, word)))
+    }
+
+    /// The flags that this program accepts only without a command. etcd's tools reject `--version`, and scripts use that
+    /// to tell them from the etcdctl of API version 2.
+    pub(super) fn own_flags(&self) -> &'static [Flag] {
+        const VERSION: &[Flag] = &[Flag::bool("version", "show version information")];
+        if self.tool == Tool::Quoratectl { VERSION } else { &[] }
     }
 
     /// The flags that all commands of this program accept.

@@ -11,4 +11,5 @@ mod login;
 mod mirror;
 mod names;
 mod server;
+mod status;
 mod terminal;

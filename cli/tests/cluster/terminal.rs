@@ -77,7 +77,7 @@ async fn people_are_told_how_to_get_on() {
         (&server.endpoint, &["get", "--prefx", "a"], "Did you mean --prefix?"),
         (&server.endpoint, &["ls"], "Did you mean: get --prefix"),
         (&server.endpoint, &["delete", "a"], "Did you mean: del"),
-        (&server.endpoint, &["status"], "endpoint status"),
+        (&server.endpoint, &["--hexx", "get", "a"], "Did you mean --hex?"),
         (&server.endpoint, &["health"], "endpoint health"),
         (&server.endpoint, &["list"], "member list"),
     ];

@@ -1,0 +1,317 @@
+//! `status`: shows a cluster's state and its members in 80 columns.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::cause::Cause;
+use crate::commands::examine::{ClientUrls, examine_all};
+use crate::commands::{Context, client_of};
+use crate::doctor::{Answer, Cluster, Examined, Member};
+use crate::failure::{Failure, Result};
+use crate::json::{self, Object};
+use crate::print::{Show, Style, Text};
+use crate::progress::Progress;
+use crate::table::wrap;
+use crate::{escape, go};
+
+/// The width of the output.
+const COLUMNS: usize = 80;
+/// Long names and endpoints are not shortened to less than this width.
+const SHORTENED_MIN: usize = 12;
+const HEADER: [&str; 6] = ["NAME", "ID", "ENDPOINT", "ROLE", "APPLIED", "IN USE"];
+
+/// `status`. Fails unless every cluster that was found has a leader.
+pub(super) async fn status(context: &Context) -> Result<()> {
+    context.no_arguments("status does not accept arguments")?;
+    let client = Arc::new(client_of(context.config()?)?.silent());
+    let progress = Progress::endless("asking the members");
+    let (examined, urls) = examine_all(&client).await?;
+    drop(progress);
+    let overview = Overview::new(&examined, &urls, &context.program.name);
+    context.printer.show(&overview)?;
+    let is_available = !overview.clusters.is_empty() && overview.clusters.iter().all(|it| it.leader.is_some());
+    if is_available { Ok(()) } else { Err(Failure::silent(1)) }
+}
+
+/// The output of `status`.
+struct Overview<'a> {
+    clusters: Vec<Summary>,
+    /// Unusable endpoints that do not belong to a known member.
+    unreachable: &'a [(String, Cause)],
+    program: &'a str,
+}
+
+/// The state of one cluster.
+struct Summary {
+    id: u64,
+    /// The name of the leader, if a member that responds has one.
+    leader: Option<String>,
+    term: u64,
+    revision: i64,
+    alarms: BTreeSet<String>,
+    rows: Vec<Row>,
+}
+
+/// The state of one member.
+struct Row {
+    name: String,
+    id: u64,
+    endpoint: String,
+    role: &'static str,
+    /// The applied index and the bytes in use, if the member responds.
+    progress: Option<(u64, i64)>,
+    /// A problem, phrased to follow the member's name.
+    problem: Option<String>,
+}
+
+impl<'a> Overview<'a> {
+    fn new(examined: &'a Examined, urls: &ClientUrls, program: &'a str) -> Self {
+        let clusters = examined.clusters.iter().map(|cluster| Summary::new(cluster, urls)).collect();
+        Self { clusters, unreachable: &examined.unreachable, program }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let mut paragraphs = Vec::new();
+        for cluster in &self.clusters {
+            paragraphs.extend([sentences(cluster.heading()), table(&cluster.rows), sentences(cluster.problems())]);
+        }
+        let unreachable = self.unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}."));
+        paragraphs.push(sentences(unreachable.collect()));
+        paragraphs.retain(|lines| !lines.is_empty());
+        let mut lines = paragraphs.join(&String::new());
+        if self.clusters.iter().any(|cluster| cluster.state() != "healthy") {
+            lines.push(format!("Run \"{} doctor\" for advice.", self.program));
+        }
+        lines
+    }
+}
+
+impl Summary {
+    fn new(cluster: &Cluster, urls: &ClientUrls) -> Self {
+        let answers = cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
+        let statuses = answers.map(|answer| &answer.status);
+        // A member that is cut off may still report the leader of an earlier term.
+        let latest = statuses.clone().max_by_key(|status| (status.leader != 0, status.raft_term));
+        let (leader, term) = latest.map_or((0, 0), |status| (status.leader, status.raft_term));
+        let label = cluster.members.iter().find(|member| member.id == leader).map(Member::label);
+        let revisions = statuses.clone().filter_map(|status| Some(status.header.as_ref()?.revision));
+        let errors = statuses.flat_map(|status| &status.errors);
+        let row = |member: &Member| Row::new(member, leader, urls.get(&(cluster.id, member.id)));
+        Self {
+            id: cluster.id,
+            leader: (leader != 0).then(|| label.unwrap_or_else(|| format!("{leader:x}"))),
+            term,
+            revision: revisions.max().unwrap_or(0),
+            alarms: errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim().to_owned())).collect(),
+            rows: cluster.members.iter().map(row).collect(),
+        }
+    }
+
+    fn state(&self) -> &'static str {
+        match self.leader {
+            None => "unavailable",
+            Some(_) if self.problems().is_empty() => "healthy",
+            Some(_) => "degraded",
+        }
+    }
+
+    fn heading(&self) -> Vec<String> {
+        let Self { id, term, revision, .. } = self;
+        let responding = match (self.rows.iter().filter(|row| row.progress.is_some()).count(), self.rows.len()) {
+            (1, 1) => "its only member responds".to_owned(),
+            (1, members) => format!("1 of {members} members responds"),
+            (responding, members) => format!("{responding} of {members} members respond"),
+        };
+        let leader = self.leader.as_ref().map_or_else(|| "No leader".to_owned(), |name| format!("Leader {name}"));
+        vec![
+            format!("Cluster {id:x} is {}: {responding}.", self.state()),
+            format!("{leader}, term {term}, revision {revision}."),
+        ]
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let of_members = self.rows.iter().filter_map(|row| Some(format!("{} {}.", row.name, row.problem.as_ref()?)));
+        of_members.chain(self.alarms.iter().map(|alarm| format!("The {alarm} alarm is active."))).collect()
+    }
+
+    fn json(&self) -> String {
+        let leader = self.leader.as_deref().map_or_else(|| "null".to_owned(), json::string);
+        Object::new()
+            .string("id", &format!("{:x}", self.id))
+            .string("state", self.state())
+            .raw("leader", leader)
+            .raw("term", self.term)
+            .raw("revision", self.revision)
+            .raw("alarms", json::list(self.alarms.iter().map(|alarm| json::string(alarm))))
+            .raw("members", json::list(self.rows.iter().map(Row::json)))
+            .build()
+    }
+}
+
+impl Row {
+    fn new(member: &Member, leader: u64, url: Option<&String>) -> Self {
+        let (role, problem) = match &member.answer {
+            Ok(Answer { status, .. }) => {
+                let follower = if member.is_learner { "learner" } else { "follower" };
+                (if member.id == leader { "leader" } else { follower }, (status.leader == 0).then_some("has no leader"))
+            }
+            Err(_) if member.name.is_empty() => ("unknown", Some("was added but has never started")),
+            Err(Cause { kind: "starting", problem, .. }) => ("starting", Some(problem.as_str())),
+            Err(Cause { problem, .. }) => ("unknown", Some(problem.as_str())),
+        };
+        let answer = member.answer.as_ref().ok();
+        Self {
+            name: member.label(),
+            id: member.id,
+            endpoint: answer.map(|answer| &answer.endpoint).or(url).cloned().unwrap_or_default(),
+            role,
+            progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
+            problem: problem.map(str::to_owned),
+        }
+    }
+
+    fn cells(&self) -> [String; 6] {
+        let endpoint = self.endpoint.trim_start_matches("http://").trim_start_matches("https://");
+        let [applied, in_use] = match self.progress {
+            Some((applied, bytes)) => [applied.to_string(), go::format_size(u64::try_from(bytes).unwrap_or(0))],
+            None => ["-", "-"].map(str::to_owned),
+        };
+        let endpoint = escape::name(if endpoint.is_empty() { "-" } else { endpoint });
+        [escape::name(&self.name), format!("{:x}", self.id), endpoint, self.role.to_owned(), applied, in_use]
+    }
+
+    fn json(&self) -> String {
+        Object::new()
+            .string("name", &self.name)
+            .string("id", &format!("{:x}", self.id))
+            .string("endpoint", &self.endpoint)
+            .string("role", self.role)
+            .some("applied_index", self.progress.map(|(applied, _)| applied))
+            .some("db_size_in_use", self.progress.map(|(_, bytes)| bytes))
+            .some("problem", self.problem.as_deref().map(json::string))
+            .build()
+    }
+}
+
+impl Show for Overview<'_> {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        self.lines().iter().for_each(|line| out.verbatim(line));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let unreachable = self.unreachable.iter().map(|(endpoint, cause)| {
+            Object::new().string("endpoint", endpoint).string("problem", &cause.problem).build()
+        });
+        let clusters = json::list(self.clusters.iter().map(Summary::json));
+        Some(Object::new().raw("clusters", clusters).raw("unreachable", json::list(unreachable)).build())
+    }
+
+    fn table(&self, _style: Style) -> Option<String> {
+        Some(self.lines().join("\n") + "\n")
+    }
+}
+
+/// Escapes and wraps each sentence.
+fn sentences(sentences: Vec<String>) -> Vec<String> {
+    let lines = sentences.iter().flat_map(|sentence| wrap(&escape::name(sentence), COLUMNS));
+    lines.map(|line| shorten(&line, COLUMNS)).collect()
+}
+
+/// Returns the header and one line for each member. Names and endpoints are shortened as far as necessary.
+fn table(rows: &[Row]) -> Vec<String> {
+    const GAP: &str = "  ";
+    let (name, endpoint, first_number) = (0, 2, 4);
+    let rows: Vec<[String; 6]> = [HEADER.map(str::to_owned)].into_iter().chain(rows.iter().map(Row::cells)).collect();
+    let mut widths: [usize; 6] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    for column in [endpoint, name] {
+        let excess = (widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1)).saturating_sub(COLUMNS);
+        widths[column] -= excess.min(widths[column].saturating_sub(SHORTENED_MIN));
+    }
+    let line = |row: &[String; 6]| {
+        let cells = row.iter().zip(widths).enumerate().map(|(column, (text, width))| match column < first_number {
+            true => format!("{:<width$}", shorten(text, width)),
+            false => format!("{text:>width$}"),
+        });
+        cells.collect::<Vec<_>>().join(GAP)
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Replaces the middle of a text that is wider than `width`, because names and addresses differ at either end.
+fn shorten(text: &str, width: usize) -> String {
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= width {
+        return text.to_owned();
+    }
+    let (head, tail) = (width / 2, width - width / 2 - 1);
+    chars[..head].iter().chain(&['…']).chain(&chars[chars.len() - tail..]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::etcdserverpb::{ResponseHeader, StatusResponse};
+
+    use super::*;
+
+    /// A member that follows `leader` in `term`.
+    fn member(id: u64, leader: u64, term: u64) -> Member {
+        let status = StatusResponse {
+            header: Some(ResponseHeader { revision: 17, ..Default::default() }),
+            leader,
+            raft_term: term,
+            raft_applied_index: 21,
+            db_size_in_use: 1200,
+            ..Default::default()
+        };
+        let answer = Answer { endpoint: format!("http://10.0.0.{id}:2379"), status, ..Default::default() };
+        Member { id, name: format!("m{id}"), is_learner: false, answer: Ok(answer) }
+    }
+
+    fn shown(members: Vec<Member>) -> String {
+        let clusters = vec![Cluster { id: 0xc1, members, ..Default::default() }];
+        let urls = [((0xc1, 3), "https://10.0.0.3:2379".to_owned())].into();
+        Overview::new(&Examined { clusters, ..Default::default() }, &urls, "quoratectl").lines().join("\n")
+    }
+
+    #[test]
+    fn a_deposed_leader_and_a_dead_member_are_shown_as_such() {
+        let dead = Member { answer: Err(Cause::of("connection refused")), ..member(3, 0, 0) };
+        let learner = Member { is_learner: true, ..member(4, 2, 3) };
+        let expected = "\
+Cluster c1 is degraded: 3 of 4 members respond.
+Leader m2, term 3, revision 17.
+
+NAME  ID  ENDPOINT       ROLE      APPLIED  IN USE
+m1    1   10.0.0.1:2379  follower       21  1.2 kB
+m2    2   10.0.0.2:2379  leader         21  1.2 kB
+m3    3   10.0.0.3:2379  unknown         -       -
+m4    4   10.0.0.4:2379  learner        21  1.2 kB
+
+m3 refuses connections.
+Run \"quoratectl doctor\" for advice.";
+        assert_eq!(shown(vec![member(1, 1, 2), member(2, 2, 3), dead, learner]), expected);
+    }
+
+    #[test]
+    fn the_state_depends_on_the_leader_and_on_alarms() {
+        assert!(shown(vec![member(1, 1, 2)]).starts_with("Cluster c1 is healthy: its only member responds.\n"));
+        let text = shown(vec![member(1, 0, 2), member(2, 0, 2)]);
+        assert!(text.starts_with("Cluster c1 is unavailable: 2 of 2 members respond.\nNo leader, term 2,"), "{text}");
+        let mut full = member(1, 1, 2);
+        full.answer.as_mut().unwrap().status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
+        let text = shown(vec![full]);
+        assert!(text.contains(" is degraded: ") && text.contains("\nThe NOSPACE alarm is active.\n"), "{text}");
+    }
+
+    #[test]
+    fn long_and_hostile_names_fit_in_80_columns() {
+        let mut long = Member { name: format!("\x1b[2J{}-7", "é".repeat(100)), ..member(u64::MAX, u64::MAX, 2) };
+        let answer = long.answer.as_mut().unwrap();
+        answer.endpoint = "https://quorate-7.quorate.default.svc.cluster.local:2379".to_owned();
+        (answer.status.raft_applied_index, answer.status.db_size_in_use) = (9_999_999_999_999, 999_000_000);
+        let text = shown(vec![long, member(1, 0, 1)]);
+        assert!(text.lines().all(|line| line.chars().count() <= 80) && !text.contains('\x1b'), "{text}");
+        assert!(text.contains("é-7  ffffffffffffffff  quorat…:2379  leader    9999999999999  999 MB"), "{text}");
+    }
+}

@@ -1,0 +1,78 @@
+//! Tests `status`, and `doctor` on a cluster that has not formed yet.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use quorate_server::config::Invocation;
+use quorate_server::launch::{Running, launch};
+
+use crate::command::run;
+
+fn endpoint(directory: &Path, number: usize) -> String {
+    format!("unix://{}/m{number}.sock", directory.display())
+}
+
+/// Starts the member with this number, from 1 to 3, without waiting until it is ready.
+async fn start(directory: &Path, number: usize) -> Running {
+    let peer_url = |number| format!("unix://{}/peer{number}.sock", directory.display());
+    let args = [
+        format!("--name=m{number}"),
+        format!("--data-dir={}/m{number}", directory.display()),
+        format!("--listen-client-urls={}", endpoint(directory, number)),
+        format!("--advertise-client-urls={}", endpoint(directory, number)),
+        format!("--listen-peer-urls={}", peer_url(number)),
+        format!("--initial-advertise-peer-urls={}", peer_url(number)),
+        format!("--initial-cluster=m1={},m2={},m3={}", peer_url(1), peer_url(2), peer_url(3)),
+    ];
+    let Invocation::Serve(config) = Invocation::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
+    launch(&config, false).await.unwrap()
+}
+
+/// Repeats a command until its output contains `text`. Returns its exit code and its output.
+fn run_until(endpoint: &str, words: &[&str], text: &str) -> (Option<i32>, String) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (code, output, error) = run(endpoint, words);
+        if output.contains(text) {
+            return (code, output);
+        }
+        assert!(Instant::now() < deadline, "{words:?} does not print {text:?}: {output}{error}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_described_while_it_forms_serves_and_loses_a_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, first) = (directory.path(), endpoint(directory.path(), 1));
+    let (m1, m2) = (start(directory, 1).await, start(directory, 2).await);
+    let waiting =
+        r#""kind":"starting","problem":"is running, but its new cluster is waiting for m3","advice":"start m3;"#;
+    assert_eq!(run_until(&first, &["doctor", "-w", "json", "--dial-timeout=500ms"], waiting).0, Some(1));
+    assert_eq!(run_until(&first, &["status", "--dial-timeout=500ms"], "m3;").0, Some(1));
+
+    let m3 = start(directory, 3).await;
+    let (code, output) = run_until(&first, &["status"], " is healthy: 3 of 3 members respond.\n");
+    assert_eq!((code, output.matches(" leader ").count(), output.matches(" follower ").count()), (Some(0), 1, 2));
+    assert!(output.lines().all(|line| line.chars().count() <= 80), "{output}");
+
+    m3.stop(Duration::from_secs(1)).await;
+    let (code, output) = run_until(&first, &["status", "-w", "json"], r#""state":"degraded""#);
+    let stopped = format!(r#""endpoint":"{}","role":"unknown","problem":"#, endpoint(directory, 3));
+    assert!(code == Some(0) && output.contains(&stopped), "{output}");
+    tokio::join!(m1.stop(Duration::ZERO), m2.stop(Duration::ZERO));
+}
+
+#[test]
+fn the_version_flag_prints_the_version() {
+    let (code, output, _) = run("unix://nobody", &["--version"]);
+    assert_eq!((code, &output), (Some(0), &run("unix://nobody", &["version"]).1));
+    assert!(output.contains("Quorate version: "), "{output}");
+}
+
+#[test]
+fn a_mistyped_flag_gets_a_suggestion_in_a_pipe_too() {
+    let (code, _, error) = run("unix://nobody", &["get", "--prefx", "a"]);
+    assert!(code == Some(1) && error.ends_with("\nDid you mean --prefix?\n"), "{error}");
+}
