@@ -20,7 +20,7 @@ use quorate_sim::timeline::{TimedEvent, TimelineEvent};
 const HOSTILE: &str = "put </script><img src=x onerror=\"document.title='taken over'\"><b>bold</b> x";
 
 /// Runs in the page, after the page's own script, and leaves its results in the document.
-const PROBE: &str = r#"<script>
+const PROBE: &str = r##"<script>
 const found = [];
 const check = (name, holds) => found.push((holds ? "ok " : "WRONG ") + name);
 const near = (a, b) => Math.abs(a - b) <= 2;
@@ -42,6 +42,15 @@ try {
   check("the violation is drawn", all.has("b3122a"));
   check("the curve is drawn", all.has("8a2be2"));
   check("answers are drawn", all.has("3f7fbf"));
+  const fills = new Set(), fillRect = pen.fillRect;
+  pen.fillRect = (...rectangle) => { fills.add(pen.fillStyle); fillRect.apply(pen, rectangle); };
+  draw();
+  delete pen.fillRect;
+  const explained = [...document.querySelectorAll("#legend i")].map(i => { pen.fillStyle = i.style.background; return pen.fillStyle; });
+  // The background and the labelled curve need no legend.
+  const boxes = [...fills].filter(color => color !== "#ffffff" && color !== "#8a2be2");
+  check("boxes are opaque and in the legend: " + boxes, boxes.every(color => color.startsWith("#") && explained.includes(color)));
+  check("faults are drawn", all.has("d9480f"));
   check("every member has a lane", canvas.dataset.lanes === String(data.lanes.length));
   check("the whole run is in view", view.from === 0 && view.to === data.end);
   const requests = Number(canvas.dataset.requests);
@@ -94,7 +103,7 @@ try {
 const results = document.body.appendChild(document.createElement("pre"));
 results.id = "results"; results.textContent = found.join("\n");
 </script>
-</html>"#;
+</html>"##;
 
 fn browser() -> Option<&'static str> {
     let find = || {
@@ -148,7 +157,7 @@ fn a_browser_shows_the_page_and_its_controls_work() {
     let results = document.split_once("<pre id=\"results\">").and_then(|(_, rest)| rest.split_once("</pre>"));
     let (results, _) = results.unwrap_or_else(|| panic!("the page's script did not end: {document:.2000}"));
     assert!(!results.contains("WRONG"), "{results}");
-    assert!(results.lines().filter(|line| line.starts_with("ok ")).count() >= 29, "{results}");
+    assert!(results.lines().filter(|line| line.starts_with("ok ")).count() >= 31, "{results}");
     fs::remove_file(&path).expect("just written");
     let _ = fs::remove_dir_all(path.with_extension("profile"));
 }
