@@ -1,8 +1,11 @@
 //! Tests of the `quorate-sim` program: invalid input, output and exit codes.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+
+use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 
 fn simulator() -> Command {
     Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
@@ -102,6 +105,34 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
         );
         fs::remove_file(path).expect("just written");
     }
+}
+
+/// Runs the simulator with a terminal as its stdout, and returns what the terminal shows.
+fn on_terminal(arguments: &[&str]) -> String {
+    let mut screen =
+        File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal"));
+    unlockpt(&screen).expect("it is ours");
+    let path = ptsname(&screen, Vec::new()).expect("it has a name").into_string().expect("UTF-8");
+    let terminal = File::options().write(true).open(path).expect("it is unlocked");
+    let mut child = simulator().args(arguments).stdout(terminal).stderr(Stdio::null()).spawn().expect("starts");
+    let mut bytes = Vec::new();
+    // Reading ends with an error when the process has closed the terminal.
+    let _ = screen.read_to_end(&mut bytes);
+    assert!(child.wait().expect("it was started").success());
+    String::from_utf8(bytes).expect("text").replace('\r', "")
+}
+
+#[test]
+fn a_terminal_gets_a_short_verdict_and_a_pipe_gets_all_counters() {
+    let has_counters = |text: &str| text.contains("\n  power cuts that lost bytes ");
+    let has_verdict = |text: &str| text.ends_with("\nPASSED: no violation was found\n");
+    for seeds in ["--seed=3", "--seeds=3..4"] {
+        let short = on_terminal(&[seeds, "--duration=10"]);
+        assert!(short.lines().count() <= 4 && short.contains(" operations, ") && has_verdict(&short), "{short}");
+        let piped = String::from_utf8(run(&[seeds, "--duration=10"]).stdout).expect("text");
+        assert!(has_counters(&piped) && has_verdict(&piped), "{piped}");
+    }
+    assert!(has_counters(&on_terminal(&["--seed=3", "--duration=10", "--verbose"])));
 }
 
 #[test]

@@ -21,7 +21,7 @@ const EXIT_CODES: &str = "The exit code is 0 if all checks passed, 1 if a check 
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Run one seed, and print its statistics and trace hash
+    /// Run one seed, and print its trace hash, statistics and verdict
     #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
     pub(crate) seed: Option<u64>,
     /// Run the seeds from A up to but not including B, and stop at the first failure
@@ -44,6 +44,9 @@ pub(crate) struct Arguments {
     /// per 1,000 seeds, and at least one
     #[arg(long, value_name = "RUNS", conflicts_with = "seed")]
     pub(crate) undecided_max: Option<u64>,
+    /// Print all counters and coverage marks on a terminal. A pipe or a file always gets them
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
     /// With `--seed`, print every event
     #[arg(long, conflicts_with = "seeds")]
     pub(crate) log: bool,
@@ -128,6 +131,9 @@ pub(crate) struct CampaignArguments {
     /// are only listed. Needs a build with `--features marks`
     #[arg(long)]
     pub(crate) require_marks: bool,
+    /// Print all counters and coverage marks on a terminal. A pipe or a file always gets them
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
     /// Run this many seeds in parallel. The default is the number of cores
     #[arg(long)]
     pub(crate) jobs: Option<usize>,
@@ -144,6 +150,8 @@ pub(crate) struct PieceArguments {
     pub(crate) directory: PathBuf,
     #[arg(long)]
     pub(crate) jobs: usize,
+    #[arg(long)]
+    pub(crate) verbose: bool,
     #[arg(long, value_parser = duration())]
     pub(crate) duration: Option<u64>,
 }

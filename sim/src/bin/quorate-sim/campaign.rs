@@ -20,6 +20,7 @@ use quorate_sim::trace::Digest;
 
 use crate::arguments::CampaignArguments;
 use crate::marks;
+use crate::verdict::Detail;
 use ledger::Ledger;
 use piece::Launcher;
 use progress::Progress;
@@ -27,7 +28,7 @@ use summary::Summary;
 
 /// Runs a campaign, and returns whether all seeds passed and they tested enough.
 pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    let &CampaignArguments { seeds, shard, duration, require_marks, .. } = arguments;
+    let &CampaignArguments { seeds, shard, duration, require_marks, verbose, .. } = arguments;
     if require_marks {
         marks::ensure_counted()?;
     }
@@ -35,7 +36,7 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
     let code = arguments.code.clone().map_or_else(|| hash_of(&program), Ok)?;
     let ledger = Ledger::create(&arguments.ledger, &code, duration)?;
     let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
-    let launcher = Launcher { program: &program, ledger: &ledger, jobs, duration };
+    let launcher = Launcher { program: &program, ledger: &ledger, jobs, duration, verbose };
 
     let mut progress = Progress::new(seeds, shard);
     let mut summary = Summary::new();
@@ -62,7 +63,7 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
         return Ok(true);
     }
     writeln!(out, "seeds {seeds}, shard {shard}, code {code}")?;
-    Ok(summary.print(require_marks, out)?)
+    Ok(summary.print(require_marks, Detail::of_stdout(verbose), out)?)
 }
 
 /// Identifies the code by its executable, because any part of the program can change what a seed does.

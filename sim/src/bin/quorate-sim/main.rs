@@ -17,6 +17,7 @@ mod reference;
 mod replay;
 mod seeds;
 mod single;
+mod verdict;
 
 use std::io::{self, Write};
 use std::process::ExitCode;

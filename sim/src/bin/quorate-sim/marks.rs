@@ -4,6 +4,8 @@ use std::io::{self, Write};
 
 use quorate_core::reach::{self, Mark};
 
+use crate::verdict::Detail;
+
 /// Fails unless this build counts marks.
 pub(crate) fn ensure_counted() -> anyhow::Result<()> {
     anyhow::ensure!(reach::COUNTED, "this build does not count coverage marks: rebuild with `--features marks`");
@@ -34,9 +36,9 @@ pub(crate) fn print_reached(counts: &[(Mark, u64)], out: &mut impl Write) -> io:
 }
 
 /// Prints the counts of this process. Returns `false` if `require` is set and a required mark was never reached.
-pub(crate) fn print(require: bool, out: &mut impl Write) -> io::Result<bool> {
+pub(crate) fn print(require: bool, detail: Detail, out: &mut impl Write) -> io::Result<bool> {
     let counts = counts();
-    for (mark, count) in &counts {
+    for (mark, count) in counts.iter().filter(|_| detail == Detail::Full) {
         writeln!(out, "  {:<28} {count:>12}  {}", mark.name(), describe(*mark))?;
     }
     print_reached(&counts, out)?;

@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
 use quorate_sim::run::run as simulate;
+use quorate_sim::time::SECOND;
 
 use crate::arguments::Arguments;
 use crate::progress::Progress;
 use crate::replay::Replay;
 use crate::seeds::Seeds;
+use crate::verdict::{self, Detail};
 use crate::{determinism, limits, marks};
 
 /// Runs `seeds`, and returns whether all of them passed and the range tested enough.
@@ -21,9 +23,10 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     let progress = Progress::new(count);
     let outcome = batch.run(Some(&progress));
     progress.finish();
-    batch.print(&outcome, out)?;
+    let detail = Detail::of_stdout(arguments.verbose);
+    batch.print(&outcome, detail, out)?;
 
-    let mut passed = marks::print(arguments.require_marks, out)? && outcome.failures.is_empty();
+    let mut passed = marks::print(arguments.require_marks, detail, out)? && outcome.failures.is_empty();
     if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
         let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
         writeln!(out, "FAILED: of {count} histories {undecided} could not be checked, that of seed {first} first")?;
@@ -37,6 +40,9 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
                 passed = false;
             }
         }
+    }
+    if passed {
+        verdict::print_passed(outcome.totals.undecided, out)?;
     }
     Ok(passed)
 }
@@ -117,8 +123,14 @@ impl Batch<'_> {
     }
 
     /// Prints the totals, and each failure with the command that reproduces it.
-    pub(crate) fn print(&self, outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
-        writeln!(out, "seeds {}\n{}", self.seeds, outcome.totals)?;
+    pub(crate) fn print(&self, outcome: &Outcome, detail: Detail, out: &mut impl Write) -> io::Result<()> {
+        match detail {
+            Detail::Full => writeln!(out, "seeds {}\n{}", self.seeds, outcome.totals)?,
+            Detail::Short => {
+                writeln!(out, "seeds {}: {} simulated seconds", self.seeds, outcome.totals.simulated_nanos / SECOND)?;
+                verdict::print_headline(outcome.totals.labelled(), out)?;
+            }
+        }
         for Failure { seed, violation, is_nondeterministic } in &outcome.failures {
             if let Some(violation) = violation {
                 writeln!(out, "seed {seed} FAILED: {violation}")?;

@@ -1,5 +1,7 @@
 //! The options that determine a run, and the command that reproduces it.
 
+use std::env;
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use quorate_sim::swarm::Setup;
@@ -65,6 +67,10 @@ impl<'a> Replay<'a> {
         if let Some(path) = self.schedule {
             flags += &format!(" --schedule {}", path.display());
         }
-        format!("{cargo} -- {flags}")
+        // A person who has started the program without Cargo may have no copy of the repository.
+        match env::args_os().next().filter(|_| io::stdout().is_terminal() && env::var_os("CARGO").is_none()) {
+            Some(program) => format!("{} {flags}", program.display()),
+            None => format!("{cargo} -- {flags}"),
+        }
     }
 }

@@ -16,6 +16,7 @@ use quorate_sim::{schedule, text_file, timeline};
 
 use crate::arguments::Arguments;
 use crate::replay::Replay;
+use crate::verdict::{self, Detail};
 use crate::{determinism, marks};
 
 /// Runs `seed`, and returns whether all checks passed.
@@ -34,16 +35,20 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
         check_writable(path).with_context(|| format!("writing {}", path.display()))?;
     }
 
-    let mut report = run_and_print(arguments, &setup, out)?;
-    let mut passed = marks::print(arguments.require_marks, out)?;
+    let detail = Detail::of_stdout(arguments.verbose);
+    let mut report = run_and_print(arguments, &setup, detail, out)?;
+    let mut passed = marks::print(arguments.require_marks, detail, out)?;
     if let Some((violation, at)) = &report.violation {
         writeln!(out, "FAILED at {} ms\n{violation}", at / MILLI)?;
         passed = false;
     }
-    if arguments.check {
-        passed &= determinism::compare(&report, &simulate(setup.clone(), true), out)?;
+    if arguments.check && !determinism::compare(&report, &simulate(setup.clone(), true), out)? {
+        writeln!(out, "FAILED: the run is not deterministic")?;
+        passed = false;
     }
-    if !passed {
+    if passed {
+        verdict::print_passed(report.totals.undecided, out)?;
+    } else {
         writeln!(out, "again: {}", replay.seed_command(seed))?;
     }
 
@@ -96,7 +101,7 @@ fn check_writable(path: &Path) -> io::Result<()> {
 }
 
 /// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
-fn run_and_print(arguments: &Arguments, setup: &Setup, out: &mut impl Write) -> io::Result<Report> {
+fn run_and_print(arguments: &Arguments, setup: &Setup, detail: Detail, out: &mut impl Write) -> io::Result<Report> {
     #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
     let began = std::time::Instant::now();
     let report = simulate(setup.clone(), arguments.log || arguments.check);
@@ -105,6 +110,13 @@ fn run_and_print(arguments: &Arguments, setup: &Setup, out: &mut impl Write) -> 
         for line in report.log.iter().flatten() {
             writeln!(out, "{line}")?;
         }
+    }
+    if detail == Detail::Short {
+        let (seed, hash, simulated) = (setup.seed, report.hash, report.totals.simulated_nanos / SECOND);
+        let took = took.as_secs_f64();
+        writeln!(out, "seed {seed}: trace hash {hash:016x}, {simulated} simulated seconds in {took:.1} s")?;
+        verdict::print_headline(report.totals.labelled(), out)?;
+        return Ok(report);
     }
     writeln!(out, "seed {}\n  trace hash      {:016x}\n  events          {}", setup.seed, report.hash, report.events)?;
     write!(out, "{}", report.totals)?;

@@ -17,6 +17,7 @@ use crate::arguments::PieceArguments;
 use crate::range::{Batch, Outcome};
 use crate::replay::Replay;
 use crate::seeds::Seeds;
+use crate::verdict::Detail;
 use crate::{EXIT_ERROR, EXIT_FAILED, marks, single};
 
 /// Starts the child processes of a campaign.
@@ -26,6 +27,7 @@ pub(super) struct Launcher<'a> {
     pub(super) ledger: &'a Ledger,
     pub(super) jobs: usize,
     pub(super) duration: Option<u64>,
+    pub(super) verbose: bool,
 }
 
 impl Launcher<'_> {
@@ -36,6 +38,7 @@ impl Launcher<'_> {
         let mut command = Command::new(self.program);
         command.args(["campaign-piece", &piece.to_string(), &format!("--jobs={}", self.jobs)]).arg(directory);
         command.args(self.duration.map(|seconds| format!("--duration={seconds}")));
+        command.args(self.verbose.then_some("--verbose"));
         // The next seed needs the same memory again. Returning it to the kernel in between costs 10% of the time.
         command.env("MIMALLOC_PURGE_DELAY", "-1");
         let status = command.status().with_context(|| format!("starting {}", self.program.display()))?;
@@ -61,19 +64,20 @@ impl Launcher<'_> {
 /// `false`.
 pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::Result<bool> {
     let &PieceArguments { seeds, jobs, duration, .. } = arguments;
+    let detail = Detail::of_stdout(arguments.verbose);
     let ledger = Ledger { directory: arguments.directory.clone() };
     let replay = Replay { duration, ..Replay::default() };
 
     let all = Batch { seeds, replay, jobs, keep_going: false };
     let outcome = all.run(None);
-    if !check(&all, &outcome, &ledger, out)? {
+    if !check(&all, &outcome, &ledger, detail, out)? {
         return Ok(false);
     }
     // Take the tally now, so that it does not include the marks and CPU time of the determinism check.
     let tally = Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
 
     let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
-    if !check(&sample, &sample.run(None), &ledger, out)? {
+    if !check(&sample, &sample.run(None), &ledger, detail, out)? {
         return Ok(false);
     }
     ledger.write(seeds, &tally)?;
@@ -82,10 +86,16 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
 
 /// Returns whether all seeds passed. If not, prints the failures and writes the HTML report of the first one. The last
 /// line is then the command that reproduces the first failure.
-fn check(batch: &Batch<'_>, outcome: &Outcome, ledger: &Ledger, out: &mut impl Write) -> anyhow::Result<bool> {
+fn check(
+    batch: &Batch<'_>,
+    outcome: &Outcome,
+    ledger: &Ledger,
+    detail: Detail,
+    out: &mut impl Write,
+) -> anyhow::Result<bool> {
     let Some(first) = outcome.failures.first() else { return Ok(true) };
-    batch.print(outcome, out)?;
-    marks::print(false, out)?;
+    batch.print(outcome, detail, out)?;
+    marks::print(false, detail, out)?;
     let page = ledger.page_path(first.seed);
     match single::write_page(&batch.replay.generate(first.seed), &[], &page) {
         Ok(()) => writeln!(out, "report: {}", page.display())?,
@@ -118,7 +128,7 @@ mod tests {
         let outcome = Outcome { failures: vec![failure(3), failure(4)], ..Outcome::default() };
         let printed = || {
             let mut out = Vec::new();
-            assert!(!check(&batch, &outcome, &ledger, &mut out).unwrap());
+            assert!(!check(&batch, &outcome, &ledger, Detail::Full, &mut out).unwrap());
             String::from_utf8(out).unwrap()
         };
 

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use super::tally::Tally;
 use crate::seeds::Seeds;
+use crate::verdict::{self, Detail};
 use crate::{limits, marks};
 
 pub(super) struct Summary {
@@ -34,10 +35,17 @@ impl Summary {
     }
 
     /// Prints the summary, and returns whether the campaign tested enough.
-    pub(super) fn print(&self, require_marks: bool, out: &mut impl Write) -> io::Result<bool> {
-        self.print_totals(out)?;
+    pub(super) fn print(&self, require_marks: bool, detail: Detail, out: &mut impl Write) -> io::Result<bool> {
+        match detail {
+            Detail::Full => self.print_totals(out)?,
+            Detail::Short => verdict::print_headline(self.total.counters.iter().copied(), out)?,
+        }
         let checks = [self.check_rare_events(out)?, self.check_undecided(out)?, self.check_marks(require_marks, out)?];
+        // Only a terminal gets a verdict, because scripts read the last lines of a campaign.
         if checks.contains(&false) {
+            if detail == Detail::Short {
+                writeln!(out, "FAILED: the campaign tested too little")?;
+            }
             return Ok(false);
         }
         if self.seeds_reused > 0 {
@@ -45,6 +53,9 @@ impl Summary {
         }
         if self.seeds_left > 0 {
             writeln!(out, "{} seeds left: the time was up", self.seeds_left)?;
+        }
+        if detail == Detail::Short {
+            verdict::print_passed(self.total.undecided, out)?;
         }
         Ok(true)
     }
@@ -128,7 +139,7 @@ mod tests {
 
     fn printed(summary: &Summary, require_marks: bool) -> (bool, String) {
         let mut out = Vec::new();
-        let passed = summary.print(require_marks, &mut out).unwrap();
+        let passed = summary.print(require_marks, Detail::Full, &mut out).unwrap();
         (passed, String::from_utf8(out).unwrap())
     }
 
@@ -151,6 +162,19 @@ mod tests {
         ] {
             assert!(text.lines().any(|printed| printed == line), "{line:?} in\n{text}");
         }
+    }
+
+    #[test]
+    fn the_short_summary_ends_with_a_verdict() {
+        let short = |piece| {
+            let mut out = Vec::new();
+            summary(&[(piece, rare(5))]).print(false, Detail::Short, &mut out).unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        let text = short("0..50");
+        assert!(text.starts_with("0 operations, 5 leader changes, 0 faults (--verbose"), "{text}");
+        assert!(text.ends_with("\nPASSED: no violation was found\n"), "{text}");
+        assert!(short("0..1000").ends_with("\nFAILED: the campaign tested too little\n"));
     }
 
     #[test]
