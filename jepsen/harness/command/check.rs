@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use quorate_jepsen::linearize::{self, Call, Failure, Spec, register};
 
-use crate::page::{self, Span};
+use crate::page::{self, Clock, Span};
 use crate::record::{Entry, TITLE};
 use crate::verdict::{Anomaly, Verdict};
 
@@ -46,8 +46,10 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<bool> {
         println!("{name}: {}", anomaly.as_ref().map_or("linearizable", |anomaly| &anomaly.text));
         is_good &= anomaly.is_none();
         body += &page::heading(&name);
-        body +=
-            &anomaly.map_or_else(|| page::good("Linearizable."), |it| page::bad(&it.text) + &page::timeline(&it.calls));
+        body += &anomaly.map_or_else(
+            || page::good("Linearizable."),
+            |it| page::bad(&it.text) + &page::timeline(&it.calls, Clock::Lines),
+        );
     }
     if let Some(path) = &flags.report {
         fs::write(path, page::page("Histories", &body)).with_context(|| path.display().to_string())?;

@@ -1,6 +1,9 @@
 //! Building blocks for HTML reports. A report is one file, and needs neither scripts nor a network.
 
-/// An interval on a timeline, such as a call or a fault.
+pub(crate) mod chart;
+mod ticks;
+
+/// An interval on a timeline, such as a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) from: u64,
@@ -9,6 +12,15 @@ pub(crate) struct Span {
     pub(crate) text: String,
     /// Whether the span shows the anomaly. The other spans are its context.
     pub(crate) is_offending: bool,
+}
+
+/// The unit of the times in a [`Span`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Clock {
+    /// Nanoseconds since the start of the run.
+    Nanoseconds,
+    /// Lines of a history file, counted from 0.
+    Lines,
 }
 
 pub(crate) fn page(title: &str, body: &str) -> String {
@@ -32,7 +44,10 @@ pub(crate) fn bad(text: &str) -> String {
 }
 
 /// Draws one row for each span, with its text and a bar on a shared time axis.
-pub(crate) fn timeline(spans: &[Span]) -> String {
+pub(crate) fn timeline(spans: &[Span], clock: Clock) -> String {
+    if spans.is_empty() {
+        return String::new();
+    }
     let first = spans.iter().map(|span| span.from).min().unwrap_or(0);
     let last = spans.iter().map(|span| span.to.unwrap_or(span.from)).max().unwrap_or(0) + 1;
     let percent = |time: u64| time as f64 * 99.0 / (last - first) as f64;
@@ -44,10 +59,40 @@ pub(crate) fn timeline(spans: &[Span]) -> String {
              <span title='{text}'>{text}</span>\n"
         )
     };
-    format!("<div class=timeline>\n{}</div>\n", spans.iter().map(row).collect::<String>())
+    let (axis, rows) = (axis(first, last, clock), spans.iter().map(row).collect::<String>());
+    format!("<div class=timeline>\n{axis}{rows}</div>\n")
+}
+
+/// Returns the first row of a timeline, with the ticks between two times.
+fn axis(first: u64, last: u64, clock: Clock) -> String {
+    let (scale, offset, name) = match clock {
+        Clock::Nanoseconds => (1e9, 0.0, "seconds since the start"),
+        Clock::Lines => (1.0, 1.0, "line"),
+    };
+    let (from, to) = (first as f64 / scale + offset, last as f64 / scale + offset);
+    let step = ticks::step(to - from, 5).max(1.0 / scale);
+    let tick = |value| {
+        format!("<b style='left:{:.2}%'>{}</b>", (value - from) * 99.0 / (to - from), ticks::label(value, step))
+    };
+    format!(
+        "<div class=axis>{}</div><span>{name}</span>\n",
+        ticks::between(from, to, step).map(tick).collect::<String>()
+    )
 }
 
 /// Escapes text for HTML.
 pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\'', "&#39;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tick_is_above_the_call_that_starts_at_its_time() {
+        let span = |from, to| Span { from, to: Some(to), text: String::new(), is_offending: false };
+        let html = timeline(&[span(4, 6), span(9, 13)], Clock::Lines);
+        assert!(html.contains("<b style='left:49.50%'>10</b>") && html.contains("margin-left:49.50%"), "{html}");
+    }
 }

@@ -2,19 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use quorate_jepsen::failover::Failovers;
 
-use crate::page::{self, Span, escaped};
+use crate::page::chart::{Band, Chart, Scale};
+use crate::page::{self, Clock, escaped};
 use crate::run::measure::{Measurements, Second};
 use crate::run::name_of;
 use crate::run::nemesis::Episode;
 use crate::run::recorder::Judgement;
-
-/// A name, and a value for each second that has one.
-type Curve<'a> = (&'a str, &'a dyn Fn(&Second) -> Option<f64>);
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -39,6 +36,14 @@ impl fmt::Display for Episode {
             self.text,
             self.recovery.as_secs_f64()
         )
+    }
+}
+
+impl Episode {
+    fn band(&self) -> Band {
+        let (from, to, recovered) =
+            (self.from.as_secs_f64(), self.to.as_secs_f64(), (self.to + self.recovery).as_secs_f64());
+        Band { name: name_of(&self.fault), text: self.to_string(), from, to, recovered }
     }
 }
 
@@ -75,19 +80,25 @@ impl Report {
         let mut body = format!("<p>{}</p>\n", escaped(&self.summary()));
         body.extend(findings.is_empty().then(|| page::good("No anomaly.")));
         body.extend(findings.iter().map(|text| page::bad(text)));
-        body.extend(self.judgement.anomaly.iter().map(|anomaly| page::timeline(&anomaly.calls)));
-        body += &page::heading("Calls per second");
-        body += &self.plot(&[("answered", &|it| Some(it.answered.into())), ("failed", &|it| Some(it.failed.into()))]);
-        body += &page::heading("Latency in ms");
-        body += &self.plot(&[("median", &|it| it.latency(0.5)), ("p99", &|it| it.latency(0.99))]);
-        body += &page::heading("Faults");
-        let span = |episode: &Episode| Span {
-            from: episode.from.as_millis() as u64,
-            to: Some((episode.to + episode.recovery).as_millis() as u64),
-            text: episode.to_string(),
-            is_offending: self.is_too_slow(episode),
-        };
-        body += &page::timeline(&self.episodes.iter().map(span).collect::<Vec<_>>());
+        let anomaly = self.judgement.anomaly.as_ref();
+        body.extend(anomaly.map(|anomaly| page::timeline(&anomaly.calls, Clock::Nanoseconds)));
+
+        let seconds = self.measurements.seconds();
+        let values = |of: fn(&Second) -> Option<f64>| seconds.iter().map(of).collect();
+        let bands = self.episodes.iter().map(Episode::band).collect();
+        let chart = Chart::new(seconds.len() as f64, bands, anomaly.map(|anomaly| anomaly.at as f64 / 1e9));
+        if !self.episodes.is_empty() {
+            body += &(page::heading("Faults") + &chart.faults());
+        }
+        let calls =
+            [("answered", values(|it| Some(it.answered.into()))), ("failed", values(|it| Some(it.failed.into())))];
+        body += &(page::heading("Calls per second") + &chart.plot(&calls, Scale::Linear));
+        let latencies = [("median", values(|it| it.latency(0.5))), ("p99", values(|it| it.latency(0.99)))];
+        body += &(page::heading("Latency in ms") + &chart.plot(&latencies, Scale::Logarithmic));
+        if !self.episodes.is_empty() {
+            let lines: String = self.episodes.iter().map(|episode| format!("{episode}\n")).collect();
+            body += &format!("{}<pre>{}</pre>\n", page::heading("List of faults"), escaped(&lines));
+        }
         page::page(&self.title, &body)
     }
 
@@ -96,46 +107,6 @@ impl Report {
         let (faults, workloads) = (self.episodes.len(), self.workloads.join(", "));
         let summary = format!("{operations} operations, {events} watch events, {faults} faults; {workloads}");
         if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to check: {too_old}") }
-    }
-
-    /// Plots curves over time as SVG, with the faults as shaded bands.
-    fn plot(&self, curves: &[Curve<'_>]) -> String {
-        const WIDTH: f64 = 1000.0;
-        const HEIGHT: f64 = 200.0;
-        let seconds = self.measurements.seconds();
-        let x = |second: f64| second * WIDTH / (seconds.len().max(1) as f64);
-        let values = curves.iter().flat_map(|(_, of)| seconds.iter().filter_map(of));
-        let top = values.fold(1.0, f64::max);
-        let mut svg = format!("<svg viewBox='-60 -20 {} {}'>", WIDTH + 70.0, HEIGHT + 50.0);
-        for episode in &self.episodes {
-            let (from, to) = (x(episode.from.as_secs_f64()), x((episode.to + episode.recovery).as_secs_f64()));
-            let (width, text) = ((to - from).max(1.0), escaped(&episode.to_string()));
-            let _ = write!(
-                svg,
-                "<rect class=fault x={from:.1} width={width:.1} height={HEIGHT}><title>{text}</title></rect>"
-            );
-        }
-        for (number, (name, of)) in curves.iter().enumerate() {
-            let mut path = String::new();
-            let mut is_down = true;
-            for (second, values) in seconds.iter().enumerate() {
-                let Some(value) = of(values) else {
-                    is_down = true;
-                    continue;
-                };
-                let step = if std::mem::take(&mut is_down) { 'M' } else { 'L' };
-                let _ = write!(path, "{step}{:.1} {:.1}", x(second as f64 + 0.5), HEIGHT - value * HEIGHT / top);
-            }
-            let _ = write!(
-                svg,
-                "<path class=c{number} d='{path}'/><text class=c{number} x={} y=-6>{name}</text>",
-                120 * number
-            );
-        }
-        let _ = write!(svg, "<text x=-4 y=10 class=axis>{top:.0}</text><text x=-4 y={HEIGHT} class=axis>0</text>");
-        let _ = write!(svg, "<text x=0 y={}>0 s</text>", HEIGHT + 16.0);
-        let _ = write!(svg, "<text x={WIDTH} y={} class=axis>{} s</text></svg>", HEIGHT + 16.0, seconds.len());
-        svg
     }
 }
 
