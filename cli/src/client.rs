@@ -193,7 +193,7 @@ impl Client {
                         state.connection = Some(connection.clone());
                         return Ok(connection);
                     }
-                    Err(status) if may_retry(&status, Retry::Always) => {
+                    Err(status) if may_retry(&status, Retry::Always) || self.is_for_voters(&status) => {
                         *last_error = LastError::of_call(&status);
                         self.state().first = endpoint + 1;
                     }
@@ -365,7 +365,7 @@ impl Client {
                         attempt += 1;
                         self.drop_connection(connection);
                     }
-                    Err(status) if may_retry(&status, retry) => {
+                    Err(status) if may_retry(&status, retry) || self.is_for_voters(&status) => {
                         last_error = LastError::of_call(&status);
                         attempt += 1;
                         self.drop_connection(connection);
@@ -401,6 +401,11 @@ impl Client {
             Some("revision of auth store is old") => true,
             _ => false,
         }
+    }
+
+    /// Whether a learner refused the call without executing it, and there is another endpoint to try.
+    fn is_for_voters(&self, status: &Status) -> bool {
+        self.config.endpoints.len() > 1 && status.message() == "etcdserver: rpc not supported for learner"
     }
 
     /// The error for a call that timed out. `unanswered` is the connection that the call was waiting on, if any.

@@ -6,6 +6,7 @@ mod command;
 mod completion;
 mod doctor;
 mod input;
+mod learner;
 mod lock;
 mod login;
 mod mirror;

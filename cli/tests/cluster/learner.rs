@@ -1,0 +1,27 @@
+//! A command skips a learner among its endpoints.
+
+use crate::command::run;
+use crate::server::Server;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_or_login_that_a_learner_refuses_goes_to_the_next_endpoint() {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let [voter_url, learner_url] = [&first, &second].map(|it| format!("unix://{}/peer.sock", it.path().display()));
+    let voter = Server::start(first.path()).await;
+    let (code, _, error) = run(&voter.endpoint, &["member", "add", "second", "--learner", "--peer-urls", &learner_url]);
+    assert_eq!(code, Some(0), "{error}");
+    let flags = [
+        "--name=second".to_owned(),
+        "--initial-cluster-state=existing".to_owned(),
+        format!("--initial-cluster=default={voter_url},second={learner_url}"),
+    ];
+    let learner = Server::start_with(second.path(), "unix", &flags).await;
+
+    let both = format!("{},{}", learner.endpoint, voter.endpoint);
+    for words in [&["put", "key", "value"][..], &["--user=root:unused", "put", "key", "value"]] {
+        let (code, _, error) = run(&both, words);
+        assert_eq!(code, Some(0), "{words:?}: {error}");
+        let (_, _, error) = run(&learner.endpoint, words);
+        assert!(error.contains("rpc not supported for learner"), "{words:?}: {error}");
+    }
+}
