@@ -14,6 +14,7 @@ mod examine;
 mod find;
 mod global;
 mod help;
+mod kubernetes;
 mod kv;
 mod lease;
 mod lock;
@@ -197,6 +198,22 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(OFFLINE),
     command("help", "[command]", "Shows help for a command", &[], "help get").of(ALL),
+    command(
+        "kubernetes scale",
+        "<statefulset> [options]",
+        "Adds or removes the members and pods of the Helm chart's StatefulSet",
+        kubernetes::SCALE_FLAGS,
+        "kubernetes scale quorate --domain quorate-members.default.svc --replicas 5",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
+        "kubernetes start",
+        "<pod> [options] -- <server> [server flags]",
+        "Starts the member in a pod of the Helm chart's StatefulSet",
+        kubernetes::START_FLAGS,
+        "kubernetes start quorate-0 --domain quorate-members.default.svc -- quorate",
+    )
+    .of(&[Tool::Quoratectl]),
     command("lease grant", "<ttl>", "Creates a lease", &[], "lease grant 60"),
     command(
         "lease keep-alive",
@@ -531,6 +548,8 @@ async fn dispatch(c: &Context) -> Result<()> {
         "get" => kv::get(c).await,
         "hashkv" => offline::hash(c),
         "help" => help::of(c),
+        "kubernetes scale" => kubernetes::scale(c).await,
+        "kubernetes start" => kubernetes::start(c).await,
         "lease grant" => lease::grant(c).await,
         "lease keep-alive" => lease::keep_alive(c).await,
         "lease list" => lease::list(c).await,

@@ -87,6 +87,7 @@ pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
     ("check", Section::Utility, "Runs load tests against the cluster"),
     ("completion", Section::Utility, ""),
     ("downgrade", Section::Cluster, "Manages cluster downgrades"),
+    ("kubernetes", Section::Cluster, "Runs a cluster for the Helm chart"),
     ("options", Section::Utility, ""),
     ("help", Section::Utility, ""),
 ];

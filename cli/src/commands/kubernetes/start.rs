@@ -1,0 +1,292 @@
+//! `kubernetes start`: waits until [`how_to_start`] allows the pod's server to start, and then becomes that server.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use quorate_api::etcdserverpb::MemberListResponse;
+use quorate_core::ClusterId;
+use quorate_member::wal;
+use quorate_storage::datadir::holds_log;
+use quorate_storage::file_disk::{FileDisk, sync_dir};
+use quorate_tls::HandshakeError;
+use tokio::task::JoinSet;
+use tonic::Status;
+use tower_service::Service as _;
+
+use super::plan::{Ordinal, Others, PODS_MAX, Start, StartBlocker, Volume, how_to_start};
+use super::{DOMAIN, Log, Pods, check_login, list_members};
+use crate::child::start_text;
+use crate::client::{Client, Config};
+use crate::commands::Context;
+use crate::failure::{Failure, Result};
+use crate::flags::Flag;
+use crate::signals::interrupted;
+
+pub(in crate::commands) const FLAGS: &[Flag] = &[
+    Flag::string(
+        "cluster-id-file",
+        "/cluster/id",
+        "file with the cluster's ID, which is absent until a cluster exists",
+    ),
+    Flag::string("data-dir", "/data/quorate", "the member's data directory"),
+    DOMAIN,
+];
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The file that holds `--initial-cluster-token`, in the data directory in which the cluster was created.
+const TOKEN: &str = "cluster-token";
+
+/// `kubernetes start`.
+pub(in crate::commands) async fn start(context: &Context) -> Result<()> {
+    let words = context.args.positional();
+    let (name, program, server_flags) = match (context.args.split_at_dash(), words) {
+        (([_], Some(_)), [name, program, flags @ ..]) => (name, program, flags),
+        _ => return Err(Failure::bad_args("kubernetes start expects <pod> -- <server> [server flags]")),
+    };
+    let parsed = name.rsplit_once('-').and_then(|(set, pod)| Some((set, pod.parse().ok()?)));
+    let Some((set, pod @ 0..PODS_MAX)) = parsed else {
+        return Err(Failure::bad_args(format!("the pod's name must end in a number from -0 to -6, unlike {name:?}")));
+    };
+    let starter = Starter {
+        pods: Pods::new(context, set)?,
+        pod,
+        data_dir: context.args.string("data-dir").into(),
+        id_file: context.args.string("cluster-id-file").into(),
+    };
+    // A container's first process ignores SIGTERM unless it has a handler.
+    let (config, interrupted) = (context.config()?, interrupted()?);
+    let flags = tokio::select! {
+        biased;
+        _ = interrupted => return Ok(()),
+        flags = starter.wait_for_flags(&config) => flags?,
+    };
+    let mut server = Command::new(program);
+    // The server has no use for the root password.
+    for variable in context.vars.keys() {
+        server.env_remove(variable);
+    }
+    let error = server.args(server_flags).args(flags).arg("--data-dir").arg(&starter.data_dir).exec();
+    Err(Failure::error(start_text(program, &error)))
+}
+
+struct Starter {
+    pods: Pods,
+    pod: Ordinal,
+    data_dir: PathBuf,
+    id_file: PathBuf,
+}
+
+impl Starter {
+    /// Waits until the server may start, prepares its data directory, and returns its name and bootstrap flags.
+    async fn wait_for_flags(&self, config: &Config) -> Result<Vec<String>> {
+        let volume = inspect(&self.data_dir).map_err(failure_at(&self.data_dir))?;
+        let client = self.pods.client(config, (0..PODS_MAX).filter(|pod| *pod != self.pod));
+        let mut log = Log::default();
+        loop {
+            let answer = if is_any_listening(&client).await { Some(list_members(&client).await) } else { None };
+            let (others, list) = match &answer {
+                None => (Others::Silent, None),
+                Some(Err(_)) => (Others::NoAnswer, None),
+                Some(Ok(list)) => (Others::Answer(self.pods.membership(list)), Some(list)),
+            };
+            let recorded = read_cluster_id(&self.id_file).map_err(failure_at(&self.id_file))?;
+            let start = how_to_start(self.pod, volume, recorded, &others);
+            let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
+            log.write(self.describe(start, error));
+            if let Some(flags) = self.prepare(start, volume, list).map_err(failure_at(&self.data_dir))? {
+                return Ok(flags);
+            }
+            error.map_or(Ok(()), check_login)?;
+            if list.is_some_and(|list| recorded.is_some_and(|id| id != self.pods.membership(list).cluster)) {
+                client.disconnect(); // The recorded cluster may be running in other pods.
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Prepares the data directory for `start`, and returns the server's flags. Returns `None` if the pod must wait.
+    fn prepare(
+        &self,
+        start: Start,
+        volume: Volume,
+        list: Option<&MemberListResponse>,
+    ) -> io::Result<Option<Vec<String>>> {
+        let entry = |pod| format!("{}={}", self.pods.name(pod), self.pods.peer_url(pod));
+        let mut flags = vec![
+            format!("--name={}", self.pods.name(self.pod)),
+            format!("--advertise-client-urls={}", self.pods.client_url(self.pod)),
+            format!("--initial-advertise-peer-urls={}", self.pods.peer_url(self.pod)),
+        ];
+        let (state, entries): (&str, Vec<String>) = match start {
+            Start::Wait(_) => return Ok(None),
+            Start::Create => {
+                if volume == Volume::Empty {
+                    write_token(&self.data_dir)?;
+                }
+                flags.push(format!("--initial-cluster-token={}", fs::read_to_string(self.data_dir.join(TOKEN))?));
+                ("new", vec![entry(self.pod)])
+            }
+            // A server with a log uses this list only to ask for help if its data turns out to be damaged.
+            Start::Resume => ("existing", (0..PODS_MAX).map(entry).collect()),
+            Start::Join | Start::Replace => {
+                if start == Start::Replace {
+                    move_aside(&self.data_dir)?;
+                }
+                let list = list.expect("a pod joins only after it has seen the member list");
+                let members = list.members.iter().zip(self.pods.membership(list).members);
+                let entries = members.flat_map(|(listed, member)| {
+                    let name = member.pod.map_or_else(|| format!("{:x}", listed.id), |pod| self.pods.name(pod));
+                    listed.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+                });
+                ("existing", entries.collect())
+            }
+        };
+        flags.extend([format!("--initial-cluster-state={state}"), format!("--initial-cluster={}", entries.join(","))]);
+        Ok(Some(flags))
+    }
+
+    fn describe(&self, start: Start, error: Option<&Status>) -> String {
+        let (name, record_name) = (self.pods.name(self.pod), self.pods.record_name());
+        match start {
+            Start::Create => format!("Creating a cluster with {name} as its first member"),
+            Start::Resume => format!("Starting {name} on its existing data"),
+            Start::Join => format!("Starting {name} as a member of the running cluster"),
+            Start::Replace => {
+                format!("Moving the data of a removed member to {}, and joining", aside(&self.data_dir).display())
+            }
+            Start::Wait(StartBlocker::NotAdded) => format!("Waiting until {name} is added to the cluster"),
+            Start::Wait(StartBlocker::NoQuorum) => format!(
+                "Waiting for a quorum, because this pod has no data and the cluster already exists ({}). If the other \
+                 members have no data either, restore a backup. To start over without data instead, delete all of the \
+                 members' volumes and the ConfigMap {record_name}",
+                error.map_or("no other member responds", Status::message)
+            ),
+            Start::Wait(StartBlocker::OtherCluster { found, expected }) => format!(
+                "Not starting, because the volume has data of cluster {:x} instead of {:x}. If you do not need that \
+                 data, delete this pod and its PersistentVolumeClaim",
+                found.0, expected.0
+            ),
+            Start::Wait(StartBlocker::OtherMember(id)) => {
+                format!(
+                    "Not starting, because the volume has the data of member {:x}, which belongs to another pod",
+                    id.0
+                )
+            }
+        }
+    }
+}
+
+fn failure_at(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::error(format!("{}: {error}", path.display()))
+}
+
+/// Returns whether any endpoint of `client` accepts a TCP connection.
+async fn is_any_listening(client: &Client) -> bool {
+    let config = client.config();
+    let mut dials = JoinSet::new();
+    for endpoint in &config.endpoints {
+        let Ok((url, mut connector)) = config.target(endpoint) else { continue };
+        dials.spawn(tokio::time::timeout(config.dial_timeout, connector.call(url)));
+    }
+    while let Some(dial) = dials.join_next().await {
+        match dial {
+            Ok(Ok(Ok(_))) => return true,
+            // A server with a wrong certificate is listening too, and the call to it reports the reason.
+            Ok(Ok(Err(error))) if HandshakeError::of(&error).is_some() => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+fn read_cluster_id(path: &Path) -> io::Result<Option<ClusterId>> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    let id =
+        u64::from_str_radix(text.trim(), 16).map_err(|_| io::Error::other("it is not a hexadecimal cluster ID"))?;
+    Ok(Some(ClusterId(id)))
+}
+
+fn inspect(data_dir: &Path) -> io::Result<Volume> {
+    let log = data_dir.join("member/wal");
+    if !holds_log(&log) {
+        return Ok(Volume::Empty);
+    }
+    let is_founder = data_dir.join(TOKEN).exists();
+    let identity = wal::salvage(&mut FileDisk::new(&log)?)?.map(|log| log.identity);
+    Ok(identity.map_or(Volume::Unreadable, |it| Volume::Data { cluster: it.cluster, member: it.member, is_founder }))
+}
+
+/// Stores a new token. It gives each cluster its own ID, so that the volumes and backups of an earlier cluster with the
+/// same name are not mistaken for this cluster's. An interrupted first start must be repeated with the same token.
+fn write_token(data_dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(data_dir)?;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let mut file = File::create(data_dir.join(TOKEN))?;
+    write!(file, "{}", now.as_nanos())?;
+    file.sync_all()?;
+    sync_dir(data_dir)
+}
+
+fn aside(data_dir: &Path) -> PathBuf {
+    let mut name = data_dir.file_name().unwrap_or(OsStr::new("data")).to_owned();
+    name.push(".removed");
+    data_dir.with_file_name(name)
+}
+
+/// Moves a removed member's data directory aside. Only the latest one is kept, so that scaling cannot fill the volume.
+fn move_aside(data_dir: &Path) -> io::Result<()> {
+    let aside = aside(data_dir);
+    if aside.exists() {
+        fs::remove_dir_all(&aside)?;
+    }
+    // The server syncs the parent directory before it writes a new log.
+    fs::rename(data_dir, aside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_id_file_means_that_there_is_no_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("id");
+        assert_eq!(read_cluster_id(&path).unwrap(), None);
+        fs::write(&path, "c1\n").unwrap();
+        assert_eq!(read_cluster_id(&path).unwrap(), Some(ClusterId(0xc1)));
+        fs::write(&path, "").unwrap();
+        assert!(read_cluster_id(&path).is_err());
+        assert!(read_cluster_id(directory.path()).is_err());
+    }
+
+    #[test]
+    fn a_damaged_log_is_not_an_empty_volume() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(inspect(directory.path()).unwrap(), Volume::Empty);
+        let log = directory.path().join("member/wal");
+        fs::create_dir_all(&log).unwrap();
+        fs::write(log.join("0000000000000001.wal"), "damaged").unwrap();
+        assert_eq!(inspect(directory.path()).unwrap(), Volume::Unreadable);
+    }
+
+    #[test]
+    fn only_the_latest_removed_member_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("quorate");
+        for name in ["first", "second"] {
+            fs::create_dir_all(data_dir.join(name)).unwrap();
+            move_aside(&data_dir).unwrap();
+        }
+        let kept = directory.path().join("quorate.removed");
+        assert!(!data_dir.exists() && !kept.join("first").exists() && kept.join("second").exists());
+    }
+}
