@@ -57,6 +57,7 @@ done
 part env QUORATE_CI=1 ci/kubeadm.sh --full
 # This version of kubeadm writes --experimental-* flags.
 part env QUORATE_CI=1 KUBERNETES_VERSION=1.32.3 ci/kubeadm.sh --full
+part env QUORATE_CI=1 ci/helm.sh
 part cargo test --locked -p quorate-jepsen --features mutants --test mutants
 part env QUORATE_CI=1 ci/monitoring.sh
 part ci/deploy.sh --release

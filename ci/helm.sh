@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Tests the Helm chart in node/deploy/helm.
+#   ci/helm.sh            checks the templates, and then follows docs/operations/helm.md on a real Kubernetes control plane
+#   ci/helm.sh --static   only checks the templates, which needs neither root nor a build
+# Variables:
+#   QUORATE_BIN          the server, with quoratectl beside it; otherwise both are built
+#   HELM_VERSION         the version of Helm that micromamba installs from conda-forge
+#   KUBERNETES_VERSION   the version of kube-apiserver, kube-controller-manager and kubectl
+# All servers run in private namespaces, so they stop when the script does. ci/helm/kubelet.py runs the pods.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+skip() {
+  echo "skipped: this needs $1"
+  [ "${QUORATE_CI:-}" != 1 ]
+  exit
+}
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# provide DIRECTORY PACKAGE...: installs the packages unless the directory has them, and adds their programs to PATH.
+provide() {
+  if [ ! -d "$target/$1/bin" ]; then
+    command -v micromamba >/dev/null || skip micromamba
+    micromamba create --yes --quiet --prefix "$target/$1" --channel conda-forge "${@:2}"
+  fi
+  PATH=$target/$1/bin:$PATH
+}
+helm=${HELM_VERSION:-4.2.0} kubernetes=${KUBERNETES_VERSION:-1.34.3}
+provide "helm-$helm" "kubernetes-helm=$helm"
+provide "kubernetes-$kubernetes" "kubernetes-server=$kubernetes" "kubernetes-client=$kubernetes"
+
+tmp=$(mktemp -d)
+# The mounts inside this directory disappear with their namespace.
+trap 'rm -rf --one-file-system "$tmp"' EXIT
+unset "${!ETCD@}" "${!HELM_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+export KUBECONFIG=$tmp/kubeconfig KUBECACHEDIR=$tmp/cache XDG_CACHE_HOME=$tmp/cache XDG_CONFIG_HOME=$tmp/config
+export PYTHONDONTWRITEBYTECODE=1
+
+python3 ci/helm/templates.py "$tmp"
+[ "${1:-}" != --static ] || exit 0
+
+[ "$(id -u)" = 0 ] || skip "root, for namespaces"
+[ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
+timeout --foreground --signal KILL 1500 unshare --net --mount --pid --fork --kill-child --mount-proc \
+  python3 ci/helm/scenario.py "$tmp" "$(realpath "${QUORATE_BIN:-$target/debug/quorate}")"

@@ -1,0 +1,298 @@
+"""A Kubernetes control plane, and a stand-in for its scheduler, kubelet, DNS and storage.
+
+Each container runs as process 1 of its own PID namespace, as the pod's user, in a root directory that contains only the
+two programs and the pod's volumes. Each pod has its own network namespace and a new address. Run this only as root in
+private network, mount and PID namespaces, as ci/helm.sh does.
+"""
+
+import base64
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import ssl
+import subprocess
+import time
+from pathlib import Path
+from typing import Any
+
+NAMESPACE = "quorate"
+HOST = "10.0.0.1"
+CORE = f"/api/v1/namespaces/{NAMESPACE}"
+ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+CONTROLLERS = "deployment,replicaset,statefulset,job,disruption,garbagecollector,serviceaccount,pvc-protection"
+
+
+def run(*command: str, stdin: str = "") -> str:
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{shlex.join(command)}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def replace(path: Path, content: bytes) -> None:
+    """Writes a file atomically, because containers may be reading it."""
+    path.with_suffix(".new").write_bytes(content)
+    path.with_suffix(".new").rename(path)
+
+
+def start_control_plane(tmp: Path, server: Path) -> None:
+    """Starts the API server on a Quorate member of its own, and the controllers. Writes $KUBECONFIG."""
+    run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    # Without a fixed address, the bridge would take one from its ports, which come and go.
+    bridge = "link add name switch address 02:00:00:00:00:01 up type bridge"
+    run("ip", "-batch", "-", stdin=f"link set lo up\n{bridge}\naddress add {HOST}/16 dev switch\n")
+    pki = tmp / "pki"
+    run("node/deploy/certs.sh", str(pki), HOST)
+    (pki / "tokens").write_text("admin,admin,admin,system:masters\n")
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [
+            {"name": "c", "cluster": {"server": f"https://{HOST}:6443", "certificate-authority": f"{pki}/ca.crt"}}
+        ],
+        "users": [{"name": "u", "user": {"token": "admin"}}],
+        "contexts": [{"name": "x", "context": {"cluster": "c", "user": "u", "namespace": NAMESPACE}}],
+        "current-context": "x",
+    }
+    kubeconfig = Path(os.environ["KUBECONFIG"])
+    kubeconfig.write_text(json.dumps(config))
+    kubeconfig.chmod(0o600)
+
+    def spawn(program: str, flags: str) -> None:
+        with (tmp / f"control-plane-{Path(program).name}.txt").open("w") as log:
+            subprocess.Popen([program, *flags.split()], stdout=log, stderr=log)
+
+    spawn(str(server), f"--data-dir={tmp}/store --unsafe-no-fsync")
+    spawn(
+        "kube-apiserver",
+        f"""--etcd-servers=http://127.0.0.1:2379 --bind-address={HOST} --advertise-address={HOST}
+        --tls-cert-file={pki}/tls.crt --tls-private-key-file={pki}/tls.key --token-auth-file={pki}/tokens
+        --authorization-mode=RBAC --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://{HOST}
+        --service-account-key-file={pki}/tls.key --service-account-signing-key-file={pki}/tls.key
+        --enable-priority-and-fairness=false""",
+    )
+    deadline = time.monotonic() + 300
+    while True:
+        with contextlib.suppress(OSError, AssertionError):
+            if Api(tmp).call("GET", "/api/v1/namespaces/default"):
+                break
+        assert time.monotonic() < deadline, (tmp / "control-plane-kube-apiserver.txt").read_text()[-3000:]
+        time.sleep(1)
+    flags = f"--kubeconfig={kubeconfig} --controllers={CONTROLLERS} --leader-elect=false --secure-port=0"
+    spawn("kube-controller-manager", flags)
+
+
+class Api:
+    """A connection to the API server, for one thread."""
+
+    def __init__(self, tmp: Path) -> None:
+        tls = ssl.create_default_context(cafile=tmp / "pki/ca.crt")
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self.connection = http.client.HTTPSConnection(HOST, 6443, context=tls, timeout=60)
+
+    def call(self, method: str, path: str, body: Any = None) -> Any:
+        """Returns the response, or None if the object does not exist or has been replaced."""
+        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Authorization": "Bearer admin", "Content-Type": kind}
+        self.connection.request(method, path, body and json.dumps(body), headers)
+        response = self.connection.getresponse()
+        text = response.read()
+        if response.status in (404, 409):
+            return None
+        assert response.status < 300, f"{method} {path}: {text!r}"
+        return json.loads(text)
+
+
+class Pod:
+    """A running pod. It has one container at a time: each init container in turn, and then the main container."""
+
+    def __init__(self, kubelet: "Kubelet", manifest: Any, number: int) -> None:
+        self.kubelet, self.metadata, self.spec = kubelet, manifest["metadata"], manifest["spec"]
+        self.name: str = self.metadata["name"]
+        self.address, self.network = f"10.0.{1 + number // 250}.{1 + number % 250}", f"pod{number}"
+        self.directory = kubelet.tmp / "pods" / self.metadata["uid"]
+        self.log = kubelet.tmp / f"{self.name}.log"
+        self.containers = [*self.spec.get("initContainers", []), *self.spec["containers"]]
+        self.process: subprocess.Popen[bytes] | None = None
+        self.starts = 0
+        self.is_ready = self.is_stopping = False
+        self.reported: Any = None
+        self.log.write_text("")
+        link = f"link add name {self.network} up master switch type veth peer name eth0 netns {self.network}"
+        run("ip", "-batch", "-", stdin=f"netns add {self.network}\n{link}\n")
+        inside = f"link set lo up\nlink set eth0 up\naddress add {self.address}/16 dev eth0\n"
+        run("ip", "-netns", self.network, "-batch", "-", stdin=inside)
+
+    def volume(self, volume: Any) -> Path:
+        """Returns the directory of a volume, after updating its files."""
+        api, name = self.kubelet.api, volume["name"]
+        if claim := volume.get("persistentVolumeClaim"):
+            return self.kubelet.claim_directory(api.call("GET", f"{CORE}/persistentvolumeclaims/{claim['claimName']}"))
+        if "secret" in volume:
+            data = api.call("GET", f"{CORE}/secrets/{volume['secret']['secretName']}")["data"]
+            files = {key: base64.b64decode(value) for key, value in data.items()}
+        elif "configMap" in volume:
+            found = api.call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")
+            assert found or volume["configMap"]["optional"]
+            files = {key: value.encode() for key, value in (found["data"] if found else {}).items()}
+        else:
+            path = f"{CORE}/serviceaccounts/{self.spec['serviceAccountName']}/token"
+            token = api.call("POST", path, {"spec": {}})["status"]["token"]
+            ca = (self.kubelet.tmp / "pki/ca.crt").read_bytes()
+            files = {"token": token.encode(), "namespace": NAMESPACE.encode(), "ca.crt": ca}
+        directory: Path = self.directory / name
+        directory.mkdir(parents=True, exist_ok=True)
+        for key, content in files.items():
+            replace(directory / key, content)
+        return directory
+
+    def variables(self, container: Any) -> dict[str, str]:
+        env = {"PATH": "/usr/local/bin", "KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "6443"}
+        for variable in container.get("env", []):
+            source = variable.get("valueFrom", {})
+            if field := source.get("fieldRef"):
+                env[variable["name"]] = self.metadata[field["fieldPath"].removeprefix("metadata.")]
+            elif key := source.get("secretKeyRef"):
+                secret = self.kubelet.api.call("GET", f"{CORE}/secrets/{key['name']}")
+                assert secret or key["optional"]
+                if secret:
+                    env[variable["name"]] = base64.b64decode(secret["data"][key["key"]]).decode()
+            else:
+                env[variable["name"]] = variable["value"]
+        return env
+
+    def start(self) -> None:
+        container, root = self.containers[0], self.kubelet.image
+        volumes = {volume["name"]: volume for volume in self.spec["volumes"]}
+        steps = [["mount", "-t", "proc", "proc", f"{root}/proc"]]
+        for mount in container["volumeMounts"]:
+            options = "bind,ro" if mount.get("readOnly") else "bind"
+            steps.append(
+                ["mount", "-o", options, str(self.volume(volumes[mount["name"]])), f"{root}{mount['mountPath']}"]
+            )
+        env = self.variables(container)
+        command = [re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], word) for word in container["command"]]
+        user = "{runAsUser}:{runAsGroup}".format(**self.spec["securityContext"])
+        chroot = [str(shutil.which("chroot")), "--userspec", user, "--groups", "", str(root)]
+        steps.append(["exec", "env", "-i", *(f"{name}={value}" for name, value in env.items()), *chroot, *command])
+        namespaces = ["nsenter", f"--net=/run/netns/{self.network}", "unshare", "--mount", "--pid", "--kill-child"]
+        with self.log.open("a") as log:
+            script = " && ".join(map(shlex.join, steps))
+            self.process = subprocess.Popen([*namespaces, "sh", "-c", script], stdout=log, stderr=log)
+        self.starts += 1
+
+    def stop(self) -> bool:
+        """Sends SIGTERM to the container, and returns whether it has exited. There is no SIGKILL."""
+        self.is_stopping, self.is_ready = True, False
+        if self.process is None or self.process.poll() is not None:
+            return True
+        with contextlib.suppress(OSError):
+            for child in Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split():
+                os.kill(int(child), signal.SIGTERM)
+        return False
+
+    def probe(self, kind: str) -> bool:
+        container = self.containers[0]
+        if kind not in container:
+            return True
+        get = container[kind]["httpGet"]
+        port = next(port["containerPort"] for port in container["ports"] if port["name"] == get["port"])
+        with contextlib.closing(http.client.HTTPConnection(self.address, port, timeout=2)) as connection:
+            try:
+                connection.request("GET", get["path"])
+                return connection.getresponse().status == 200
+            except (OSError, http.client.HTTPException):
+                return False
+
+    def sync(self) -> None:
+        """Starts the next container if none is running, and reports the pod's status."""
+        code = self.process.poll() if self.process else None
+        if code == 0 and len(self.containers) > 1:
+            self.containers.pop(0)
+        elif code == 0 and self.spec["restartPolicy"] != "Always":
+            return self.report("Succeeded", False)
+        if self.process is None or code is not None:
+            self.start()
+        for volume in self.spec["volumes"]:
+            if "configMap" in volume:
+                self.volume(volume)
+        is_main = len(self.containers) == 1
+        probes = ["readinessProbe"] if self.is_ready else ["startupProbe", "livenessProbe", "readinessProbe"]
+        self.report("Running" if is_main else "Pending", is_main and all(map(self.probe, probes)))
+
+    def report(self, phase: str, is_ready: bool) -> None:
+        self.is_ready = is_ready
+        if self.reported != (phase, is_ready):
+            self.reported = (phase, is_ready)
+            now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+            ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
+            patch = {"status": {"phase": phase, "conditions": [ready]}}
+            self.kubelet.api.call("PATCH", f"{CORE}/pods/{self.name}/status", patch)
+
+
+class Kubelet:
+    """Runs all pods of the namespace, apart from those in `unschedulable`."""
+
+    def __init__(self, tmp: Path, server: Path) -> None:
+        self.tmp, self.api, self.image = tmp, Api(tmp), tmp / "image"
+        self.pods: dict[str, Pod] = {}
+        self.unschedulable: set[str] = set()
+        self.numbers = itertools.count()
+        for path in ("usr/local/bin", "etc", "proc", "dev", "data", "certs", "cluster", "backups", ACCOUNT[1:]):
+            (self.image / path).mkdir(parents=True)
+        run("mount", "--rbind", "/dev", f"{self.image}/dev")
+        (self.image / "etc/nsswitch.conf").write_text("hosts: files\n")
+        for program in (server, server.with_name("quoratectl")):
+            shutil.copy(program, self.image / "usr/local/bin")
+            libraries = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+            for library in re.findall(r"/\S+", libraries):
+                run("cp", "--dereference", "--parents", library, str(self.image))
+
+    def claim_directory(self, claim: Any) -> Path:
+        directory: Path = self.tmp / "volumes" / claim["metadata"]["uid"]
+        directory.mkdir(parents=True, exist_ok=True)
+        directory.chmod(0o777)
+        return directory
+
+    def sync(self) -> None:
+        claims = {}
+        for claim in self.api.call("GET", f"{CORE}/persistentvolumeclaims")["items"]:
+            name = claim["metadata"]["name"]
+            claims[name] = "deletionTimestamp" not in claim["metadata"]
+            if claim["status"]["phase"] != "Bound":
+                self.api.call("PATCH", f"{CORE}/persistentvolumeclaims/{name}/status", {"status": {"phase": "Bound"}})
+        for manifest in self.api.call("GET", f"{CORE}/pods")["items"]:
+            name, uid = manifest["metadata"]["name"], manifest["metadata"]["uid"]
+            pod = self.pods.get(name)
+            if "deletionTimestamp" in manifest["metadata"]:
+                if pod is None or pod.stop():
+                    self.pods.pop(name, None)
+                    options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
+                    self.api.call("DELETE", f"{CORE}/pods/{name}", options)
+            elif pod and pod.metadata["uid"] == uid:
+                pod.sync()
+            elif name not in self.unschedulable:
+                needed = [volume.get("persistentVolumeClaim") for volume in manifest["spec"]["volumes"]]
+                binding = {"metadata": {"name": name, "uid": uid}, "target": {"name": "node"}}
+                has_claims = all(claims.get(claim["claimName"]) for claim in needed if claim)
+                if has_claims and self.api.call("POST", f"{CORE}/pods/{name}/binding", binding):
+                    self.pods[name] = Pod(self, manifest, next(self.numbers))
+                    self.publish_names()
+        self.publish_names()
+
+    def publish_names(self) -> None:
+        """Writes the pods' DNS records. A Service with a cluster IP resolves to its ready pods instead."""
+        lines = ["127.0.0.1 localhost"]
+        for service in self.api.call("GET", f"{CORE}/services")["items"]:
+            name, spec = service["metadata"]["name"], service["spec"]
+            for pod in self.pods.values():
+                is_published = pod.is_ready or spec.get("publishNotReadyAddresses")
+                if is_published and spec["selector"].items() <= pod.metadata["labels"].items():
+                    prefix = f"{pod.spec['hostname']}." if pod.spec.get("subdomain") == name else ""
+                    lines.append(f"{pod.address} {prefix}{name}.{NAMESPACE}.svc")
+        replace(self.image / "etc/hosts", "\n".join([*lines, ""]).encode())

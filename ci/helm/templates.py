@@ -1,0 +1,91 @@
+"""Checks the chart without a cluster: `helm lint`, the rendered objects, and the errors for bad values."""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+CHART = "node/deploy/helm"
+EVERYTHING = (
+    "backup.enabled=true,monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,"
+    "monitoring.labels.release=prometheus,tls.issuerRef.name=ca,antiAffinity=preferred,image.pullSecrets={registry},"
+    "persistence.storageClass=fast,nodeSelector.disk=ssd,tolerations[0].operator=Exists,podAnnotations.a=b,"
+    "priorityClassName=high,topologySpreadConstraints[0].maxSkew=1,extraArgs={--log-level=warn}"
+)
+# Each bad value, with a text that its error must contain.
+BAD_VALUES = {
+    "replicas=0": "replicas",
+    "replicas=4": "1, 3, 5, 7",
+    "replicas=three": "replicas",
+    "replicaCount=3": "replicaCount",
+    "antiAffinity=soft": "preferred",
+    "persistence.size=8GB": "size",
+    "backup.every=daily": "every",
+    "backup.keep=0": "keep",
+    "tls.enabled=false": "enabled",
+    "extraArgs={log-level=warn}": "extraArgs",
+    "extraArgs={--force-new-cluster}": "must not contain --force-new-cluster",
+    "extraArgs={--initial-cluster-state=new}": "must not contain --initial-cluster-state=new",
+}
+
+
+def run(*command: str, stdin: str = "") -> str:
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def render(values: str, chart: str = CHART) -> dict[str, Any]:
+    """Returns the objects of a release named db, by kind and name."""
+    manifests = run("helm", "template", "db", chart, "--namespace=apps", "--set", values)
+    text = run("kubectl", "label", "--local", "--filename=-", "--output=json", "unused-", stdin=manifests)
+    objects = json.loads("[" + text.replace("\n}\n{", "\n},{") + "]")
+    return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects}
+
+
+def refusal(*arguments: str) -> str:
+    done = subprocess.run(["helm", "template", *arguments], capture_output=True, text=True, check=False)
+    assert done.returncode != 0, f"helm accepts {arguments}"
+    return done.stderr
+
+
+def main(tmp: Path) -> None:
+    for values in ("replicas=3", EVERYTHING):
+        run("helm", "lint", "--strict", CHART, "--set", values)
+    print("ok: helm lint")
+
+    sizes = [render(f"replicas={replicas}") for replicas in (1, 3, 5, 7)]
+    for objects in sizes[1:]:
+        changed = [name for name in objects if objects[name] != sizes[0][name]]
+        assert changed == ["Deployment/db-quorate-scaler"], f"replicas changes {changed}"
+    assert "replicas" not in sizes[0]["StatefulSet/db-quorate"]["spec"]
+    print("ok: replicas changes only the scaler")
+
+    version = re.findall(r'^version = "(.*)"$', Path("Cargo.toml").read_text(), re.MULTILINE)[0]
+    run("helm", "package", CHART, "--destination", str(tmp))
+    package = tmp / f"quorate-{version}.tgz"
+    assert package.exists(), f"the version in Chart.yaml is not {version}"
+    objects = render(EVERYTHING, str(package))
+    assert objects["StatefulSet/db-quorate"]["spec"]["template"]["spec"]["containers"][0]["image"].endswith(version)
+    monitoring = Path("node/deploy/monitoring")
+    alerts = [rule["alert"] for rule in objects["PrometheusRule/db-quorate"]["spec"]["groups"][0]["rules"]]
+    assert alerts == re.findall(r"- alert: (\w+)", (monitoring / "alerts.yml").read_text())
+    dashboard = objects["ConfigMap/db-quorate-dashboard"]
+    assert dashboard["data"]["quorate.json"] == (monitoring / "dashboard.json").read_text()
+    assert {"release": "prometheus", "grafana_dashboard": "1"}.items() <= dashboard["metadata"]["labels"].items()
+    members = objects["StatefulSet/db-quorate"]["spec"]["selector"]
+    assert objects["PodMonitor/db-quorate"]["spec"]["selector"] == members
+    assert "*.db-quorate-members.apps.svc" in objects["Certificate/db-quorate"]["spec"]["dnsNames"]
+    print("ok: the packaged chart has the alerts and the dashboard")
+
+    for values, expected in BAD_VALUES.items():
+        error = refusal("db", CHART, "--set", values)
+        assert expected in error, f"{values}: {error}"
+    assert "choose another release name" in refusal("x" * 50, CHART)
+    print(f"ok: {len(BAD_VALUES)} bad values are rejected")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -1,0 +1,91 @@
+# docs/operations/helm.md explains how to use these values. NAME stands for the name of the StatefulSet, which is the
+# release's name, with "-quorate" appended unless it already contains "quorate".
+
+# The number of members: 1, 3, 5 or 7. Change it to add or remove members. Do not use `kubectl scale`.
+replicas: 3
+
+# An image that was built from node/deploy/Dockerfile.
+image:
+  repository: quorate
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # The names of Secrets with credentials for the registry.
+  pullSecrets: []
+
+# More flags for the server, such as --auto-compaction-retention=1h.
+extraArgs: []
+
+tls:
+  # The Secret with the members' ca.crt, tls.crt and tls.key. The default is NAME-tls.
+  secretName: ""
+  # If false, clients need no certificate. Enable authentication first, because anyone could otherwise read and write.
+  requireClientCertificates: true
+  # If a name is set, cert-manager creates and renews the Secret. The issuer must provide ca.crt, as a CA issuer does.
+  issuerRef:
+    name: ""
+    kind: Issuer
+    group: cert-manager.io
+
+auth:
+  # The Secret whose key `user` holds root:PASSWORD. It needs to exist only if you enable authentication.
+  # The default is NAME-auth.
+  secretName: ""
+
+# Each member's volume. Kubernetes does not allow changing these values after the installation.
+persistence:
+  size: 8Gi
+  # The default is the cluster's default class.
+  storageClass: ""
+
+# These settings apply to the members' pods.
+resources:
+  requests:
+    cpu: 200m
+    memory: 256Mi
+# "required" puts each member on its own node. Use "preferred" if you have fewer nodes than members.
+antiAffinity: required
+topologySpreadConstraints: []
+podAnnotations: {}
+
+# These settings apply to all pods.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# Lets a node drain evict only one member at a time.
+podDisruptionBudget:
+  enabled: true
+
+monitoring:
+  # A PodMonitor for the Prometheus Operator.
+  podMonitor: false
+  # A PrometheusRule with Quorate's alerts. They cover all clusters, so enable them in only one release.
+  alerts: false
+  # A ConfigMap with the dashboard, for Grafana's sidecar.
+  dashboard: false
+  # Labels for these objects, such as those that your Prometheus selects by.
+  labels: {}
+
+backup:
+  enabled: false
+  # The interval between backups, such as 30m or 6h.
+  every: 1h
+  # The number of backups to keep.
+  keep: 24
+  # A PersistentVolumeClaim to use. By default, the chart creates NAME-backup with the size and class below.
+  existingClaim: ""
+  size: 16Gi
+  storageClass: ""
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
