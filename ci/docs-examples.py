@@ -13,6 +13,11 @@ in which `...` matches any text. Every command must succeed. HTML comments in th
     <!-- test: file NAME -->        save the next block as NAME
     <!-- test: run COMMAND -->      run a command that the reader does not see
     <!-- test: needs COMMAND -->    if COMMAND fails, skip the rest of the page; with QUORATE_CI=1, fail instead
+    <!-- test: terminal NAME -->    the next block is in another terminal (see below)
+
+The first block of a terminal is a `console` block with one command. The command keeps running in the background, and
+$NAME is its process ID. Each later block of that terminal is a `text` block with further output. The test waits until
+the command has printed as many lines as a block shows.
 
 Commands can use $REPOSITORY, the root of the repository.
 """
@@ -22,6 +27,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -36,8 +42,9 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 PAGES = ["README.md", "docs/getting-started.md", "docs/guides/*.md", "docs/operations/*.md"]
 SHELL_LANGUAGES = {"sh", "bash", "shell", "console"}
 NAMESPACE = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-# Addresses that examples use without naming them in full: the default ones, and those of the three local members.
+# Addresses that examples use without naming them in full: the default ones, and those of local clusters.
 USUAL_ADDRESSES = {(f"127.0.0.{host}", port) for host in (1, 2, 3) for port in (2379, 2380)}
+USUAL_ADDRESSES |= {("127.0.0.1", port) for port in (2378, 2389, 2399)}
 
 MARKER_OR_BLOCK = re.compile(
     r"^ *<!-- test: (?P<marker>[^\n]*?) -->$|^(?P<indent> *)```(?P<language>\w*)\n(?P<body>.*?)^(?P=indent)```$",
@@ -45,6 +52,13 @@ MARKER_OR_BLOCK = re.compile(
 )
 # A command continues after a line that ends with a backslash.
 COMMAND_AND_OUTPUT = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+
+# `next_lines FILE SKIP COUNT` waits up to 20 seconds for COUNT lines after the first SKIP lines, and prints them.
+NEXT_LINES = """next_lines() {
+  local deadline=$((SECONDS + 20))
+  until [ "$(wc -l <"$1")" -ge $(($2 + $3)) ] || [ $SECONDS -ge $deadline ]; do sleep 0.05; done
+  tail -n +$(($2 + 1)) "$1" | head -n "$3"
+}"""
 
 
 class ExampleError(Exception):
@@ -81,21 +95,39 @@ def block_steps(line: int, language: str, body: str, markers: dict[str, str]) ->
     return steps
 
 
+def terminal_step(line: int, body: str, markers: dict[str, str], lines_shown: dict[str, int]) -> Step:
+    """Returns the step of a block in another terminal. `lines_shown` counts each terminal's output so far."""
+    name = markers["terminal"]
+    log, start, output = f'"$RESULTS/{name}.terminal"', "", body
+    if name not in lines_shown:
+        found = COMMAND_AND_OUTPUT.fullmatch(body)
+        if not found or not name.isidentifier():
+            raise ExampleError(f"line {line}: a terminal needs a variable name, and must begin with one command")
+        start, output, lines_shown[name] = f": >{log}; {found[1]} >>{log} 2>&1 & {name}=$!; ", found[2], 0
+    skip, count = lines_shown[name], output.count("\n")
+    lines_shown[name] += count
+    return Step(line, f"{start}next_lines {log} {skip} {count}", output, varies="varies" in markers)
+
+
 def parse(text: str) -> list[Step]:
     """Returns the steps of a page, in order."""
     steps: list[Step] = []
     markers: dict[str, str] = {}
+    lines_shown: dict[str, int] = {}
     for found in MARKER_OR_BLOCK.finditer(text):
         line = text.count("\n", 0, found.start()) + 1
         if found["marker"] is None:
             body = re.sub(f"(?m)^{found['indent']}", "", found["body"])
-            steps += block_steps(line, found["language"], body, markers)
+            if "terminal" in markers:
+                steps.append(terminal_step(line, body, markers, lines_shown))
+            else:
+                steps += block_steps(line, found["language"], body, markers)
             markers = {}
             continue
         kind, _, argument = found["marker"].partition(" ")
         if kind in ("run", "needs") and argument:
             steps.append(Step(line, argument, is_prerequisite=kind == "needs"))
-        elif (kind in ("skip,", "file") and argument) or (kind in ("varies", "fails") and not argument):
+        elif (kind in ("skip,", "file", "terminal") and argument) or (kind in ("varies", "fails") and not argument):
             markers[kind] = argument
         else:
             raise ExampleError(f"line {line}: malformed marker: {found['marker']}")
@@ -104,7 +136,7 @@ def parse(text: str) -> list[Step]:
 
 def script(steps: list[Step], results: Path) -> str:
     """Returns a bash script that saves step N's output as `N.out`, and creates `N.ok` if its exit code is right."""
-    lines = ["set -e", f"exec 2>{shlex.quote(str(results / 'shell.err'))}"]
+    lines = ["set -e", f"RESULTS={shlex.quote(str(results))}", 'exec 2>"$RESULTS/shell.err"', NEXT_LINES]
     for number, step in enumerate(steps):
         result = shlex.quote(str(results / str(number)))
         run = f"{{\n{step.command}\n}} >{result}.out 2>&1"
@@ -231,13 +263,15 @@ def can_isolate() -> bool:
 def main() -> int:
     """Runs the pages that the command line selects, and returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binaries", nargs="+", type=Path, help="directories to put first in PATH")
+    parser.add_argument("binaries", nargs="*", type=Path, help="directories to put first in PATH (default: none)")
     parser.add_argument("--page", action="append", type=Path, help="run only this page; can be repeated")
     parser.add_argument("--timeout", type=float, default=55, help="seconds for all pages together (default: 55)")
     parser.add_argument("--no-namespace", action="store_true", help="use loopback even if `unshare` is allowed")
     arguments = parser.parse_args()
     for program in ("quorate", "quoratectl"):
-        if not any((directory / program).is_file() for directory in arguments.binaries):
+        if not arguments.binaries and not shutil.which(program):
+            parser.error(f"{program} is not in PATH: install it, or name the directory that contains it")
+        if arguments.binaries and not any((directory / program).is_file() for directory in arguments.binaries):
             parser.error(f"none of the directories contains {program}")
 
     # Exit through an exception, so that the servers are stopped.

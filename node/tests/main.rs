@@ -11,6 +11,7 @@ mod budget;
 mod certificates;
 mod damage;
 mod datadir;
+mod dev;
 mod discovery;
 mod etcd_flags;
 mod exclusion;

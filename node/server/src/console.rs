@@ -58,7 +58,6 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
 
 /// Adds the console to `routes`, which are the playground and the relay of `quorate dev`. Other web sites cannot call
 /// the resulting routes, provided that only POST requests change anything.
-#[cfg_attr(not(test), allow(dead_code))]
 pub(crate) fn playground_router(routes: Router) -> Router {
     let access = BrowserAccess { origins: Vec::new(), hosts: Vec::new() };
     let site = Arc::new(Site { has_playground: true, client_urls: Box::new(Vec::new), access });

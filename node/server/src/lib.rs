@@ -6,7 +6,7 @@
 //! | modules | purpose |
 //! |---|---|
 //! | [`program`] | the process: arguments, signals and exit codes |
-//! | [`launch`], [`proxy`] | start and stop a member or a proxy |
+//! | [`launch`], [`proxy`], `dev` | start and stop a member, a proxy or a local cluster |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
 //! | [`peer`] | discover other members, join them and exchange Raft messages |
 //! | `console` | the web console |
@@ -22,6 +22,7 @@ const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built wi
 pub mod auth;
 pub mod config;
 mod console;
+mod dev;
 pub mod grpc;
 pub mod http;
 mod json_gateway;

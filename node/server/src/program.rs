@@ -24,7 +24,7 @@ use crate::config::{Config, Extras, FLAGS_TEXT, Invocation};
 use crate::launch::{self, Running};
 use crate::telemetry::logging::{self, LogOutput};
 use crate::terminal::is_called_etcd;
-use crate::{http, proxy};
+use crate::{dev, http, proxy};
 
 /// Runs the program with the arguments and the environment of this process.
 #[must_use]
@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let Some(code) = proxy::run(&args) {
+    if let Some(code) = dev::run(&args).or_else(|| proxy::run(&args)) {
         return code;
     }
     match Invocation::parse_with_extras(&args, &env) {

@@ -11,6 +11,9 @@ pub const USAGE_TEXT: &str = "Usage:
   quorate [flags]
     Start a Quorate member, which serves etcd's clients.
 
+  quorate dev [flags]
+    Start a local cluster with a web console, for learning and development.
+
   quorate gateway start [flags]
     Start a TCP gateway, which forwards connections to the members.
 

@@ -10,8 +10,9 @@ const UPDATE_COMMAND: &str = "UPDATE=1 cargo test -p quorate-server --lib refere
 const INTRODUCTION: &str = "\
 # Server flags
 
-This page lists the flags of [`quorate`](#quorate), [`quorate gateway start`](#quorate-gateway-start) and
-[`quorate grpc-proxy start`](#quorate-grpc-proxy-start). Each command prints its own list with `--help`.
+This page lists the flags of [`quorate`](#quorate), [`quorate dev`](#quorate-dev),
+[`quorate gateway start`](#quorate-gateway-start) and [`quorate grpc-proxy start`](#quorate-grpc-proxy-start). Each
+command prints its own list with `--help`.
 
 | Type | Syntax |
 |---|---|
@@ -25,6 +26,10 @@ This page lists the flags of [`quorate`](#quorate), [`quorate gateway start`](#q
 You can also set each flag except `--version` with an environment variable. For example, `ETCD_DATA_DIR` sets
 `--data-dir`. [Configuration](configuration.md) describes the configuration file, and
 [Differences from etcd](differences.md#flags) lists the flags that behave differently.
+";
+
+const DEV_INTRODUCTION: &str = "\
+This command ignores `ETCD_*` variables. See [A local cluster](../guides/dev.md) for examples.
 ";
 
 const PROXY_INTRODUCTION: &str = "\
@@ -45,6 +50,10 @@ fn page() -> String {
         for flag in group.flags {
             page += &row(flag.name, flag.kind.name(), flag.default, &flag.description().concat());
         }
+    }
+    page += &format!("\n## quorate dev\n\n{DEV_INTRODUCTION}\n{TABLE_HEADER}");
+    for flag in crate::dev::FLAGS {
+        page += &row(flag.name, flag.kind.name(), flag.default, flag.about);
     }
     page + &proxy_section("gateway", GATEWAY) + &proxy_section("grpc-proxy", GRPC_PROXY)
 }

@@ -1,0 +1,187 @@
+//! `quorate dev`: a local cluster for learning and development.
+//!
+//! The process that the user starts is the *parent*. It runs each member as a child process, relays the traffic between
+//! the members so that it can cut it, and serves the console on a port of its own. The parent has only one thread that
+//! runs tasks, because the kernel kills a member when the thread that started it exits (see [`process`]).
+
+mod client;
+mod cluster;
+mod data_dir;
+mod network;
+mod options;
+mod ports;
+mod process;
+mod routes;
+mod scratch;
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_system::signals::{Signals, end_by};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::cluster::Cluster;
+use self::data_dir::DataDir;
+#[cfg(test)]
+pub(crate) use self::options::FLAGS;
+use self::options::{Invocation, Options, help};
+use self::ports::Ports;
+use self::scratch::Scratch;
+use crate::listener::{self, Security, Tuning};
+use crate::{console, task};
+
+/// Why `quorate dev` fails.
+#[derive(Debug, thiserror::Error)]
+enum DevError {
+    #[error(transparent)]
+    Port(#[from] ports::PortError),
+    #[error(transparent)]
+    DataDir(#[from] data_dir::DataDirError),
+    #[error(transparent)]
+    Action(#[from] client::CommandError),
+    #[error("cannot create a temporary directory in {}: {error}", .parent.display())]
+    Scratch { parent: PathBuf, error: io::Error },
+    #[error("the cluster did not start: {0}")]
+    MemberExited(String),
+    #[error("cannot {0}: {1}")]
+    Io(&'static str, io::Error),
+}
+
+/// Runs `quorate dev` or its cleanup process. Returns `None` if `args`, which exclude the program name, ask for neither.
+pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
+    if let Err(error) = process::exit_with_parent() {
+        eprintln!("{error}");
+        return Some(ExitCode::FAILURE);
+    }
+    let invocation = match args.split_first()? {
+        (name, []) if name == scratch::COMMAND => return Some(scratch::run_cleanup()),
+        (name, args) if name == "dev" => Invocation::parse(args),
+        _ => return None,
+    };
+    let ended = match invocation {
+        Ok(Invocation::Help) => {
+            print(&help());
+            Ok(ExitCode::SUCCESS)
+        }
+        Ok(Invocation::Start(options)) => block_on(serve(&options)).map(end_by),
+        Ok(Invocation::Command { console_port, path }) => block_on(async {
+            print(&client::command(console_port, &path).await?);
+            Ok(ExitCode::SUCCESS)
+        }),
+        Err(error) => {
+            eprintln!("Error: {error}\nRun 'quorate dev --help' for usage.");
+            return Some(ExitCode::from(2));
+        }
+    };
+    Some(ended.unwrap_or_else(|error| {
+        eprintln!("Error: {error}");
+        ExitCode::FAILURE
+    }))
+}
+
+/// Runs `future` on this thread, and then drops all tasks. That drops the cluster, which kills its members.
+fn block_on<T>(future: impl Future<Output = Result<T, DevError>>) -> Result<T, DevError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| DevError::Io("start the runtime", error))?.block_on(future)
+}
+
+/// Prints a line. A closed stdout is ignored, so that the cluster survives `quorate dev | head`.
+fn print(text: &str) {
+    let _ = io::stdout().write_all(format!("{text}\n").as_bytes());
+}
+
+/// Runs the cluster until SIGINT or SIGTERM arrives, and returns that signal.
+///
+/// Other signals keep their default action, so `nohup` works. If one of them kills the parent, the kernel kills the
+/// members and the cleanup process deletes the files.
+async fn serve(options: &Options) -> Result<SignalKind, DevError> {
+    let no_handler = |error| DevError::Io("install signal handlers", error);
+    let mut signals = Signals::new().map_err(no_handler)?;
+    let mut child_exits = signal(SignalKind::child()).map_err(no_handler)?;
+
+    // Check the directory and the ports first, so that a refused start creates nothing.
+    let size = match &options.data_dir {
+        Some(path) => data_dir::cluster_size(path, options.members)?,
+        None => options.members.unwrap_or(options::MEMBERS_DEFAULT),
+    };
+    let Ports { members, console } = Ports::reserve(options, size)?;
+    let data_dir = options.data_dir.as_deref().map(|path| DataDir::open(path, size)).transpose()?;
+    let is_new = data_dir.as_ref().is_none_or(DataDir::is_new);
+    let program = std::env::current_exe().map_err(|error| DevError::Io("find the quorate executable", error))?;
+    let scratch = Scratch::create(&program);
+    let scratch = scratch.map_err(|error| DevError::Scratch { parent: std::env::temp_dir(), error })?;
+    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch)?);
+
+    let banner = banner(&cluster, console.port, options.data_dir.is_some());
+    let routes = console::playground_router(routes::router(&cluster));
+    task::spawn(listener::serve(console.listener, Security::new(None, true, false), Tuning::default(), routes));
+    tokio::select! {
+        ready = until_ready(&cluster, is_new) => ready?,
+        signal = signals.next() => return Ok(signal),
+    }
+    print(&banner);
+    loop {
+        tokio::select! {
+            signal = signals.next() => return Ok(signal),
+            _ = child_exits.recv() => cluster.reap().iter().for_each(|exit| print(exit)),
+        }
+    }
+}
+
+/// Waits until every running member serves clients.
+///
+/// A new cluster needs all of its members, so it fails if one exits. An existing cluster continues without that member,
+/// which the user may have removed on purpose.
+async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+    let mut noticed = Instant::now();
+    for member in cluster.members() {
+        while member.is_running() && !client::is_ready(member.port()).await {
+            for exit in cluster.reap() {
+                if is_new || !cluster.members().iter().any(|member| member.is_running()) {
+                    return Err(DevError::MemberExited(exit));
+                }
+                print(&exit);
+            }
+            if noticed.elapsed() >= NOTICE_INTERVAL {
+                print(&format!("Still waiting for {}. Its log is {}.", member.name(), member.log().display()));
+                noticed = Instant::now();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the text that announces the running cluster.
+fn banner(cluster: &Cluster, console_port: u16, keeps_data: bool) -> String {
+    let members = cluster.members();
+    let size = if members.len() == 1 { "1 member".to_owned() } else { format!("{} members", members.len()) };
+    let endpoints: Vec<String> = members.iter().map(|member| format!("127.0.0.1:{}", member.port())).collect();
+    let endpoints = endpoints.join(",");
+    let export = match members[0].port() {
+        options::PORT_DEFAULT => String::new(),
+        _ => format!("  export ETCDCTL_ENDPOINTS={endpoints}\n"),
+    };
+    let (data, fate) = (cluster.data_path().display(), if keeps_data { "kept" } else { "deleted" });
+    format!(
+        "\
+Quorate is running with {size}.
+
+  Endpoints  {endpoints}
+  Console    http://127.0.0.1:{console_port}/console/
+  Data       {data} ({fate} on exit)
+
+Try these commands in another terminal:
+
+{export}  quoratectl put greeting hello
+  quoratectl get greeting
+  quoratectl status
+
+Press Ctrl-C to stop."
+    )
+}

@@ -1,0 +1,77 @@
+//! Reserves the loopback ports of the members and the console.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use tokio::net::{TcpListener, TcpSocket};
+
+use super::options::{Options, PORT_STEP};
+use super::process::member_name;
+
+/// Why a port cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PortError {
+    #[error(
+        "port {port}, which {user} needs, is already in use.\n\
+         Stop the program that listens on it (ss -ltnp 'sport = :{port}' shows it), or choose another port with {flag}.\n\
+         With {flag} 0, any free port is used."
+    )]
+    Busy { port: u16, user: String, flag: &'static str },
+    #[error("--console-port {0} is also the port of {1}")]
+    Overlap(u16, String),
+    #[error("{user} cannot listen on 127.0.0.1:{port}: {error}")]
+    Other { port: u16, user: String, error: io::Error },
+}
+
+/// The ports of a cluster.
+pub(super) struct Ports {
+    pub(super) members: Vec<Reservation>,
+    pub(super) console: ConsolePort,
+}
+
+/// A member's port. The socket is bound but does not listen. The member can therefore listen on the port, but the kernel
+/// does not assign it to an outgoing connection while the member is stopped.
+pub(super) struct Reservation {
+    pub(super) port: u16,
+    socket: TcpSocket,
+}
+
+/// The console's listener and its port.
+pub(super) struct ConsolePort {
+    pub(super) port: u16,
+    pub(super) listener: TcpListener,
+}
+
+impl Ports {
+    /// Reserves the ports for `size` members and the console.
+    pub(super) fn reserve(options: &Options, size: usize) -> Result<Self, PortError> {
+        let mut members = Vec::new();
+        for (index, steps) in (0..size).zip(0..) {
+            let port = if options.port == 0 { 0 } else { options.port + steps * PORT_STEP };
+            let reservation = bind(port).map_err(|error| explain(error, port, member_name(index), "--port"))?;
+            if reservation.port == options.console_port {
+                return Err(PortError::Overlap(reservation.port, member_name(index)));
+            }
+            members.push(reservation);
+        }
+        let listen = |Reservation { port, socket }| Ok(ConsolePort { port, listener: socket.listen(128)? });
+        let console = bind(options.console_port).and_then(listen);
+        let console =
+            console.map_err(|error| explain(error, options.console_port, "the console".into(), "--console-port"));
+        Ok(Self { members, console: console? })
+    }
+}
+
+fn bind(port: u16) -> io::Result<Reservation> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+    Ok(Reservation { port: socket.local_addr()?.port(), socket })
+}
+
+fn explain(error: io::Error, port: u16, user: String, flag: &'static str) -> PortError {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => PortError::Busy { port, user, flag },
+        _ => PortError::Other { port, user, error },
+    }
+}
