@@ -59,6 +59,7 @@ part env QUORATE_CI=1 ci/kubeadm.sh --full
 part env QUORATE_CI=1 KUBERNETES_VERSION=1.32.3 ci/kubeadm.sh --full
 part env QUORATE_CI=1 ci/helm.sh
 part cargo test --locked -p quorate-jepsen --features mutants --test mutants
+part env QUORATE_CI=1 CONSOLE_KEYS=1000000 ci/console.sh
 part env QUORATE_CI=1 ci/monitoring.sh
 part ci/deploy.sh --release
 part ci/fuzz.sh

@@ -104,7 +104,7 @@ export function keyDetail(key, page, signal) {
     });
     const note = history.isCompacted
       ? 'Older versions have been compacted.'
-      : !history.hasOlder && 'The key was created with version 1.';
+      : !history.hasOlder && 'There are no older versions.';
     const more = button('Show older', () => run(() => history.loadOlder()), { unavailable: !history.hasOlder });
     return [
       h('h3', {}, 'History'),

@@ -30,7 +30,11 @@ export function timeline(journal, attempts) {
   );
   const writes = lane(
     'Writes',
-    attempts.map((it) => ({ ...it, tone: it.isOk ? 'good' : 'bad', label: it.isOk ? 'Succeeded' : 'Failed' })),
+    attempts.map((it) => ({
+      ...it,
+      tone: it.isOk ? 'good' : 'bad',
+      label: it.isOk ? 'Succeeded' : 'Failed, or took more than a second',
+    })),
   );
   const times = h(
     'div',

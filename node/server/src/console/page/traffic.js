@@ -25,7 +25,7 @@ export const traffic = {
 
   async write() {
     const [from, put] = [Date.now(), { key: btoa(TRAFFIC_KEY), value: btoa(String(++this.count)) }];
-    const isOk = await call('kv/put', put, { timeout: 500 }).then(
+    const isOk = await call('kv/put', put, { timeout: 1000 }).then(
       () => true,
       () => false,
     );
