@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests the files in node/deploy/ by running members with their command lines, variables, certificates and probes.
 #   ci/deploy.sh             tests the systemd unit, the compose file, the static pod and the StatefulSet
-#   ci/deploy.sh --release   uses the programs from a release archive. The archive is built twice, both builds must be
-#                            identical, and the programs must also pass ci/nss.sh
+#   ci/deploy.sh --release   uses the programs from a release archive. The release is built twice, and both builds must
+#                            be identical. The programs must also pass ci/nss.sh, and the packages ci/packages.sh
 #   QUORATE_BIN: the server, with quoratectl in the same directory (default: both are built). It must be a release build,
 #   because the test measures its memory use.
 # The test needs root, because it uses the files' addresses and host names in a private network namespace.
@@ -15,6 +15,10 @@ tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 
 if [ "${1:-}" = --release ]; then
+  if [ "${QUORATE_CI:-}" = 1 ] && ! command -v rpmbuild >/dev/null; then
+    apt-get update -qq && apt-get install -y -qq --no-install-recommends rpm
+  fi
+  export QUORATE_PACKAGES="deb rpm"
   node/deploy/release.sh "$tmp/one"
   node/deploy/release.sh "$tmp/two"
   cmp "$tmp"/one/SHA256SUMS "$tmp"/two/SHA256SUMS
@@ -24,6 +28,7 @@ if [ "${1:-}" = --release ]; then
   # The server must be statically linked, because its container image has no libraries.
   ! ldd "$server" 2>/dev/null | grep '=>' || { echo "the released server is not statically linked"; exit 1; }
   ci/nss.sh "$tmp"
+  ci/packages.sh "$tmp/one"
 else
   [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate --bin quoratectl
   server=${QUORATE_BIN:-$target/release/quorate}

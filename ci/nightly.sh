@@ -61,7 +61,8 @@ part env QUORATE_CI=1 ci/helm.sh
 part cargo test --locked -p quorate-jepsen --features mutants --test mutants
 part env QUORATE_CI=1 CONSOLE_KEYS=1000000 ci/console.sh
 part env QUORATE_CI=1 ci/monitoring.sh
-part ci/deploy.sh --release
+part env QUORATE_CI=1 ci/deploy.sh --release
+part ci/install.sh
 part ci/fuzz.sh
 part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh

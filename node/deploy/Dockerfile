@@ -5,10 +5,8 @@ FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev make
 WORKDIR /source
 COPY . .
-RUN node/deploy/release.sh /release \
- && mkdir -p /image/usr/local/bin /image/data \
- && tar --extract --file /release/*.tar.gz --strip-components 1 --directory /image/usr/local/bin \
-      --wildcards '*/quorate' '*/quoratectl' \
+RUN node/deploy/build-static.sh /image/usr/local/bin quorate quoratectl \
+ && mkdir /image/data \
  && ln -s quorate /image/usr/local/bin/etcd \
  && ln -s quoratectl /image/usr/local/bin/etcdctl \
  && chown 65532:65532 /image/data

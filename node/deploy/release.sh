@@ -1,35 +1,135 @@
 #!/usr/bin/env bash
-# Builds a release archive of static, stripped programs, which run on any Linux with this machine's CPU architecture.
-#   node/deploy/release.sh [DIRECTORY]  writes quorate-VERSION-linux-ARCH.tar.gz and SHA256SUMS (default: target/release-archives)
-# The archive is reproducible: the same commit, toolchain and source path produce the same bytes.
+# Builds a release: an archive, a Debian package and an RPM package, each with static programs, the systemd unit, man
+# pages and shell completions. docs/install.md describes their contents.
+#   node/deploy/release.sh [DIRECTORY]  writes the files and SHA256SUMS (default: target/release-archives), and prints
+#                                       the path of the archive
+#   QUORATE_PROGRAMS:  a directory with quorate, quoratectl and quorate-sim to use (default: they are built)
+#   QUORATE_PACKAGES:  the packages to build, for example "deb rpm" (default: each package whose tool is installed)
+#   SOURCE_DATE_EPOCH: the time of the release, in seconds since 1970 (default: the time of the commit)
+# The script needs Python 3. The Debian package needs dpkg-deb, and the RPM package needs rpmbuild.
+# The files are reproducible: the same commit, tools and source path produce the same bytes.
 set -euo pipefail
+programs=${QUORATE_PROGRAMS:+$(realpath "$QUORATE_PROGRAMS")}
 cd "$(dirname "$0")/../.."
+umask 022
 
-target=${CARGO_TARGET_DIR:-target}
-out=${1:-$target/release-archives}
+fail() {
+  echo "node/deploy/release.sh: $1" >&2
+  exit 2
+}
+
+# Check the tools now, because the build takes minutes.
+command -v python3 >/dev/null || fail "python3 is not installed, and the man pages need it"
+declare -A tools=([deb]=dpkg-deb [rpm]=rpmbuild)
+packages=()
+for package in ${QUORATE_PACKAGES-deb rpm}; do
+  tool=${tools[$package]:-}
+  [ -n "$tool" ] || fail "QUORATE_PACKAGES contains '$package', but the formats are deb and rpm"
+  if command -v "$tool" >/dev/null; then
+    packages+=("$package")
+  elif [ -n "${QUORATE_PACKAGES:-}" ]; then
+    fail "$tool is not installed, and the .$package package needs it"
+  else
+    echo "skipping the .$package package, because $tool is not installed" >&2
+  fi
+done
+
+out=${1:-${CARGO_TARGET_DIR:-target}/release-archives}
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || echo 0)}
+# Releases can have the same version, so the package's revision orders them by time and names the commit.
+commit=$(git rev-parse HEAD 2>/dev/null || true)
+revision=$(date --utc --date "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S)${commit:+.g${commit:0:7}}
+# dpkg and rpm sort 1.0.0~rc.1 before 1.0.0, as Cargo sorts 1.0.0-rc.1.
+package_version=${version//-/\~}
 case $(uname -m) in
   x86_64) arch=amd64 ;;
   aarch64) arch=arm64 ;;
   *) arch=$(uname -m) ;;
 esac
-triple=$(rustc -vV | sed -n 's/^host: //p')
-# node/system/build.rs keeps static programs from loading glibc's NSS plugins. ci/nss.sh checks that.
-cargo build --release --locked --target "$triple" --config "target.$triple.rustflags=['-Ctarget-feature=+crt-static']" \
-  --config 'profile.release.strip="symbols"' -p quorate-node --bin quorate -p quorate-cli --bin quoratectl
-
 name=quorate-$version-linux-$arch
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
-mkdir "$folder/$name"
-install -m 755 "$target/$triple/release/quorate" "$target/$triple/release/quoratectl" "$folder/$name/"
-install -m 644 README.md LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$folder/$name/"
-# Keep this machine's timestamps, file owners and directory order out of the archive.
-when=$(git log -1 --format=%ct 2>/dev/null || echo 0)
-tar --create --directory "$folder" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$when" "$name" |
-  gzip --no-name --best >"$out/$name.tar.gz"
-(cd "$out" && sha256sum -- *.tar.gz >SHA256SUMS)
+names=(quorate quoratectl quorate-sim)
+# The contents of the archive, and the files that the packages install.
+archive=$tmp/$name root=$tmp/root
+sources=$PWD/node/deploy/package
+
+# Keeps this machine's timestamps out of the release.
+reset_times() {
+  find "$1" -exec touch --date "@$SOURCE_DATE_EPOCH" {} +
+}
+
+fill_archive() {
+  mkdir "$archive"
+  if [ -n "$programs" ]; then
+    install -m 755 "${names[@]/#/$programs/}" "$archive/"
+  else
+    node/deploy/build-static.sh "$archive" "${names[@]}"
+  fi
+  install -m 644 README.md LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$archive/"
+  python3 "$sources/manuals.py" "$archive" "$version"
+}
+
+fill_root() {
+  local program share=$root/usr/share unit=$root/usr/lib/systemd/system/quorate.service
+  for program in "${names[@]}"; do
+    install -D -m 755 "$archive/$program" "$root/usr/bin/$program"
+    install -D -m 644 "$archive/man/$program.1" "$share/man/man1/$program.1"
+    install -D -m 644 "$archive/completions/$program.bash" "$share/bash-completion/completions/$program"
+    install -D -m 644 "$archive/completions/$program.fish" "$share/fish/vendor_completions.d/$program.fish"
+    install -D -m 644 "$archive/completions/$program.zsh" "$share/zsh/site-functions/_$program"
+  done
+  gzip --no-name --best "$share"/man/man1/*
+  install -D -m 640 "$sources/default.conf" "$root/etc/quorate/quorate.conf"
+  install -D -m 644 node/deploy/quorate.conf "$share/quorate/cluster.conf"
+  install -D -m 644 LICENSE "$share/doc/quorate/copyright"
+  # Keep the first line of the unit's header. The other lines explain how to install the unit by hand.
+  mkdir -p "$(dirname "$unit")"
+  sed -e '2,/^\[Unit\]/{/^#/d}' -e 's|^ExecStart=/usr/local/bin/|ExecStart=/usr/bin/|' \
+    -e 's|^Documentation=.*|Documentation=man:quorate(1)|' node/deploy/quorate.service >"$unit"
+}
+
+build_archive() {
+  tar --create --directory "$tmp" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
+    gzip --no-name --best >"$out/$name.tar.gz"
+  files+=("$name.tar.gz")
+}
+
+build_deb() {
+  local tree=$tmp/deb file=quorate_$package_version-${revision}_$arch.deb script size
+  cp --archive --link "$root" "$tree"
+  # Debian's zsh searches a different directory.
+  mv "$tree/usr/share/zsh/site-functions" "$tree/usr/share/zsh/vendor-completions"
+  size=$(find "$tree" -type f -printf '%s\n' | awk '{ kib += int(($1 + 1023) / 1024) } END { print kib }')
+  mkdir "$tree/DEBIAN"
+  sed -e "s/@VERSION@/$package_version-$revision/" -e "s/@ARCH@/$arch/" -e "s/@SIZE@/$size/" \
+    "$sources/control" >"$tree/DEBIAN/control"
+  echo /etc/quorate/quorate.conf >"$tree/DEBIAN/conffiles"
+  (cd "$tree" && find usr -type f | LC_ALL=C sort | xargs md5sum >DEBIAN/md5sums)
+  for script in postinst prerm postrm; do install -m 755 "$sources/$script" "$tree/DEBIAN/"; done
+  reset_times "$tree"
+  dpkg-deb --root-owner-group -Zgzip --build "$tree" "$out/$file" >/dev/null
+  files+=("$file")
+}
+
+build_rpm() {
+  local file
+  file=quorate-$package_version-$revision.$(uname -m).rpm
+  reset_times "$root"
+  rpmbuild -bb --quiet --define "_topdir $tmp/rpm" --define "_rpmdir $out" --define "_rpmfilename $file" \
+    --define "quorate_version $package_version" --define "quorate_revision $revision" \
+    --define "quorate_root $root" --define "quorate_scripts $sources" "$sources/quorate.spec" >&2
+  files+=("$file")
+}
+
+files=()
+fill_archive
+fill_root
+build_archive
+for package in "${packages[@]}"; do "build_$package"; done
+(cd "$out" && sha256sum -- "${files[@]}" >SHA256SUMS)
 echo "$out/$name.tar.gz"

@@ -9,8 +9,8 @@
 //!
 //! # Build with `--cfg madsim`
 //!
-//! madsim simulates time and tasks only if it is compiled with `--cfg madsim`, so this crate does not compile without
-//! that flag. Cargo does not pass the flag on from a dependency, so set it for your own build:
+//! madsim simulates time and tasks only if it is compiled with `--cfg madsim`, so [`Cluster`] exists only with that
+//! flag. Cargo does not pass the flag on from a dependency, so set it for your own build:
 //!
 //! ```sh
 //! RUSTFLAGS="--cfg madsim" cargo test
@@ -26,6 +26,9 @@
 //!
 //! A `RUSTFLAGS` environment variable overrides `rustflags` in that file. If you set the variable, include the flag in
 //! it.
+//!
+//! The `quorate-sim` program does not need the flag, because it has its own event queue, clocks and random numbers. A
+//! seed gives the same run with and without the flag.
 
 // The layers, from the bottom. Each one imports only from those before it.
 //
@@ -54,13 +57,14 @@
 //
 // Draw random numbers from a `Stream` that nothing else uses, so that existing seeds stay the same in other respects.
 
-#[cfg(not(madsim))]
+#[cfg(all(test, not(madsim)))]
 compile_error!(
-    "quorate-sim must be compiled with `--cfg madsim`. Run Cargo with RUSTFLAGS=\"--cfg madsim\", or add \
-     `rustflags = [\"--cfg\", \"madsim\"]` under `[build]` in your workspace's .cargo/config.toml. A RUSTFLAGS \
-     variable overrides that file, so if the variable is already set, add the flag to it or unset it"
+    "the tests of quorate-sim need `--cfg madsim`. A RUSTFLAGS variable overrides that flag in .cargo/config.toml, so \
+     unset the variable, or run: RUSTFLAGS=\"$RUSTFLAGS --cfg madsim\" cargo test"
 );
 
+// The compiler quotes the next line, with its comment, to anyone who imports the module without the flag.
+#[cfg(madsim)] // To use this module, run: RUSTFLAGS="--cfg madsim" cargo test
 pub mod cluster;
 
 mod actors;
@@ -81,6 +85,7 @@ mod simulation;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
+#[cfg(madsim)] // To use this type, run: RUSTFLAGS="--cfg madsim" cargo test
 pub use cluster::Cluster;
 pub use devices::disk::DiskOperation;
 pub use devices::network::LinkSelector;

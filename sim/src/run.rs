@@ -1,4 +1,8 @@
-//! Runs a simulation on its own thread and in its own madsim runtime.
+//! Runs a simulation on its own thread.
+//!
+//! With `--cfg madsim`, the thread has its own madsim runtime, which also makes the standard library's clocks and
+//! random numbers deterministic. A simulation must not depend on that, because `cargo install --git` and the release
+//! script build the program without the flag. `ci/install.sh` compares the trace hashes of the two builds.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
@@ -64,13 +68,20 @@ pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
     let setup = Arc::new(setup);
     let body = move || {
         IS_SIMULATION.set(true);
-        let config = madsim::Config::default();
-        madsim::runtime::Runtime::with_seed_and_config(setup.seed, config)
-            .block_on(async { simulate(setup, recording) })
+        simulate_in_runtime(setup, recording)
     };
     let thread = std::thread::Builder::new().name("simulation".into()).spawn(body).expect("a thread can be started");
     thread.join().expect("panics are caught inside")
 }
+
+#[cfg(madsim)]
+fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> Report {
+    let runtime = madsim::runtime::Runtime::with_seed_and_config(setup.seed, madsim::Config::default());
+    runtime.block_on(async { simulate(setup, recording) })
+}
+
+#[cfg(not(madsim))]
+use simulate as simulate_in_runtime;
 
 fn simulate(setup: Arc<Setup>, recording: Recording) -> Report {
     let seed = setup.seed;

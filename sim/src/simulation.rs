@@ -74,9 +74,11 @@ impl World {
 
     /// Handles events until the run is over, and advances madsim's clock with them. Returns the first violation.
     pub(crate) fn run(&mut self) -> Verdict {
+        #[cfg(madsim)]
         let (time, mut reached) = (madsim::time::TimeHandle::current(), 0);
         self.actors.proxy = Proxy::start(&mut self.env);
         while let Some((now, event)) = self.env.events.pop() {
+            #[cfg(madsim)]
             if now > reached {
                 time.advance(std::time::Duration::from_nanos(now - reached));
                 reached = now;
