@@ -2,7 +2,8 @@
 //!
 //! With `--cfg madsim`, the thread has its own madsim runtime, which also makes the standard library's clocks and
 //! random numbers deterministic. A simulation must not depend on that, because `cargo install --git` and the release
-//! script build the program without the flag. `ci/install.sh` compares the trace hashes of the two builds.
+//! script build the program without the flag. A test below runs seeds outside the runtime, and `ci/install.sh` compares
+//! the trace hashes of the two builds.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
@@ -113,4 +114,21 @@ pub fn cpu_seconds() -> f64 {
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
     (ticks(14) + ticks(15)) / 100.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::SECOND;
+
+    /// madsim's runtime would hide a dependency on the real clock, on real random numbers or on a `HashMap`'s order.
+    #[test]
+    fn a_seed_gives_the_same_run_outside_the_madsim_runtime() {
+        for seed in 0..4 {
+            let setup = Setup::draw_with(seed, Some(15 * SECOND));
+            let outside = simulate(Arc::new(setup.clone()), Recording::default());
+            let inside = run(setup, false);
+            assert_eq!((outside.hash, outside.events), (inside.hash, inside.events), "seed {seed}");
+        }
+    }
 }

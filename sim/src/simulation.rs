@@ -75,11 +75,11 @@ impl World {
     /// Handles events until the run is over, and advances madsim's clock with them. Returns the first violation.
     pub(crate) fn run(&mut self) -> Verdict {
         #[cfg(madsim)]
-        let (time, mut reached) = (madsim::time::TimeHandle::current(), 0);
+        let (time, mut reached) = (madsim::time::TimeHandle::try_current(), 0);
         self.actors.proxy = Proxy::start(&mut self.env);
         while let Some((now, event)) = self.env.events.pop() {
             #[cfg(madsim)]
-            if now > reached {
+            if let Some(time) = time.as_ref().filter(|_| now > reached) {
                 time.advance(std::time::Duration::from_nanos(now - reached));
                 reached = now;
             }
