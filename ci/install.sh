@@ -61,7 +61,7 @@ test_git() {
     quorate-node quorate-cli quorate-sim quorate-jepsen
   expect "the installed programs" "quorate quorate-jepsen quorate-sim quoratectl" "$(cd "$bin" && LC_ALL=C && echo *)"
   serve "$bin"
-  QUORATE_CI=1 "$repository/ci/docs-examples.py" --page docs/getting-started.md "$bin"
+  check_tutorial "$repository" "$bin"
 
   for seed in {0..9}; do
     hash=$(trace_hash checkout_simulator "$seed")

@@ -42,3 +42,9 @@ check_dev() {
   expect "the listening sockets after quorate dev" "" "$(ss --no-header --listening --tcp)"
   echo "ok: quorate dev serves, and stops on SIGINT"
 }
+
+# check_tutorial REPOSITORY DIRECTORY: runs the whole tutorial of REPOSITORY with the programs in DIRECTORY.
+check_tutorial() {
+  # The timeout leaves enough time for an unoptimised simulator.
+  QUORATE_CI=1 "$1/ci/docs-examples.py" --timeout 600 --page "$1/docs/getting-started.md" "$2"
+}

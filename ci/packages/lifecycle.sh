@@ -93,7 +93,7 @@ if is_running || [ -L $enabled ]; then fail "the installation started or enabled
 expect "the data directory" "quorate quorate 700" "$(stat --format '%U %G %a' /var/lib/quorate)"
 check_files
 check_dev setpriv --reuid nobody --regid nogroup --clear-groups quorate
-if [ "$format" = deb ]; then QUORATE_CI=1 /test/ci/docs-examples.py --page docs/getting-started.md /usr/bin; fi
+check_tutorial /test /usr/bin
 
 systemctl --quiet enable quorate.service
 start
