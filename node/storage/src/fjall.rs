@@ -63,7 +63,8 @@ pub struct Options {
     /// each row less often, but use more memory and lengthen the log replay at startup. Buffers therefore stay smaller
     /// while the tables hold little data.
     pub memtable_bytes: u64,
-    /// The size of fjall's block cache in bytes. The cache of single rows takes another quarter of this size.
+    /// The size of fjall's block cache in bytes. The cache of single rows takes another half of this size, and write
+    /// buffers of up to twice this size stay in memory after their flush.
     pub cache_bytes: u64,
 }
 

@@ -29,14 +29,14 @@ const TABLES_PER_BUFFER: u64 = 8;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
 const BUFFER_PART_MIN: u64 = 4;
 /// The row cache has the size of the block cache divided by this number.
-const ROW_CACHE_PART: u64 = 4;
+const ROW_CACHE_PART: u64 = 2;
 /// Requested flushes are one millisecond apart for this many bytes of tables, up to [`FLUSH_INTERVAL_MAX`]. fjall
 /// starts a merge after a number of flushes, whatever their size, and a larger store makes that merge more expensive.
 const BYTES_PER_FLUSH_MILLISECOND: u64 = 100_000;
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 /// The view that snapshots keep. It is unset until the next commit, and the snapshots read the latest view until then.
-/// The published state of an idle member therefore keeps neither flushed buffers nor replaced tables.
+/// The published state of an idle member therefore keeps no older buffers and no replaced tables.
 pub(super) type Pinned = Arc<OnceLock<Arc<View>>>;
 
 pub(super) struct Shared {
@@ -49,6 +49,8 @@ pub(super) struct Shared {
     /// The states of fjall that views have used, oldest first.
     history: Mutex<Vec<Weak<Stored>>>,
     pub(super) buffer_bytes_max: u64,
+    /// The total size of the write buffers that stay in memory after their flush.
+    flushed_bytes_max: u64,
     durable: AtomicU64,
     disk_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
@@ -82,12 +84,13 @@ impl Shared {
         let stored = Arc::new(if has_rows { Stored::of(&engine, 0, &snapshots) } else { Stored::empty() });
         let shared = Self {
             history: Mutex::new(vec![Arc::downgrade(&stored)]),
-            view: RwLock::new(Arc::new(View { buffer: Buffer::default(), frozen: Vec::new(), stored })),
+            view: RwLock::new(Arc::new(View::of(stored))),
             writer: Mutex::new(Writer { buffer: Buffer::default(), applied: LogIndex(0), begun: Instant::now() }),
             cache: RowCache::new(options.cache_bytes / ROW_CACHE_PART),
             progress,
             snapshots,
             buffer_bytes_max: options.memtable_bytes,
+            flushed_bytes_max: options.cache_bytes.saturating_mul(2),
             durable: AtomicU64::new(0),
             disk_bytes: AtomicU64::new(0),
             measurement: Mutex::default(),
@@ -134,7 +137,7 @@ impl Shared {
         self.progress.count_commit();
         self.publish(|view| {
             earlier.get_or_init(|| Arc::clone(view));
-            View { buffer: writer.buffer.clone(), frozen: view.frozen.clone(), stored: Arc::clone(&view.stored) }
+            view.with_buffer(writer.buffer.clone())
         });
         let enough = self.disk_bytes() / TABLES_PER_BUFFER;
         writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
@@ -155,10 +158,10 @@ impl Shared {
         if has_rows {
             let frozen = Arc::new(Frozen { buffer: std::mem::take(&mut writer.buffer), applied: writer.applied });
             writer.begun = Instant::now();
-            self.publish(|view| View {
-                buffer: Buffer::default(),
-                frozen: std::iter::once(frozen).chain(view.frozen.iter().cloned()).collect(),
-                stored: Arc::clone(&view.stored),
+            self.publish(|view| {
+                let mut next = view.with_buffer(Buffer::default());
+                next.frozen.insert(0, frozen);
+                next
             });
         }
         self.progress.change(|state| (state.frozen, state.flush_due) = (state.frozen + u64::from(has_rows), None));
@@ -174,11 +177,7 @@ impl Shared {
     /// Replaces the oldest frozen buffer, which fjall has ingested, with a new snapshot of fjall.
     pub(super) fn finish_flush(&self, frozen: &Frozen) {
         self.cache.invalidate(&frozen.buffer);
-        self.publish(|view| {
-            let mut next = View { stored: self.stored(view.stored.flushes + 1), ..View::clone(view) };
-            next.frozen.pop();
-            next
-        });
+        self.publish(|view| view.after_flush(self.stored(view.stored.flushes + 1), self.flushed_bytes_max));
         self.set_durable(frozen.applied);
         self.progress.change(|state| state.flushed += 1);
     }

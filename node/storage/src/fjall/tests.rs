@@ -181,11 +181,20 @@ fn a_resident_row_is_the_one_that_its_snapshot_has() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), Options::default());
     let (key, mut snapshots) = (1_u64.to_be_bytes(), Vec::new());
-    for (applied, value) in (1..).zip([Some("a"), Some("b"), None, Some("c")]) {
+    let mut applied = 0;
+    let mut write = |backend: &mut FjallBackend, write: RowWrite| {
+        applied += 1;
+        backend.commit(LogIndex(applied), std::slice::from_ref(&write)).unwrap();
+        assert_eq!(backend.snapshot().get_resident(&write.key), write.value, "it is in the write buffer");
+        flush(backend, applied);
+    };
+    for value in [Some("a"), Some("b"), None, Some("c")] {
         let value = value.map(Blob::from);
-        backend.commit(LogIndex(applied), &[RowWrite { key: Blob::copy(&key), value: value.clone() }]).unwrap();
-        assert_eq!(backend.snapshot().get_resident(&key), value, "it is in the write buffer");
-        flush(&mut backend, applied);
+        write(&mut backend, RowWrite { key: Blob::copy(&key), value: value.clone() });
+        for _ in 0..view::FLUSHED_MAX {
+            assert_eq!(backend.snapshot().get_resident(&key), value, "it is in a flushed buffer");
+            write(&mut backend, put(2, vec![1]));
+        }
         let snapshot = backend.snapshot();
         assert_eq!(snapshot.get_resident(&key), None, "it is only in fjall");
         assert_eq!(snapshot.get(&key), value);
@@ -195,9 +204,22 @@ fn a_resident_row_is_the_one_that_its_snapshot_has() {
             assert_eq!(snapshot.get(&key), *value);
         }
     }
-    backend.commit(LogIndex(5), &[put(2, vec![1])]).unwrap();
-    flush(&mut backend, 5);
+    write(&mut backend, put(2, vec![1]));
     assert!(backend.snapshot().get_resident(&key).is_some(), "a flush of other rows keeps it");
+}
+
+#[test]
+fn a_flushed_buffer_that_is_too_large_to_keep_takes_the_older_ones_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backend = backend(folder.path(), SMALL);
+    let large = vec![2; 3 * usize::try_from(SMALL.cache_bytes).unwrap()];
+    for (applied, value) in (1..).zip([vec![1], large.clone()]) {
+        backend.commit(LogIndex(applied), &[put(1, value)]).unwrap();
+        flush(&mut backend, applied);
+    }
+    let (snapshot, key) = (backend.snapshot(), 1_u64.to_be_bytes());
+    assert_eq!(snapshot.get_resident(&key), None);
+    assert_eq!(snapshot.get(&key), Some(large.into()));
 }
 
 #[test]
@@ -265,7 +287,8 @@ fn a_snapshot_keeps_no_memory_of_what_is_written_later() {
     backend.flush().unwrap();
     wait_durable(&backend, 199);
     let kept = || runs.values().filter_map(Weak::upgrade).map(|run| run.bytes()).sum::<u64>();
-    eventually(|| (kept() <= own).then_some(()));
+    let latest = || backend.handle.shared().latest().flushed.iter().map(|kept| kept.buffer.bytes()).sum::<u64>();
+    eventually(|| (kept() <= own + latest()).then_some(()));
     assert_eq!(rows(&snapshot), [(vec![0; 8], vec![1; 100])]);
     assert_eq!(rows(&backend.snapshot()).len(), 199);
 }
@@ -465,6 +488,7 @@ proptest! {
         held.push((open.as_ref().unwrap().snapshot(), model));
         for (snapshot, model) in held {
             prop_assert!(rows(&snapshot) == rows(&model));
+            prop_assert!((0..=u8::MAX).all(|key| snapshot.get(&[key; 20]) == model.get(&[key; 20])));
         }
     }
 }

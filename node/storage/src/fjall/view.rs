@@ -15,6 +15,8 @@ use super::stored::Stored;
 const PART_ROWS: usize = 1 << 17;
 /// The most parts that [`View::divide`] makes.
 const PARTS_MAX: usize = 64;
+/// The most write buffers that stay in memory after their flush. A read of an older row has to search them all.
+pub(super) const FLUSHED_MAX: usize = 4;
 
 /// An immutable state. Creating, cloning and dropping it never waits for the disk.
 #[derive(Clone)]
@@ -22,6 +24,9 @@ pub(super) struct View {
     pub(super) buffer: Buffer,
     /// Write buffers that are waiting to be flushed, newest first.
     pub(super) frozen: Vec<Arc<Frozen>>,
+    /// The write buffers that were flushed last, newest first. `stored` has their rows too, but a network thread cannot
+    /// read it, and recently written rows are the most likely to be read.
+    pub(super) flushed: Arc<[Arc<Frozen>]>,
     pub(super) stored: Arc<Stored>,
 }
 
@@ -33,13 +38,40 @@ pub(super) struct Frozen {
 }
 
 impl View {
+    /// Returns the view without any write buffer.
+    pub(super) fn of(stored: Arc<Stored>) -> Self {
+        Self { buffer: Buffer::default(), frozen: Vec::new(), flushed: Arc::default(), stored }
+    }
+
+    /// Returns this view with another write buffer.
+    pub(super) fn with_buffer(&self, buffer: Buffer) -> Self {
+        let (flushed, stored) = (Arc::clone(&self.flushed), Arc::clone(&self.stored));
+        Self { buffer, frozen: self.frozen.clone(), flushed, stored }
+    }
+
+    /// Returns the view in which `stored` has taken in the oldest frozen buffer. It keeps flushed buffers of at most
+    /// `kept_bytes_max` in total.
+    pub(super) fn after_flush(&self, stored: Arc<Stored>, kept_bytes_max: u64) -> Self {
+        let mut frozen = self.frozen.clone();
+        let newest_first = frozen.pop().into_iter().chain(self.flushed.iter().cloned());
+        let mut bytes = 0;
+        // No buffer may be skipped, because an older one could then return a value that it has replaced.
+        let kept = newest_first.take(FLUSHED_MAX).take_while(|flushed| {
+            bytes += flushed.buffer.bytes();
+            bytes <= kept_bytes_max
+        });
+        Self { buffer: self.buffer.clone(), flushed: kept.collect(), frozen, stored }
+    }
+
+    /// Returns the write buffers that are not in fjall yet, newest first.
     fn buffers(&self) -> impl Iterator<Item = &Buffer> {
         std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
     }
 
     /// Returns the last write to `key` in the write buffers, if any. `hash` is the hash of `key`.
     pub(super) fn buffered(&self, key: &[u8], hash: u64) -> Option<Option<Blob>> {
-        self.buffers().find_map(|buffer| buffer.get(key, hash))
+        let flushed = self.flushed.iter().map(|flushed| &flushed.buffer);
+        self.buffers().chain(flushed).find_map(|buffer| buffer.get(key, hash))
     }
 
     /// Reads the value of `key` from fjall, ignoring the write buffers.
