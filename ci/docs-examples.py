@@ -9,6 +9,7 @@ in which `...` matches any text. Every command must succeed. HTML comments in th
 
     <!-- test: skip, REASON -->     do not run the next block
     <!-- test: varies -->           in the next block, ignore numbers, IDs, table borders and the order of lines
+    <!-- test: prints TEXT -->      the last command of the next block must print TEXT; its shown output is an example
     <!-- test: fails -->            the last command of the next block must exit with a code other than 0
     <!-- test: file NAME -->        save the next block as NAME
     <!-- test: run COMMAND -->      run a command that the reader does not see
@@ -92,6 +93,8 @@ def block_steps(line: int, language: str, body: str, markers: dict[str, str]) ->
         for found in COMMAND_AND_OUTPUT.finditer(body)
     ]
     steps[-1].fails = "fails" in markers
+    if "prints" in markers:
+        steps[-1].output, steps[-1].varies = f"...{markers['prints']}...\n", False
     return steps
 
 
@@ -127,7 +130,7 @@ def parse(text: str) -> list[Step]:
         kind, _, argument = found["marker"].partition(" ")
         if kind in ("run", "needs") and argument:
             steps.append(Step(line, argument, is_prerequisite=kind == "needs"))
-        elif (kind in ("skip,", "file", "terminal") and argument) or (kind in ("varies", "fails") and not argument):
+        elif kind in (("skip,", "file", "terminal", "prints") if argument else ("varies", "fails")):
             markers[kind] = argument
         else:
             raise ExampleError(f"line {line}: malformed marker: {found['marker']}")
