@@ -9,6 +9,7 @@ mod usage;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorate_etcd::config_error::ConfigError;
 use quorate_member::lifecycle::handover_timeout;
 use quorate_member::service::ETCD_VERSION;
 use quorate_member::url::Url;
@@ -17,12 +18,12 @@ use quorate_system::service_manager::{self, State};
 use quorate_system::signals::{Signals, end_by};
 use tokio::signal::unix::SignalKind;
 use tokio::task::JoinSet;
-use tracing::{Level, error, info, warn};
+use tracing::{error, info, warn};
 
 use self::failure::Failure;
 use crate::config::{Config, Extras, FLAGS_TEXT, Invocation};
 use crate::launch::{self, Running};
-use crate::telemetry::logging::{self, LogOutput};
+use crate::telemetry::logging;
 use crate::terminal::is_called_etcd;
 use crate::{dev, http, proxy};
 
@@ -60,7 +61,7 @@ pub fn main() -> ExitCode {
             eprintln!("{}", usage::text());
             ExitCode::SUCCESS
         }
-        Err(error) => usage::refuse(&error, &args, &env),
+        Err(error) => usage::refuse(&error, usage::has_log_format(&args, &env)),
     }
 }
 
@@ -82,10 +83,8 @@ enum End {
 
 fn serve(config: &Config, extras: Extras) -> ExitCode {
     let format = extras.has_log_format.then_some(config.log_format);
-    if let Err(why) = logging::start_in_background(config.log_level, format, &config.log_outputs) {
-        logging::start_on_stderr_as(Level::INFO, format);
-        Failure::new("cannot start logging", &why).log(&[LogOutput::Stderr]);
-        return ExitCode::FAILURE;
+    if let Err(message) = logging::start_in_background(config.log_level, format, &config.log_outputs) {
+        return usage::refuse(&ConfigError::invalid(message), extras.has_log_format);
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {

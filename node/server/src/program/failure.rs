@@ -10,7 +10,7 @@ use tracing::error;
 use crate::config::{ClusterState, Config};
 use crate::launch::LaunchError;
 use crate::telemetry::logging::LogOutput;
-use crate::terminal::{escape, is_read_by_person};
+use crate::terminal::{escape, is_called_etcd, is_read_by_person};
 
 /// A reason why the process exits before it serves.
 #[derive(Debug)]
@@ -20,11 +20,13 @@ pub(super) struct Failure {
     pub(super) error: String,
     /// What to do, unless `error` already says it.
     pub(super) advice: Option<String>,
+    /// The message that etcd logs for this failure.
+    etcd_message: &'static str,
 }
 
 impl Failure {
     pub(super) fn new(cause: &'static str, error: &impl ToString) -> Self {
-        Self { cause, error: error.to_string(), advice: None }
+        Self { cause, error: error.to_string(), advice: None, etcd_message: "discovery failed" }
     }
 
     /// Explains the failed launch of a member with this configuration.
@@ -62,12 +64,20 @@ impl Failure {
             LaunchError::Auth(_) => ("cannot load the keys of --auth-token", None),
             LaunchError::Spans(_) => ("cannot use --distributed-tracing-address", None),
         };
-        Self { advice, ..Self::new(cause, error) }
+        let failure = Self { advice, ..Self::new(cause, error) };
+        if matches!(error, LaunchError::Removed) {
+            Self { etcd_message: "listener failed", ..failure }
+        } else {
+            failure
+        }
     }
 
     /// Logs the failure. If the log goes to other `outputs`, a person at the terminal also gets it there.
     pub(super) fn log(&self, outputs: &[LogOutput]) {
-        error!(is_fatal = true, error = self.error, advice = self.advice.as_deref(), "{}", self.cause);
+        // Scripts that run the program as `etcd` may search for etcd's message.
+        let (message, cause) =
+            if is_called_etcd() { (self.etcd_message, Some(self.cause)) } else { (self.cause, None) };
+        error!(is_fatal = true, cause, error = self.error, advice = self.advice.as_deref(), "{message}");
         if is_read_by_person() && !outputs.contains(&LogOutput::Stderr) {
             eprintln!("Error: {}\n  {}", self.cause, escape(&self.error));
             self.advice.iter().for_each(|advice| eprintln!("  Hint: {}", escape(advice)));

@@ -24,6 +24,8 @@ pub(super) fn expand(args: Vec<String>) -> Vec<String> {
     let expanded = match words[..] {
         ["version"] => vec!["--version"],
         ["help"] | ["help", "help" | "version", ..] => vec!["--help"],
+        // After a flag that takes a value, `--help` would be that value, and a member would start.
+        ["help", flag, ..] if flag.starts_with('-') => vec!["--help"],
         ["help", command, ..] if proxy::names().any(|name| name == command) => vec![command, "start", "--help"],
         ["help", command, ..] => vec![command, "--help"],
         _ => return args,
@@ -39,14 +41,16 @@ pub(super) fn text() -> String {
     }
 }
 
-/// Reports on stderr why `args` and `env` are refused, and returns the exit code.
-pub(super) fn refuse(error: &ConfigError, args: &[String], env: &BTreeMap<String, String>) -> ExitCode {
+/// Returns whether `args` or `env` choose a log format. This works even if they cannot be parsed.
+pub(super) fn has_log_format(args: &[String], env: &BTreeMap<String, String>) -> bool {
+    args.iter().any(|arg| arg.trim_start_matches('-').starts_with("log-format")) || env.contains_key("ETCD_LOG_FORMAT")
+}
+
+/// Reports on stderr why the configuration is refused, and returns the exit code.
+pub(super) fn refuse(error: &ConfigError, has_log_format: bool) -> ExitCode {
     let ConfigError { message, exit_code } = error;
     let hint = hint(message).filter(|_| !is_called_etcd());
-    // The configuration is unusable, so look for the format in its sources.
-    let has_format = args.iter().any(|arg| arg.trim_start_matches('-').starts_with("log-format"))
-        || env.contains_key("ETCD_LOG_FORMAT");
-    if is_read_by_person() && !has_format {
+    if is_read_by_person() && !has_log_format {
         eprintln!("Error: {}", escape(message));
         eprintln!("{}", hint.as_deref().unwrap_or("Run \"quorate help\" for the commands and flags."));
     } else if *exit_code == EXIT_USAGE {
@@ -62,14 +66,17 @@ pub(super) fn refuse(error: &ConfigError, args: &[String], env: &BTreeMap<String
 /// Suggests a correction for an unknown flag or command. `message` is etcd's error message.
 fn hint(message: &str) -> Option<String> {
     if let Some(typed) = message.strip_prefix("flag provided but not defined: -") {
-        return flag_meant(typed);
+        return match typed {
+            "dev" | "members" => Some("To start a local cluster, run \"quorate dev\".".to_owned()),
+            _ => flag_meant(typed),
+        };
     }
     let word = message.strip_suffix("\" is not a valid flag")?.strip_prefix('"')?;
     Some(match word {
         "true" | "false" => format!("Join a boolean flag and its value with \"=\", as in --enable-pprof={word}."),
         "run" | "serve" | "server" | "start" => "To start a member, run quorate without a command.".to_owned(),
         _ if CLIENT_COMMANDS.contains(&word) => format!("Did you mean \"quoratectl {word}\"?"),
-        _ => match closest(word, proxy::names().chain(["help", "version"])) {
+        _ => match closest(word, proxy::names().chain(["dev", "help", "version"])) {
             Some(command) => format!("Did you mean \"quorate {command}\"?"),
             None => flag_meant(word)?,
         },
@@ -95,6 +102,8 @@ mod tests {
         for (line, expected) in [
             ("help", "--help"),
             ("help gateway", "gateway start --help"),
+            ("help dev", "dev --help"),
+            ("help --data-dir", "--help"),
             ("version", "--version"),
             ("--name help", "--name help"),
         ] {
@@ -111,6 +120,8 @@ mod tests {
             ("--hlep", "Did you mean --help?"),
             ("data-dir x", "Did you mean --data-dir?"),
             ("gatway start", "Did you mean \"quorate gateway\"?"),
+            ("deb", "Did you mean \"quorate dev\"?"),
+            ("--dev", "To start a local cluster, run \"quorate dev\"."),
             ("put a b", "Did you mean \"quoratectl put\"?"),
             ("serve", "To start a member, run quorate without a command."),
             ("--enable-pprof false", "Join a boolean flag and its value with \"=\", as in --enable-pprof=false."),
