@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Read as _;
 use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -94,13 +95,12 @@ fn a_failed_start_names_its_cause() {
     let busy = format!("--listen-metrics-urls=http://{}", busy.local_addr().unwrap());
     let others = format!("--initial-cluster=m1={},m2=http://127.0.0.1:{}", node.peer_url(), free_port());
     let https = format!("--listen-client-urls=https://127.0.0.1:{}", node.client_port);
-    let cases: [(&[&str], &str, &str); 7] = [
+    let cases: [(&[&str], &str, &str); 6] = [
         (&[&busy], "a listen address is already in use", "with --listen-metrics-urls."),
         (&[&format!("--data-dir={}", path("file"))], "cannot use the data directory", "Check --data-dir."),
         (&[&https, "--cert-file=none.pem", "--key-file=none.pem"], "cannot load the TLS certificates", "none.pem"),
         (&[&others, "--initial-cluster-state=existing"], "cannot join the cluster", "quoratectl member add"),
         (&["--auth-token=jwt,sign-method=RS256,priv-key=none.pem"], "cannot load the keys of --auth-token", "none.pem"),
-        (&[&format!("--log-outputs={}", path("none/log"))], "cannot start logging", "none/log"),
         (&[&format!("--listen-client-urls=unix://{}", path("none/socket"))], "cannot open a listen address", "socket"),
     ];
     for (flags, cause, detail) in cases {
@@ -121,6 +121,27 @@ fn a_failed_start_names_its_cause() {
 }
 
 #[test]
+fn scripts_keep_the_messages_that_they_search_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = alone(directory.path());
+    let last_line = |mut command: Command| {
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        serde_json::from_str::<Value>(String::from_utf8_lossy(&output.stderr).lines().last().unwrap()).unwrap()
+    };
+    let no_log = format!("--log-outputs={}", directory.path().join("none/log").display());
+    assert_eq!(last_line(member(server(), &node, &[&no_log]))["msg"], "failed to verify flags");
+
+    let mut etcd = server();
+    etcd.arg0("etcd");
+    let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy = format!("--listen-metrics-urls=http://{}", busy.local_addr().unwrap());
+    let line = last_line(member(etcd, &node, &[&busy]));
+    assert_eq!(line["msg"], "discovery failed");
+    assert_eq!(line["cause"], "a listen address is already in use");
+}
+
+#[test]
 fn no_message_names_the_default_directory_if_another_is_used() {
     let directory = tempfile::tempdir().unwrap();
     let busy = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -135,6 +156,11 @@ fn help_is_a_command_and_mistakes_get_suggestions() {
     let (code, help, _) = run(&["help", "gateway"], &[]);
     assert!(code == 0 && help.contains("quorate gateway start [flags]") && help.contains("--listen-addr"), "{help}");
 
+    let (code, help, _) = run(&["help", "dev"], &[]);
+    assert!(code == 0 && help.contains("quorate dev [flags]") && help.contains("--members"), "{help}");
+
+    let (code, _, error) = run(&["dev", "--member=5"], &[]);
+    assert_eq!((code, error.as_str()), (2, "Error: unknown flag: --member\nDid you mean --members?\n"));
     let (code, _, error) = run(&["--datadir=x"], &[]);
     assert!(code == 2 && error.starts_with("flag provided but not defined: -datadir\nUsage:"), "{error}");
     assert!(error.ends_with("\nDid you mean --data-dir?\n"), "{error}");

@@ -72,7 +72,8 @@ pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }),
         Err(error) => {
-            eprintln!("Error: {error}\nRun 'quorate dev --help' for usage.");
+            let hint = error.hint().unwrap_or_else(|| "Run \"quorate help dev\" for the actions and flags.".to_owned());
+            eprintln!("Error: {error}\n{hint}");
             return Some(ExitCode::from(2));
         }
     };
@@ -131,7 +132,7 @@ async fn serve(options: &Options) -> Result<SignalKind, DevError> {
     }
 }
 
-/// Waits until every running member serves clients.
+/// Waits until every running member serves clients, and knows the endpoints of the others.
 ///
 /// A new cluster needs all of its members, so it fails if one exits. An existing cluster continues without that member,
 /// which the user may have removed on purpose.
@@ -139,7 +140,8 @@ async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
     let mut noticed = Instant::now();
-    for member in cluster.members() {
+    // A member publishes its endpoint before it is ready. The second round makes every member apply those entries.
+    for member in cluster.members().iter().chain(cluster.members()) {
         while member.is_running() && !client::is_ready(member.port()).await {
             for exit in cluster.reap() {
                 if is_new || !cluster.members().iter().any(|member| member.is_running()) {

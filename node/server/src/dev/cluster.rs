@@ -27,18 +27,20 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// Returns the action with this name in routes and on the command line.
+    /// All actions, with their names in routes and on the command line.
+    pub(super) const NAMES: [(&'static str, Self); 7] = [
+        ("kill", Self::Kill),
+        ("restart", Self::Restart),
+        ("pause", Self::Pause),
+        ("resume", Self::Resume),
+        ("partition", Self::Partition),
+        ("heal", Self::Heal),
+        ("wipe", Self::Wipe),
+    ];
+
+    /// Returns the action with this name.
     pub(super) fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "kill" => Self::Kill,
-            "restart" => Self::Restart,
-            "pause" => Self::Pause,
-            "resume" => Self::Resume,
-            "partition" => Self::Partition,
-            "heal" => Self::Heal,
-            "wipe" => Self::Wipe,
-            _ => return None,
-        })
+        Self::NAMES.into_iter().find_map(|(known, action)| (known == name).then_some(action))
     }
 
     /// Returns the sentence that reports this action on the member `name`.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
+use quorate_system::argv::closest;
 
 use super::cluster::Action;
 
@@ -75,6 +76,31 @@ pub(super) enum UsageError {
     StartFlag(&'static str),
     #[error("an action needs the port of the running console: pass it as --console-port")]
     NoConsolePort,
+}
+
+impl UsageError {
+    /// Suggests a correction for an unknown flag or action.
+    pub(super) fn hint(&self) -> Option<String> {
+        match self {
+            Self::Flag(ParseError::Unknown(typed) | ParseError::UnknownShorthand(_, typed)) => {
+                let names = FLAGS.iter().chain([&HELP]).map(|flag| flag.name);
+                closest(typed.split('=').next()?, names).map(|name| format!("Did you mean --{name}?"))
+            }
+            Self::UnknownAction(typed) => Some(match typed.as_str() {
+                "start" | "up" => "To start a cluster, run \"quorate dev\" without an action.".to_owned(),
+                "stop" | "down" => "To stop the cluster, press Ctrl-C in its terminal.".to_owned(),
+                "status" => "Did you mean \"quoratectl status\"?".to_owned(),
+                _ if typed.parse().is_ok_and(|size| SIZES.contains(&size)) => {
+                    format!("Did you mean --members {typed}?")
+                }
+                _ => {
+                    let names = Action::NAMES.into_iter().map(|(name, _)| name).chain(["recover"]);
+                    format!("Did you mean \"{}\"?", closest(typed, names)?)
+                }
+            }),
+            _ => None,
+        }
+    }
 }
 
 impl Invocation {
@@ -174,6 +200,22 @@ mod tests {
         let command = |console_port, path: &str| Invocation::Command { console_port, path: path.to_owned() };
         assert_eq!(parse("kill leader").unwrap(), command(2378, "/playground/members/leader/kill"));
         assert_eq!(parse("recover --port 4000").unwrap(), command(3999, "/playground/recover"));
+    }
+
+    #[test]
+    fn mistakes_get_suggestions() {
+        for (line, hint) in [
+            ("--member 5", Some("Did you mean --members?")),
+            ("--datadir=x", Some("Did you mean --data-dir?")),
+            ("-port=4000", Some("Did you mean --port?")),
+            ("5", Some("Did you mean --members 5?")),
+            ("kil leader", Some("Did you mean \"kill\"?")),
+            ("start", Some("To start a cluster, run \"quorate dev\" without an action.")),
+            ("--name m1", None),
+            ("explode m1", None),
+        ] {
+            assert_eq!(parse(line).unwrap_err().hint().as_deref(), hint, "{line}");
+        }
     }
 
     #[test]
