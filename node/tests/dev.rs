@@ -84,8 +84,10 @@ fn a_data_directory_reopens_on_other_ports_with_its_own_size() {
     put(dev.ports[0], "key1");
     let refused = Dev::refusal(&["--port", "0", "--data-dir", path]);
     assert!(refused.contains("another 'quorate dev' is using it"), "{refused}");
+    let children = dev.children();
     kill_process(dev.pid(), Signal::KILL).unwrap();
     dev.wait();
+    eventually("the members release their directories", || !children.iter().any(|pid| is_alive(*pid)));
 
     let refused = Dev::refusal(&["--port", "0", "--data-dir", path, "--members", "3"]);
     assert!(refused.contains("it holds a cluster of size 5, but --members is 3"), "{refused}");

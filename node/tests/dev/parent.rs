@@ -149,9 +149,10 @@ fn status_field(pid: u32, name: &str) -> Option<String> {
     status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
 }
 
-/// Returns whether the process exists and has not exited. In a container, an orphan may remain a zombie forever.
+/// Returns whether any thread of the process is left. In a container, an orphan may remain a zombie forever.
 pub(super) fn is_alive(pid: u32) -> bool {
     status_field(pid, "State:").is_some_and(|state| !state.starts_with(['Z', 'X']))
+        || status_field(pid, "Threads:").is_some_and(|threads| threads.parse().is_ok_and(|count: u32| count > 1))
 }
 
 /// Waits until `holds` returns true. After a minute, panics with `what`.
