@@ -29,7 +29,9 @@ export function showDialog({ title, content, action, isDangerous = false, submit
     confirm.ariaDisabled = String(value);
   };
   // Closing the dialog would suggest that a write which has already been sent is cancelled.
-  dialog.oncancel = (event) => isSubmitting && event.preventDefault();
+  dialog.oncancel = (event) => {
+    if (isSubmitting) event.preventDefault();
+  };
   form.onsubmit = async (event) => {
     event.preventDefault();
     if (isSubmitting) return;
