@@ -8,7 +8,8 @@
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
 #            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
-# The script installs its npm packages under target/. It needs Node.js 20.19 or newer, and Chromium for the browser tests.
+# The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
+# The browser tests need Node.js 20 or newer, and Chromium.
 # If a program is missing, the script is skipped. With QUORATE_CI=1, it installs Debian's package instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,7 +25,7 @@ need() {
     echo "skipped: $1 is not installed"
     exit 0
   fi
-  apt-get update -qq && apt-get install -y -qq "$1" >&2
+  { apt-get update -qq && apt-get install -y -qq --no-install-recommends "$1"; } >&2
 }
 
 need npm

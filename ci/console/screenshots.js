@@ -24,10 +24,12 @@ async function save(page, name) {
 
 const { ID: lease } = await member.call('lease/grant', { TTL: 600 });
 await member.fill(240, (at) => [`/app/${['jobs', 'sessions', 'users'][(at % 7) % 3]}/${at}`, 'v']);
-for (const name of ['feature-flags', 'leader', 'log-level', 'motd', 'schema-version'])
+for (const name of ['feature-flags', 'leader', 'log-level', 'motd', 'schema-version']) {
   await member.put(`/app/${name}`, 'on');
-for (const replicas of [2, 3, 5])
+}
+for (const replicas of [2, 3, 5]) {
   await member.put('/app/config', JSON.stringify({ replicas, region: 'eu-west', tls: true }), { lease });
+}
 
 await visit(
   browser,

@@ -55,12 +55,13 @@ export function changeFeed(element, prefix, changed, signal) {
 
   /** @param {WatchEvent | 'gap'} event */
   function line(event) {
-    if (event === 'gap')
+    if (event === 'gap') {
       return h(
         'li',
         { class: 'gap muted' },
         'Some changes were skipped, because they were too many or already compacted.',
       );
+    }
     const key = atob(event.kv.key);
     const link = h(
       'a',

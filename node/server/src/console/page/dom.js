@@ -62,8 +62,9 @@ export function patch(parent, ...children) {
       old.replaceWith(node);
     } else if (old instanceof Element && node instanceof Element) {
       for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
-      for (const { name, value } of node.attributes)
+      for (const { name, value } of node.attributes) {
         if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+      }
       if (old instanceof HTMLElement && node instanceof HTMLElement) old.onclick = node.onclick;
       patch(old, [...node.childNodes]);
     } else if (old.nodeValue !== node.nodeValue) {

@@ -111,6 +111,6 @@ applyTheme();
 const config = await request('config.json', {})
   .then((response) => response.json())
   .catch(ApiError.from);
-if (config instanceof ApiError)
+if (config instanceof ApiError) {
   patch(byId('main'), notice('bad', `The console cannot start: ${config.message}. Reload the page.`));
-else await start(config);
+} else await start(config);

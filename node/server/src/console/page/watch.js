@@ -56,8 +56,9 @@ export function watch(prefix, listener, signal) {
       const { result, error } = /** @type {Message} */ (JSON.parse(line));
       if (!result) throw new ApiError(error?.code ?? Code.unknown, error?.message ?? 'invalid reply');
       if (result.compact_revision) return skip();
-      if (result.canceled)
+      if (result.canceled) {
         throw new ApiError(Code.unknown, result.cancel_reason?.replace(/^.*desc = /, '') ?? 'canceled');
+      }
       if (result.created) {
         const revision = BigInt(result.header.revision ?? 0);
         next ||= revision + 1n;
