@@ -45,7 +45,7 @@ export function playgroundView(monitor, signal) {
         signal: AbortSignal.timeout(15_000),
       });
       const { message } = /** @type {{message: string}} */ (await response.json());
-      monitor.journal.add({ time, text: message.replace(/\.$/, '') });
+      for (const line of message.split('\n')) monitor.journal.add({ time, text: line.replace(/\.$/, '') });
       render();
     } catch (error) {
       toast(`The action failed: ${ApiError.from(error).message}`, 'bad');
