@@ -34,7 +34,7 @@ export async function visit(browser, url, use, options = {}) {
   );
   page.on(
     'request',
-    (request) => /^(blob:)?http:\/\/127\.0\.0\.1:/.test(request.url()) || problems.push(request.url()),
+    (request) => /^(blob:)?https?:\/\/127\.0\.0\.1:/.test(request.url()) || problems.push(request.url()),
   );
   if (process.env.CONSOLE_SOURCE) {
     await page.route(/\/console\/[\w-]+\.(js|css)$/, (route) =>
@@ -62,6 +62,13 @@ export function see(page, selector, text) {
 export async function press(page, name) {
   const dialogs = page.locator('dialog');
   await ((await dialogs.count()) ? dialogs.last() : page).getByRole('button', { name, exact: true }).click();
+}
+
+/** Submits the login form. */
+export async function logIn(page, user, password) {
+  await page.getByLabel('User').fill(user);
+  await page.getByLabel('Password').fill(password);
+  await press(page, 'Log in');
 }
 
 /** Checks the page with axe in light and dark mode, and checks that it fits the width of a small phone. */

@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, press, see, visit } from './browser.js';
-import { eventually, startCluster, startSite } from './servers.js';
+import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { enableAuth, eventually, freeUrls, startCluster, startSite } from './servers.js';
 
 const browser = await launch();
 after(() => browser.close());
@@ -57,15 +57,34 @@ test('a client URL that leads to another server gets no token and is no outage',
   const advertised = [[], [`--advertise-client-urls=http://127.0.0.1:${stranger.port}`]];
   const { members, stop } = await startCluster(['a', 'b'], (index) => advertised[index]);
   t.after(() => Promise.all([stop(), stranger.stop()]));
-  await members[0].call('auth/user/add', { name: 'root', password: 'pw' });
-  await members[0].call('auth/user/grant', { user: 'root', role: 'root' });
-  await members[0].call('auth/enable');
+  await enableAuth(members[0]);
   await visit(browser, members[0].console, async (page) => {
-    await page.getByLabel('User').fill('root');
-    await page.getByLabel('Password').fill('pw');
-    await press(page, 'Log in');
+    await logIn(page, 'root', 'pw');
     await see(page, '.members', /No data.*another server answers at this URL/);
     await see(page, '#health', 'Available');
   });
   assert.deepEqual([...new Set(requests)], ['GET /metrics undefined']);
+});
+
+test('the console works over TLS, where the browser uses HTTP/2', async (t) => {
+  const secure = (await freeUrls(2)).map((url) => url.replace('http', 'https'));
+  const { members, stop } = await startCluster(['a', 'b'], (index, url) => [
+    '--auto-tls',
+    `--listen-client-urls=${url},${secure[index]}`,
+    `--advertise-client-urls=${secure[index]}`,
+  ]);
+  t.after(stop);
+  await enableAuth(members[0]);
+  const use = async (page) => {
+    assert.equal(await page.evaluate(() => performance.getEntriesByType('navigation')[0].nextHopProtocol), 'h2');
+    await logIn(page, 'root', 'pw');
+    await see(page, '.tiles', '2 of 2 members serving');
+    await page.getByRole('link', { name: 'Keys' }).click();
+    await see(page, '.badge', 'Live');
+    await press(page, 'New key');
+    await page.getByLabel('Key', { exact: true }).fill('secure');
+    for (const action of ['Review', 'Create']) await press(page, action);
+    await see(page, '.changes', 'secure');
+  };
+  await visit(browser, `${secure[0]}/console/`, use, { ignoreHTTPSErrors: true });
 });

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, press, see, visit } from './browser.js';
+import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
 import { base64, eventually, startCluster } from './servers.js';
 
 const [browser, cluster] = await Promise.all([launch(), startCluster(['solo'], () => ['--unsafe-no-fsync'])]);
@@ -72,6 +72,7 @@ test('a key is created and deleted by keyboard, each after a confirmation', asyn
     await see(page, '.value pre', 'one');
     await activate('Delete');
     await page.keyboard.press('Escape');
+    await page.locator('dialog').waitFor({ state: 'detached' });
     assert.equal(await stored('edit/ü'), 'one');
     await page.keyboard.press('Enter'); // The focus has returned to the button.
     await activate('Delete');
@@ -186,22 +187,17 @@ test('each user sees only what their roles allow', async () => {
   await member.call('auth/user/grant', { user: '<i>reader', role: 'app' });
   await member.call('auth/enable');
   await keys({ key: 'secret' }, async (page) => {
-    const logIn = async (user, password) => {
-      await page.getByLabel('User').fill(user);
-      await page.getByLabel('Password').fill(password);
-      await press(page, 'Log in');
-    };
-    await logIn('nobody', 'wrong');
+    await logIn(page, 'nobody', 'wrong');
     await see(page, '.login', 'invalid user ID or password');
     await checkAccessibility(page);
-    await logIn('nobody', 'pw');
+    await logIn(page, 'nobody', 'pw');
     await see(page, '.listing', 'Your roles do not allow you to read any keys');
     await see(page, '.detail', 'permission denied');
     await see(page, '.side', 'The watch failed: permission denied');
     await see(page, '#health', 'Healthy');
     assert.doesNotMatch(await page.locator('body').innerText(), /hidden|color/);
     await press(page, 'Log out');
-    await logIn('<i>reader', 'pw');
+    await logIn(page, '<i>reader', 'pw');
     await see(page, '.user', '<i>reader');
     await page.locator('.listing a', { hasText: 'app/' }).click();
     await page.locator('.listing a', { hasText: 'color' }).click();

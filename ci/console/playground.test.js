@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, press, see, visit } from './browser.js';
-import { base64, startCluster, startDev, startSite } from './servers.js';
+import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { base64, enableAuth, startCluster, startDev, startSite } from './servers.js';
 
 const [browser, dev] = await Promise.all([launch(), startDev()]);
 after(() => Promise.all([browser.close(), dev.stop()]));
@@ -42,7 +42,7 @@ test('the playground injects each fault and shows the recovery', async () => {
     name = await leader();
     await press(page, `Wipe ${name}`);
     await press(page, 'Wipe');
-    await see(page, '.events .action', /Wiped/);
+    await see(page, '.events .action', `Deleted the data of ${name}`);
     await replaced(name);
     await leader();
 
@@ -52,6 +52,7 @@ test('the playground injects each fault and shows the recovery', async () => {
     await press(page, 'Wipe');
     await see(page, '#toast', 'The action failed');
     await press(page, 'Recover all');
+    await see(page, '.events .action span', /^Restarted m2$/);
     await leader();
   });
 });
@@ -134,4 +135,25 @@ test('another site cannot trigger an action, write, read or frame the console', 
     (await dev.processes()).map((it) => it.state),
     ['running', 'running', 'running'],
   );
+});
+
+test('the relay uses the login of the user, and the playground works without one', async () => {
+  const [member] = dev.members;
+  await member.put('secret', 'hidden');
+  await enableAuth(member, ['nobody']);
+  await visit(browser, `${dev.console}#/keys?key=secret`, async (page) => {
+    await logIn(page, 'nobody', 'pw');
+    await see(page, '.detail', 'permission denied');
+    await see(page, '#health', 'Healthy');
+    await press(page, 'Log out');
+    await logIn(page, 'root', 'pw');
+    await see(page, '.value pre', 'hidden');
+    await press(page, 'Log out');
+    await page.getByRole('link', { name: 'Playground' }).click();
+    await press(page, 'Kill m1');
+    await see(page, '[data-member=m1]', 'Stopped');
+    await page.getByRole('link', { name: 'Keys' }).click();
+    await logIn(page, 'root', 'pw');
+    await see(page, '.listing', 'secret');
+  });
 });

@@ -71,6 +71,13 @@ export function client(url) {
   };
 }
 
+/** Adds root and `users`, all with the password `pw`, and enables authentication. Only root has a role. */
+export async function enableAuth(member, users = []) {
+  for (const name of ['root', ...users]) await member.call('auth/user/add', { name, password: 'pw' });
+  await member.call('auth/user/grant', { user: 'root', role: 'root' });
+  await member.call('auth/enable');
+}
+
 /** Starts an HTTP server that answers with `handler`. */
 export async function startSite(handler) {
   const server = createServer(handler).listen(0, '127.0.0.1');
@@ -78,13 +85,14 @@ export async function startSite(handler) {
   return { port: server.address().port, stop: () => server.close().closeAllConnections() };
 }
 
-async function freeUrls(count) {
+/** Returns the URLs of `count` free loopback ports. */
+export async function freeUrls(count) {
   const sites = await Promise.all(Array.from({ length: count }, () => startSite()));
   sites.forEach((site) => site.stop());
   return sites.map(({ port }) => `http://127.0.0.1:${port}`);
 }
 
-/** Starts members that serve the console. `flags` returns additional flags for the member with an index. */
+/** Starts members that serve the console. `flags` returns additional flags, given a member's index and URL. */
 export async function startCluster(names, flags = () => []) {
   const urls = await freeUrls(2 * names.length);
   const peers = urls.splice(names.length);
@@ -99,7 +107,7 @@ export async function startCluster(names, flags = () => []) {
       `--initial-cluster=${names.map((it, at) => `${it}=${peers[at]}`)}`,
       '--bcrypt-cost=4',
       '--enable-console',
-      ...flags(index),
+      ...flags(index, urls[index]),
     ]);
     return { ...client(urls[index]), name, console: `${urls[index]}/console/`, kill: () => kill(child) };
   });
