@@ -51,8 +51,15 @@ fn global_flag_meant<'a>(program: &Program, words: impl Iterator<Item = &'a str>
     unknown.find_map(|typed| similar_flag(program.global_flags().iter(), typed))
 }
 
+/// Suggests the flag with the fewest typing errors, or else one that begins like `typed`. A command has few flags, so
+/// a loose match is usually right.
 fn similar_flag<'a>(flags: impl Iterator<Item = &'a Flag>, typed: &str) -> Option<String> {
-    closest(typed, flags.map(|flag| flag.name)).map(|name| format!("Did you mean --{name}?"))
+    const SIMILARITY: f64 = 0.85;
+    let names: Vec<&str> = flags.map(|flag| flag.name).collect();
+    let similar = names.iter().map(|name| (strsim::jaro_winkler(typed, name), *name));
+    let loose = || similar.filter(|(it, _)| *it >= SIMILARITY).max_by(|(a, _), (b, _)| a.total_cmp(b));
+    let name = closest(typed, names.iter().copied()).or_else(|| loose().map(|(_, name)| name))?;
+    Some(format!("Did you mean --{name}?"))
 }
 
 fn meant(program: &Program, typed: &str) -> Option<String> {
@@ -214,6 +221,7 @@ mod tests {
         assert_eq!(meant("unknown flag: --nonsense"), None);
         let global = |line: &str| global_flag_meant(&Program::named("quoratectl"), line.split(' '));
         assert_eq!(global("--debgu get a").unwrap(), "Did you mean --debug?");
+        assert_eq!(global("--endpont a get b").unwrap(), "Did you mean --endpoints?");
         assert_eq!(global("--debug gte a --prefix"), None);
         let ttl = "invalid argument \"1m\" for \"--ttl\" flag: strconv.ParseInt: parsing \"1m\": invalid syntax";
         assert_eq!(meant(ttl).unwrap(), "The TTL must be a number of seconds: 60.");
