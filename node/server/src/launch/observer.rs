@@ -66,9 +66,13 @@ impl Observer for Reporter {
             match (logged.0, status.leader) {
                 (_, Some(leader)) => {
                     self.metrics.leader_changes.inc();
-                    info!("raft.node: {member} elected leader {:x} at term {term}", leader.0);
+                    let readable = format!("the leader of term {term} is {:x}", leader.0);
+                    info!(readable, "raft.node: {member} elected leader {:x} at term {term}", leader.0);
                 }
-                (Some(leader), None) => info!("raft.node: {member} lost leader {:x} at term {term}", leader.0),
+                (Some(leader), None) => {
+                    let readable = format!("lost the leader {:x} in term {term}", leader.0);
+                    info!(readable, "raft.node: {member} lost leader {:x} at term {term}", leader.0);
+                }
                 (None, None) => {}
             }
         }
@@ -79,7 +83,8 @@ impl Observer for Reporter {
                 raft::Role::Candidate => "candidate",
                 raft::Role::Leader => "leader",
             };
-            info!("{member} became {role} at term {term}");
+            let readable = format!("this member became {role} in term {term}");
+            info!(readable, "{member} became {role} at term {term}");
         }
         if Some(status.recovery_state) != logged.2 {
             info!(recovery_state = format!("{:?}", status.recovery_state), "this member's recovery state changed");
