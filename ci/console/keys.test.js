@@ -153,6 +153,25 @@ test('a page of a large store reads a bounded number of keys', async (t) => {
   });
 });
 
+test('the first groups are shown while later ones are still being read', async () => {
+  await member.fill(400, (at) => [`slow/${at % 4}/${at}`, 'v']);
+  await keys({ prefix: 'none/' }, async (page) => {
+    let release;
+    const released = new Promise((resolve) => (release = resolve));
+    await page.route('**/kv/range', async (route) => {
+      if (route.request().postDataJSON().key === base64('slow/10')) await released;
+      await route.continue();
+    });
+    await page.getByRole('searchbox').fill('slow/');
+    await press(page, 'List');
+    await see(page, '.listing .group', '0/100 keys');
+    await see(page, '.listing footer', 'Loading');
+    release();
+    await see(page, '.listing footer', '400 keys');
+    assert.deepEqual(await names(page), ['0/', '1/', '2/', '3/']);
+  });
+});
+
 test('a busy watch skips changes, and the page keeps working', async () => {
   await keys({ prefix: 'busy/' }, async (page) => {
     await see(page, '.badge', 'Live');

@@ -61,12 +61,16 @@ export function client(url) {
     get: async (key) => (await call('kv/range', { key: base64(key) })).kvs?.[0],
     /** Puts `count` keys. `entry` returns the key and the value for an index. */
     async fill(count, entry) {
-      for (let from = 0; from < count; from += 128) {
-        const entries = Array.from({ length: Math.min(128, count - from) }, (_, index) => entry(from + index));
-        await call('kv/txn', {
-          success: entries.map(([key, value]) => ({ request_put: { key: base64(key), value: base64(value) } })),
-        });
-      }
+      let next = 0;
+      const write = async () => {
+        while (next < count) {
+          const entries = Array.from({ length: Math.min(128, count - next) }, () => entry(next++));
+          await call('kv/txn', {
+            success: entries.map(([key, value]) => ({ request_put: { key: base64(key), value: base64(value) } })),
+          });
+        }
+      };
+      await Promise.all(Array.from({ length: 8 }, write));
     },
   };
 }

@@ -26,7 +26,7 @@ const RELOAD_MS = 1000;
 export function keyList(element, prefix, isGrouped, signal) {
   /** @type {{from: Bytes, skipped: bigint}[]} The start of each page up to the current one, and the keys before it. */
   const trail = [{ from: '', skipped: 0n }];
-  /** @type {(Page & {skipped: bigint}) | undefined} */
+  /** @type {(Page & {skipped: bigint, isPartial?: boolean}) | undefined} */
   let page;
   /** @type {ApiError | undefined} */
   let error;
@@ -46,7 +46,14 @@ export function keyList(element, prefix, isGrouped, signal) {
     loading = new AbortController();
     const [cancelled, began] = [AbortSignal.any([signal, loading.signal]), performance.now()];
     const { from, skipped } = trail[trail.length - 1];
-    const result = await readPage({ prefix, from, isGrouped }, cancelled).catch(ApiError.from);
+    const showStart = (/** @type {Page} */ start) => {
+      if (cancelled.aborted) return;
+      page = { ...start, skipped, isPartial: true };
+      render();
+    };
+    // A reload keeps the old rows until it is complete. Otherwise the list would shrink and grow again.
+    const progress = page?.skipped === skipped && !page.isPartial ? undefined : showStart;
+    const result = await readPage({ prefix, from, isGrouped }, cancelled, progress).catch(ApiError.from);
     const isDenied = result instanceof ApiError && result.code === Code.denied;
     if (isDenied) permissions = await readPermissions(cancelled).catch(() => []);
     if (cancelled.aborted) return;
@@ -114,7 +121,11 @@ export function keyList(element, prefix, isGrouped, signal) {
       h(
         'footer',
         {},
-        h('span', { class: 'muted' }, page && position + plural(skipped + remaining, 'key')),
+        h(
+          'span',
+          { class: 'muted' },
+          page?.isPartial ? 'Loading…' : page && position + plural(skipped + remaining, 'key'),
+        ),
         button('Previous', back, { unavailable: trail.length === 1 }),
         button('Next', forward, { unavailable: next === undefined }),
       ),

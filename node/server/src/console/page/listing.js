@@ -28,16 +28,30 @@ const ROWS_PER_PAGE = 50;
  * group, so a page takes at most one request per row.
  * @param {{prefix: Bytes, from: Bytes, isGrouped: boolean}} query
  * @param {AbortSignal} signal
+ * @param {(start: Page) => void} [progress] Called with the complete rows so far before each further request.
  * @returns {Promise<Page>}
  */
-export async function readPage({ prefix, from, isGrouped }, signal) {
+export async function readPage({ prefix, from, isGrouped }, signal, progress) {
   const range = prefixRange(prefix);
   /** @type {(Omit<Row, 'count'> & {remaining: bigint})[]} `remaining` counts the keys in this row and all later ones. */
   const found = [];
   let start = from > range.start ? from : range.start;
   /** @type {string | undefined} All requests read the revision of the first one, so that their counts agree. */
   let revision;
+  /** @type {(length: number) => Page} */
+  const firstRows = (length) => ({
+    rows: found.slice(0, length).map(({ name, kv, remaining }, index) => ({
+      name,
+      kv,
+      count: remaining - (found.at(index + 1)?.remaining ?? 0n),
+    })),
+    next: found.at(ROWS_PER_PAGE)?.name,
+    remaining: found.at(0)?.remaining ?? 0n,
+    revision: BigInt(revision ?? 0),
+  });
   while (found.length <= ROWS_PER_PAGE) {
+    // The size of the last group is known only once the row after it has been read.
+    if (found.length > 1) progress?.(firstRows(found.length - 1));
     // Serializable reads also work while the cluster has no quorum.
     const options = { limit: ROWS_PER_PAGE + 1, keys_only: true, serializable: true, revision };
     const reply = await call('kv/range', { key: btoa(start), range_end: btoa(range.end), ...options }, { signal });
@@ -56,13 +70,5 @@ export async function readPage({ prefix, from, isGrouped }, signal) {
     if (!reply.more || !last) break;
     start = last.kv ? `${last.name}\0` : prefixRange(last.name).end;
   }
-  const rows = found
-    .slice(0, ROWS_PER_PAGE)
-    .map(({ name, kv, remaining }, index) => ({ name, kv, count: remaining - (found.at(index + 1)?.remaining ?? 0n) }));
-  return {
-    rows,
-    next: found.at(ROWS_PER_PAGE)?.name,
-    remaining: found.at(0)?.remaining ?? 0n,
-    revision: BigInt(revision ?? 0),
-  };
+  return firstRows(ROWS_PER_PAGE);
 }
