@@ -57,6 +57,14 @@ test('the playground injects each fault and shows the recovery', async () => {
   });
 });
 
+test('members whose metrics cannot be read keep their roles', async () => {
+  await visit(browser, dev.console, async (page) => {
+    await page.route('**/metrics', (route) => route.abort());
+    await page.reload();
+    await see(page, '.tiles', '3 of 3 members serving');
+  });
+});
+
 test('the Keys page follows changes while the members fail in turn', async () => {
   await visit(browser, `${dev.console}#/keys?prefix=failover/`, async (page) => {
     await see(page, '.badge', 'Live');

@@ -71,3 +71,9 @@ test('the leader is the one of the highest term, and only while it responds', ()
   const orphaned = summarize([target('1'), target('2', '1', '2', '5'), target('3', '1', '2', '5')]);
   assert.deepEqual([orphaned.leader, orphaned.health.label], [undefined, 'No leader']);
 });
+
+test('a process that stops responding is not shown as starting', () => {
+  const target = (isStarting) => ({ id: '1', bases: [''], probe: {}, process: { state: 'running' }, isStarting });
+  const roles = summarize([target(true), target(false)]).members.map((it) => it.role);
+  assert.deepEqual(roles, ['starting', 'unreachable']);
+});

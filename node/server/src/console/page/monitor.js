@@ -115,8 +115,10 @@ export class Monitor extends EventTarget {
     return members.map((process) => {
       const { name, client_url: url } = process;
       const id = this.cluster?.members.find((it) => it.name === name)?.id ?? '';
-      const probe = this.#targets.find((it) => it.name === name)?.probe ?? new Probe();
-      return { id, name, url, isLearner: false, bases: [relay(name)], isRemote: false, probe, process };
+      const known = this.#targets.find((it) => it.name === name);
+      const probe = known?.probe ?? new Probe();
+      const isStarting = known?.process?.pid !== process.pid || (known.isStarting && !probe.status);
+      return { id, name, url, isLearner: false, bases: [relay(name)], isRemote: false, probe, process, isStarting };
     });
   }
 

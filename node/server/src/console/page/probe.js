@@ -37,28 +37,39 @@ export class Probe {
     const { signal } = (this.#polling = new AbortController());
     const login = session.login;
     const base = bases[this.#failures % bases.length];
+    const needsCheck = !!id && !this.reading;
     try {
-      if (wantsMetrics || !this.reading) {
-        const response = await request(`${base}/metrics`, {
-          signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
-        });
-        const reading = parseMetrics(await response.text());
-        if (id && reading.id !== hexId(id)) throw new ApiError(0, 'another server answers at this URL');
-        [this.previous, this.reading] = [this.reading, reading];
-      }
+      if (needsCheck) await this.#readMetrics(base, id, signal);
       this.status = await call('maintenance/status', {}, { base, timeout: TIMEOUT_MS, signal });
       this.error = undefined;
     } catch (thrown) {
       this.status = undefined;
       this.error = ApiError.from(thrown);
-      if (!this.error.needsLogin) {
-        this.reading = this.previous = undefined;
-        this.#failures++;
-      }
-    } finally {
-      this.login = login;
-      this.#polling = undefined;
     }
+    this.login = login;
+    const discard = () => (this.reading = this.previous = undefined);
+    if (this.error && !this.error.needsLogin) {
+      discard();
+      this.#failures++;
+    } else if (!needsCheck && (wantsMetrics || !this.reading)) {
+      // A busy member can be slow to report its metrics. That leaves a gap in the charts, but does not change its role.
+      await this.#readMetrics(base, id, signal).catch(discard);
+    }
+    this.#polling = undefined;
+  }
+
+  /**
+   * @param {string} base
+   * @param {string | undefined} id The ID that the metrics must contain.
+   * @param {AbortSignal} signal
+   */
+  async #readMetrics(base, id, signal) {
+    const response = await request(`${base}/metrics`, {
+      signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
+    });
+    const reading = parseMetrics(await response.text());
+    if (id && reading.id !== hexId(id)) throw new ApiError(0, 'another server answers at this URL');
+    [this.previous, this.reading] = [this.reading, reading];
   }
 
   /** Cancels the current poll and discards all results. */

@@ -16,6 +16,7 @@ import { hexId, plural } from './format.js';
  * @property {boolean} isRemote Whether `bases` are on other origins than the page.
  * @property {Probe} probe
  * @property {Process} [process]
+ * @property {boolean} [isStarting] Whether `process` has never reported a status.
  */
 
 /**
@@ -57,14 +58,14 @@ export function summarize(targets) {
  * @param {Target[]} targets
  * @returns {Role}
  */
-function role({ id, process, probe: { status, error } }, targets) {
+function role({ id, process, isStarting, probe: { status, error } }, targets) {
   if (process && process.state !== 'running') return process.state;
   if (status) {
     if (!status.leader) return 'leaderless';
     return status.leader === status.header.member_id ? 'leader' : status.isLearner ? 'learner' : 'follower';
   }
   if (error?.needsLogin) return 'unobserved';
-  if (process) return 'starting';
+  if (process) return isStarting ? 'starting' : 'unreachable';
   // The browser often has a route to only one member, for example through a tunnel.
   const isConnected = targets.some(({ probe }) => probe.reading?.peers.has(hexId(id)));
   return isConnected ? 'unobserved' : 'unreachable';

@@ -68,6 +68,7 @@
  * @property {string} client_url
  * @property {'running' | 'paused' | 'stopped'} state
  * @property {boolean} partitioned
+ * @property {number | null} pid
  * @property {string | null} [error] Why the process exited by itself.
  */
 
