@@ -1,4 +1,5 @@
-// Saves screenshots of each page under `quorate dev`. The manual's image is playground-light.png.
+// Saves screenshots of each page under `quorate dev`. To update the manual's image, install the font Inter, and run:
+//   pngquant --force --strip --nofs --output docs/images/console.png DIR/playground-light.png
 
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -37,7 +38,7 @@ await visit(
   async (page) => {
     await see(page, '#health', 'Healthy');
     await page.getByLabel('Test writes').click();
-    await sleep(14_000);
+    await sleep(20_000);
     await press(page, 'Kill the leader');
     await sleep(12_000);
     await press(page, 'Recover all');
