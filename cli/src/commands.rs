@@ -199,6 +199,14 @@ pub const COMMANDS: &[Command] = &[
     .of(OFFLINE),
     command("help", "[command]", "Shows help for a command", &[], "help get").of(ALL),
     command(
+        "kubernetes restore",
+        "<statefulset> <filename> [options]",
+        "Restores a snapshot as the first member of the Helm chart's StatefulSet",
+        kubernetes::RESTORE_FLAGS,
+        "kubernetes restore quorate backup.db --domain quorate-members.default.svc",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
         "kubernetes scale",
         "<statefulset> [options]",
         "Adds or removes the members and pods of the Helm chart's StatefulSet",
@@ -548,6 +556,7 @@ async fn dispatch(c: &Context) -> Result<()> {
         "get" => kv::get(c).await,
         "hashkv" => offline::hash(c),
         "help" => help::of(c),
+        "kubernetes restore" => kubernetes::restore(c),
         "kubernetes scale" => kubernetes::scale(c).await,
         "kubernetes start" => kubernetes::start(c).await,
         "lease grant" => lease::grant(c).await,

@@ -1,4 +1,4 @@
-//! `kubernetes start` and `kubernetes scale`, the two commands that the Helm chart in `node/deploy/helm` runs.
+//! The `kubernetes` commands, for the Helm chart in `node/deploy/helm`.
 //!
 //! `start` is the command of each member's container. It chooses the server's bootstrap flags, and then replaces itself
 //! with the server. `scale` runs in a pod of its own. It changes the membership, and it alone sets the StatefulSet's
@@ -6,16 +6,24 @@
 //!
 //! Both commands observe the cluster, ask [`plan`] for a decision, and carry it out. They keep no state between rounds,
 //! so they can be interrupted at any time.
+//!
+//! `restore` prepares the first pod's volume from a backup, before the chart is installed.
 
 mod api;
 mod plan;
+mod restore;
 mod scale;
 mod start;
+mod volume;
+
+use std::io;
+use std::path::Path;
 
 use quorate_api::etcdserverpb::{MemberListRequest, MemberListResponse};
 use quorate_core::{ClusterId, NodeId};
 use tonic::Status;
 
+pub(super) use self::restore::{FLAGS as RESTORE_FLAGS, restore};
 pub(super) use self::scale::{FLAGS as SCALE_FLAGS, scale};
 pub(super) use self::start::{FLAGS as START_FLAGS, start};
 
@@ -97,6 +105,10 @@ fn check_login(status: &Status) -> Result<()> {
         return Err(Failure::error(format!("the cluster refused the login ({}). {advice}", status_text(status))));
     }
     Ok(())
+}
+
+fn failure_at(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::error(format!("{}: {error}", path.display()))
 }
 
 /// Logs to stderr, and skips a message that repeats the previous one.

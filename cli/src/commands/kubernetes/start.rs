@@ -1,25 +1,22 @@
 //! `kubernetes start`: waits until [`how_to_start`] allows the pod's server to start, and then becomes that server.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate_api::etcdserverpb::MemberListResponse;
 use quorate_core::ClusterId;
-use quorate_member::wal;
-use quorate_storage::datadir::holds_log;
-use quorate_storage::file_disk::{FileDisk, sync_dir};
 use quorate_tls::HandshakeError;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tower_service::Service as _;
 
 use super::plan::{Ordinal, Others, PODS_MAX, Start, StartBlocker, Volume, how_to_start};
-use super::{DOMAIN, Log, Pods, check_login, list_members};
+use super::volume::{aside, inspect, move_aside, new_token, read_token, write_token};
+use super::{DOMAIN, Log, Pods, check_login, failure_at, list_members};
 use crate::child::start_text;
 use crate::client::{Client, Config};
 use crate::commands::Context;
@@ -38,9 +35,6 @@ pub(in crate::commands) const FLAGS: &[Flag] = &[
 ];
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The file that holds `--initial-cluster-token`, in the data directory in which the cluster was created.
-const TOKEN: &str = "cluster-token";
 
 /// `kubernetes start`.
 pub(in crate::commands) async fn start(context: &Context) -> Result<()> {
@@ -127,9 +121,9 @@ impl Starter {
             Start::Wait(_) => return Ok(None),
             Start::Create => {
                 if volume == Volume::Empty {
-                    write_token(&self.data_dir)?;
+                    write_token(&self.data_dir, &new_token())?;
                 }
-                flags.push(format!("--initial-cluster-token={}", fs::read_to_string(self.data_dir.join(TOKEN))?));
+                flags.push(format!("--initial-cluster-token={}", read_token(&self.data_dir)?));
                 ("new", vec![entry(self.pod)])
             }
             // A server with a log uses this list only to ask for help if its data turns out to be damaged.
@@ -182,10 +176,6 @@ impl Starter {
     }
 }
 
-fn failure_at(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::error(format!("{}: {error}", path.display()))
-}
-
 /// Returns whether any endpoint of `client` accepts a TCP connection.
 async fn is_any_listening(client: &Client) -> bool {
     let config = client.config();
@@ -215,43 +205,6 @@ fn read_cluster_id(path: &Path) -> io::Result<Option<ClusterId>> {
     Ok(Some(ClusterId(id)))
 }
 
-fn inspect(data_dir: &Path) -> io::Result<Volume> {
-    let log = data_dir.join("member/wal");
-    if !holds_log(&log) {
-        return Ok(Volume::Empty);
-    }
-    let is_founder = data_dir.join(TOKEN).exists();
-    let identity = wal::salvage(&mut FileDisk::new(&log)?)?.map(|log| log.identity);
-    Ok(identity.map_or(Volume::Unreadable, |it| Volume::Data { cluster: it.cluster, member: it.member, is_founder }))
-}
-
-/// Stores a new token. It gives each cluster its own ID, so that the volumes and backups of an earlier cluster with the
-/// same name are not mistaken for this cluster's. An interrupted first start must be repeated with the same token.
-fn write_token(data_dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(data_dir)?;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let mut file = File::create(data_dir.join(TOKEN))?;
-    write!(file, "{}", now.as_nanos())?;
-    file.sync_all()?;
-    sync_dir(data_dir)
-}
-
-fn aside(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.file_name().unwrap_or(OsStr::new("data")).to_owned();
-    name.push(".removed");
-    data_dir.with_file_name(name)
-}
-
-/// Moves a removed member's data directory aside. Only the latest one is kept, so that scaling cannot fill the volume.
-fn move_aside(data_dir: &Path) -> io::Result<()> {
-    let aside = aside(data_dir);
-    if aside.exists() {
-        fs::remove_dir_all(&aside)?;
-    }
-    // The server syncs the parent directory before it writes a new log.
-    fs::rename(data_dir, aside)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -266,27 +219,5 @@ mod tests {
         fs::write(&path, "").unwrap();
         assert!(read_cluster_id(&path).is_err());
         assert!(read_cluster_id(directory.path()).is_err());
-    }
-
-    #[test]
-    fn a_damaged_log_is_not_an_empty_volume() {
-        let directory = tempfile::tempdir().unwrap();
-        assert_eq!(inspect(directory.path()).unwrap(), Volume::Empty);
-        let log = directory.path().join("member/wal");
-        fs::create_dir_all(&log).unwrap();
-        fs::write(log.join("0000000000000001.wal"), "damaged").unwrap();
-        assert_eq!(inspect(directory.path()).unwrap(), Volume::Unreadable);
-    }
-
-    #[test]
-    fn only_the_latest_removed_member_is_kept() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = directory.path().join("quorate");
-        for name in ["first", "second"] {
-            fs::create_dir_all(data_dir.join(name)).unwrap();
-            move_aside(&data_dir).unwrap();
-        }
-        let kept = directory.path().join("quorate.removed");
-        assert!(!data_dir.exists() && !kept.join("first").exists() && kept.join("second").exists());
     }
 }
