@@ -26,6 +26,7 @@ cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D w
 
 step "scripts"
 ci/lint-scripts.sh
+ci/console.sh lint
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
 [ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
