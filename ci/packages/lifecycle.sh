@@ -16,7 +16,7 @@ config=/etc/quorate/quorate.conf
 enabled=/etc/systemd/system/multi-user.target.wants/quorate.service
 case $format in
   deb)
-    install_release() { apt-get install --yes -qq --no-download "/test/$1"/*.deb; }
+    install_release() { apt-get install --yes -qq -o Dpkg::Use-Pty=0 "/test/$1"/*.deb; }
     installed_version() { dpkg-query --show --showformat '${Version}' quorate; }
     verify() { dpkg --verify quorate; }
     remove() { dpkg --remove quorate; }
