@@ -71,6 +71,8 @@ struct Member {
     program: PathBuf,
     config: quorate_launcher::Member,
     route: Route,
+    /// The time until which the running process may exit because of an earlier fault.
+    may_exit_until: Option<Instant>,
     /// The value of `--initial-cluster`, which differs between the first members and later ones.
     initial_cluster: String,
     initial_state: ClusterState,
@@ -159,6 +161,7 @@ impl Cluster {
             program,
             config,
             route,
+            may_exit_until: None,
             initial_cluster: String::new(),
             initial_state: ClusterState::New,
         };
@@ -216,6 +219,7 @@ impl Cluster {
         }
         // Ctrl-C must not reach the member. Otherwise its exit would be reported as a failure.
         let pid = self.member(number).process.start(command.process_group(0))?;
+        self.member(number).may_exit_until = None;
         self.network.started(number, pid);
         Ok(())
     }
@@ -232,6 +236,11 @@ impl Cluster {
             self.spawn(number)?;
         }
         Ok(())
+    }
+
+    /// Makes [`Cluster::check_running`] restart a member, instead of failing, if it exits within `time`.
+    pub(crate) fn allow_exit(&mut self, number: usize, time: Duration) {
+        self.member(number).may_exit_until = Some(Instant::now() + time);
     }
 
     /// Gives a member a new certificate, and waits until the member presents it.
@@ -285,8 +294,13 @@ impl Cluster {
         let _ = self.members[&number].process.signal(signal);
     }
 
-    /// Fails if a member or a proxy has exited by itself.
+    /// Fails if a member or a proxy has exited by itself, unless [`Cluster::allow_exit`] permits that.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
+        for number in self.numbers() {
+            if self.members[&number].may_exit_until.is_some_and(|until| Instant::now() < until) {
+                self.restart_if_ended(number)?;
+            }
+        }
         let proxies = self.proxies.iter_mut().map(|proxy| &mut proxy.process);
         let members = self.members.values_mut().map(|member| &mut member.process);
         Ok(proxies.chain(members).try_for_each(Process::check_running)?)

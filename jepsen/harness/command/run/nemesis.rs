@@ -272,7 +272,8 @@ impl Fault {
                 cluster.disk(victim)?.set_full(true);
                 sleep(a_while).await;
                 cluster.disk(victim)?.set_full(false);
-                // If a flush has failed, the member may exit at its next write.
+                // If a flush or a merge has failed, the member exits at its first write after it has noticed that.
+                cluster.allow_exit(victim, Duration::from_secs(20));
                 let _ = cluster.probe(victim).await;
                 sleep(Duration::from_millis(500)).await;
                 cluster.restart_if_ended(victim)?;

@@ -133,6 +133,8 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
             shared.engine.request_merge().map_err(failed)?;
         } else if has_replaced_tables && changed.elapsed() >= IDLE_INTERVAL && !shared.has_old_readers() {
             release(shared).map_err(failed)?;
+            // fjall now writes in the background, and may fail.
+            changed = Instant::now();
         }
     }
 }
