@@ -63,28 +63,33 @@ def start_control_plane(tmp: Path, server: Path) -> None:
     kubeconfig.write_text(json.dumps(config))
     kubeconfig.chmod(0o600)
 
-    def spawn(program: str, flags: str) -> None:
-        with (tmp / f"control-plane-{Path(program).name}.txt").open("w") as log:
-            subprocess.Popen([program, *flags.split()], stdout=log, stderr=log)
+    def start(program: str, flags: str, ready_path: str = "") -> None:
+        """Starts a program, and waits until the API server returns `ready_path`."""
+        log = tmp / f"{Path(program).name}.log"
+        with log.open("w") as file:
+            process = subprocess.Popen([program, *flags.split()], stdout=file, stderr=file)
+        deadline = time.monotonic() + 300
+        while ready_path:
+            with contextlib.suppress(OSError, AssertionError):
+                if Api(tmp).call("GET", ready_path):
+                    return
+            assert process.poll() is None, f"{program} has exited"
+            assert time.monotonic() < deadline, f"{program} is not ready"
+            time.sleep(1)
 
-    spawn(str(server), f"--data-dir={tmp}/store --unsafe-no-fsync")
-    spawn(
+    start(str(server), f"--data-dir={tmp}/store --unsafe-no-fsync")
+    # The controller manager exits unless the API server is healthy within ten seconds.
+    start(
         "kube-apiserver",
         f"""--etcd-servers=http://127.0.0.1:2379 --bind-address={HOST} --advertise-address={HOST}
         --tls-cert-file={pki}/tls.crt --tls-private-key-file={pki}/tls.key --token-auth-file={pki}/tokens
         --authorization-mode=RBAC --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://{HOST}
-        --service-account-key-file={pki}/tls.key --service-account-signing-key-file={pki}/tls.key
+        --service-account-key-file={pki}/tls.crt --service-account-signing-key-file={pki}/tls.key
         --enable-priority-and-fairness=false""",
+        "/readyz",
     )
-    deadline = time.monotonic() + 300
-    while True:
-        with contextlib.suppress(OSError, AssertionError):
-            if Api(tmp).call("GET", "/api/v1/namespaces/default"):
-                break
-        assert time.monotonic() < deadline, (tmp / "control-plane-kube-apiserver.txt").read_text()[-3000:]
-        time.sleep(1)
     flags = f"--kubeconfig={kubeconfig} --controllers={CONTROLLERS} --leader-elect=false --secure-port=0"
-    spawn("kube-controller-manager", flags)
+    start("kube-controller-manager", flags, "/api/v1/namespaces/default/serviceaccounts/default")
 
 
 class Api:
@@ -105,7 +110,7 @@ class Api:
         if response.status in (404, 409):
             return None
         assert response.status < 300, f"{method} {path}: {text!r}"
-        return json.loads(text)
+        return json.loads(text) if response.getheader("Content-Type") == "application/json" else text
 
 
 class Pod:
@@ -119,8 +124,9 @@ class Pod:
         self.log = kubelet.tmp / f"{self.name}.log"
         self.containers = [*self.spec.get("initContainers", []), *self.spec["containers"]]
         self.process: subprocess.Popen[bytes] | None = None
-        self.starts = 0
-        self.is_ready = self.is_stopping = False
+        self.env: dict[str, str] = {}
+        self.restarts = True
+        self.is_ready = False
         self.reported: Any = None
         self.log.write_text("")
         link = f"link add name {self.network} up master switch type veth peer name eth0 netns {self.network}"
@@ -175,7 +181,7 @@ class Pod:
             steps.append(
                 ["mount", "-o", options, str(self.volume(volumes[mount["name"]])), f"{root}{mount['mountPath']}"]
             )
-        env = self.variables(container)
+        env = self.env = self.variables(container)
         command = [re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], word) for word in container["command"]]
         user = "{runAsUser}:{runAsGroup}".format(**self.spec["securityContext"])
         chroot = [str(shutil.which("chroot")), "--userspec", user, "--groups", "", str(root)]
@@ -184,16 +190,31 @@ class Pod:
         with self.log.open("a") as log:
             script = " && ".join(map(shlex.join, steps))
             self.process = subprocess.Popen([*namespaces, "sh", "-c", script], stdout=log, stderr=log)
-        self.starts += 1
+
+    def process_id(self) -> int:
+        """Returns the ID of the container's first process. Raises OSError or ValueError if it is not running."""
+        if self.process is None:
+            raise ProcessLookupError(self.name)
+        return int(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text())
+
+    def send(self, number: signal.Signals) -> None:
+        with contextlib.suppress(OSError, ValueError):
+            os.kill(self.process_id(), number)
+
+    def execute(self, command: str) -> str:
+        """Runs a command in the container, as `kubectl exec` does, and returns its output."""
+        context = self.spec["securityContext"]
+        user = [f"--setuid={context['runAsUser']}", f"--setgid={context['runAsGroup']}"]
+        enter = [str(shutil.which("nsenter")), f"--target={self.process_id()}", "--net", "--mount", "--root", "--wd"]
+        variables = [f"{name}={value}" for name, value in self.env.items()]
+        return run("env", "-i", *variables, *enter, *user, *command.split())
 
     def stop(self) -> bool:
         """Sends SIGTERM to the container, and returns whether it has exited. There is no SIGKILL."""
-        self.is_stopping, self.is_ready = True, False
+        self.is_ready = False
         if self.process is None or self.process.poll() is not None:
             return True
-        with contextlib.suppress(OSError):
-            for child in Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split():
-                os.kill(int(child), signal.SIGTERM)
+        self.send(signal.SIGTERM)
         return False
 
     def probe(self, kind: str) -> bool:
@@ -212,6 +233,8 @@ class Pod:
     def sync(self) -> None:
         """Starts the next container if none is running, and reports the pod's status."""
         code = self.process.poll() if self.process else None
+        if code is not None and not self.restarts:
+            return self.report("Running", False)
         if code == 0 and len(self.containers) > 1:
             self.containers.pop(0)
         elif code == 0 and self.spec["restartPolicy"] != "Always":

@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import re
+import signal
 import ssl
 import sys
 import threading
@@ -16,25 +17,26 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from kubelet import CORE, NAMESPACE, Api, Kubelet, run, start_control_plane
+from kubelet import CORE, NAMESPACE, Api, Kubelet, Pod, run, start_control_plane
 
 TMP, SERVER = map(Path, sys.argv[1:])
 CHART = "node/deploy/helm"
 CERTS = TMP / "certs"
 TIMEOUT = 180
 WAIT = ["--wait", f"--timeout={TIMEOUT}s"]
-BACKUPS = "--set=backup.enabled=true,backup.every=10s,backup.keep=2"
+# With the default bcrypt cost, logins time out in a debug build on a busy machine.
+VALUES = "--set=backup.enabled=true,backup.every=10s,backup.keep=2,extraArgs={--bcrypt-cost=4}"
 CALL_ERRORS = (OSError, http.client.HTTPException, KeyError)
 
 
-def wait(what: str, condition: Callable[[], object]) -> None:
+def wait(what: str, condition: Callable[[], object], pause: float = 0.3) -> None:
     deadline = time.monotonic() + TIMEOUT
     while True:
         with contextlib.suppress(*CALL_ERRORS):
             if condition():
                 return
         assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.3)
+        time.sleep(pause)
 
 
 def fail() -> None:
@@ -128,6 +130,13 @@ class Cluster:
         """Returns the logs of the running pods whose names start with `prefix`."""
         return "".join(pod.log.read_text() for name, pod in dict(self.kubelet.pods).items() if name.startswith(prefix))
 
+    def pod(self, prefix: str) -> Pod:
+        return next(pod for name, pod in dict(self.kubelet.pods).items() if name.startswith(prefix))
+
+    def wait_for_backups(self, count: int) -> None:
+        count += self.log("quorate-backup").count("Snapshot saved")
+        wait("there are new backups", lambda: self.log("quorate-backup").count("Snapshot saved") >= count)
+
     def volume(self, claim: str) -> Path:
         return self.kubelet.claim_directory(Api(TMP).call("GET", f"{CORE}/persistentvolumeclaims/{claim}"))
 
@@ -164,7 +173,7 @@ def upgrade(values: str, *flags: str) -> None:
 
 def template(replicas: int) -> str:
     values = f"--set=replicas={replicas},backup.existingClaim=quorate-backup"
-    return run("helm", "template", "quorate", CHART, "--namespace", NAMESPACE, BACKUPS, values)
+    return run("helm", "template", "quorate", CHART, "--namespace", NAMESPACE, VALUES, values)
 
 
 def apply(replicas: int) -> None:
@@ -198,10 +207,11 @@ def is_refused(action: Callable[[], object]) -> bool:
 
 
 def grow_and_shrink(cluster: Cluster) -> None:
-    run("helm", "install", "quorate", CHART, BACKUPS, *WAIT)
+    run("helm", "install", "quorate", CHART, VALUES, *WAIT)
     assert len(cluster.voters()) == 3, "helm --wait returned early"
     cluster.is_writing = True
     cluster.check(3, "helm install")
+    assert cluster.pod("quorate-0").execute("quoratectl put greeting hello") == "OK\n"
     assert cluster.request(0, "/members", None, 2380, tls(CERTS / "tls.crt"))
     assert is_refused(lambda: cluster.request(0, "/members", None, 2380)), "an application reaches the peer port"
     assert is_refused(lambda: cluster.request(0, "/version", None, 2379, tls(None))), "a client needs no certificate"
@@ -228,9 +238,19 @@ def enable_authentication(cluster: Cluster) -> None:
     cluster.call(0, "auth/enable")
     cluster.password = "secret"
     wait("the scaler asks for the password", lambda: "refused the login" in cluster.log("quorate-scaler"))
+    cluster.call(0, "auth/disable")
+    cluster.password = ""
+    cluster.tokens.clear()
+
+    # The manual stores the password first, so the pods must also accept one that they do not need yet.
     run("kubectl", "create", "secret", "generic", "quorate-auth", "--from-literal=user=root:secret")
     run("kubectl", "rollout", "restart", "deployment", "--selector=app.kubernetes.io/instance=quorate")
-    run("kubectl", "rollout", "status", "deployment/quorate-scaler", f"--timeout={TIMEOUT}s")
+    for deployment in ("scaler", "backup"):
+        run("kubectl", "rollout", "status", f"deployment/quorate-{deployment}", f"--timeout={TIMEOUT}s")
+    cluster.wait_for_backups(1)
+    cluster.call(0, "auth/enable")
+    cluster.password = "secret"
+    cluster.wait_for_backups(2)
     cluster.check(3, "authentication is enabled for the remaining steps")
 
 
@@ -263,6 +283,37 @@ def interrupt_and_repair(cluster: Cluster) -> None:
     assert cluster.request(0, "/version", None, 2379, tls(None))
 
 
+def interrupt_change(cluster: Cluster, replicas: int, step: str) -> None:
+    """Changes `replicas`, and kills the new scaler as soon as it logs `step`. That scaler is not restarted."""
+    old = cluster.pod("quorate-scaler")
+    upgrade(f"replicas={replicas}")
+    wait("the scaler is replaced", lambda: old.name not in cluster.kubelet.pods)
+    wait(f"the scaler logs {step}", lambda: step in cluster.log("quorate-scaler"), pause=0.03)
+    scaler = cluster.pod("quorate-scaler")
+    scaler.restarts = False
+    scaler.send(signal.SIGKILL)
+
+
+def change_quickly_and_crash(cluster: Cluster) -> None:
+    for replicas, step, killed in ((7, "Promoting", 1), (1, "Removing quorate-2", 0), (5, "Promoting", 2)):
+        interrupt_change(cluster, replicas, step)
+        cluster.pod(f"quorate-{killed}").send(signal.SIGKILL)
+    upgrade("replicas=3", *WAIT)
+    cluster.check(3, "changes to 7, 1 and 5 members are interrupted halfway, and a member is killed each time")
+
+    ids = [member["ID"] for member in cluster.members()]
+    for pod in range(3):
+        cluster.pod(f"quorate-{pod}").send(signal.SIGKILL)
+    lose_volume(cluster, "quorate-0")
+    cluster.check(3, "all members are killed, and quorate-0 loses its volume")
+
+    processes = cluster.processes(3)
+    run("kubectl", "scale", "statefulset/quorate", "--replicas=1")
+    wait("the pods are replaced", lambda: not set(processes[1:]) & set(cluster.processes(3)))
+    cluster.check(3, "the scaler undoes kubectl scale")
+    assert [member["ID"] for member in cluster.members()] == ids
+
+
 def without_helm(cluster: Cluster) -> None:
     run("helm", "uninstall", "quorate", *WAIT)
     wait("all pods are gone", lambda: not cluster.kubelet.pods)
@@ -278,8 +329,8 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     cluster.is_writing = False
     backups = cluster.volume("quorate-backup")
     # The next backup may have begun before the last write, so wait for two.
-    count = cluster.log("quorate-backup").count("Snapshot saved")
-    wait("there are new backups", lambda: cluster.log("quorate-backup").count("Snapshot saved") >= count + 2)
+    cluster.wait_for_backups(2)
+    cluster.pod("quorate-backup").execute("quoratectl doctor --endpoints quorate.quorate.svc:2379 --backups /backups")
 
     lose_volume(cluster, "quorate-0")
     wait("the pod waits", lambda: "Waiting for a quorum, because this pod has no data" in cluster.log("quorate-0"))
@@ -291,12 +342,14 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     run("kubectl", "delete", "configmap", "quorate-cluster")
     job = re.findall(r"```yaml\n(.*?)```", Path("docs/operations/helm.md").read_text(), re.DOTALL)[0]
     job = re.sub(r"backup-\w+-\w+\.db", max(backups.glob("*.db")).name, job)
+    job = job.replace("- restore\n", "- restore\n        - --bump-revision=1000000000\n")
     run("kubectl", "create", "--filename=-", stdin=job)
     run("kubectl", "wait", "--for=condition=complete", "job/quorate-restore", f"--timeout={TIMEOUT}s")
     run("kubectl", "delete", "job/quorate-restore")
-    run("helm", "install", "quorate", CHART, BACKUPS, *WAIT)
+    run("helm", "install", "quorate", CHART, VALUES, *WAIT)
     cluster.is_writing = True
     cluster.check(3, "a restored backup")
+    assert int(cluster.call(0, "maintenance/status")["header"]["revision"]) > 1_000_000_000
 
 
 def main() -> None:
@@ -309,6 +362,7 @@ def main() -> None:
     grow_and_shrink(cluster)
     enable_authentication(cluster)
     interrupt_and_repair(cluster)
+    change_quickly_and_crash(cluster)
     without_helm(cluster)
     lose_everything_and_restore(cluster)
     print("all steps passed", flush=True)
