@@ -154,7 +154,7 @@ fn no_message_names_the_default_directory_if_another_is_used() {
 fn help_is_a_command_and_mistakes_get_suggestions() {
     assert_eq!(run(&["help"], &[]), run(&["--help"], &[]));
     let (code, help, _) = run(&["help", "gateway"], &[]);
-    assert!(code == 0 && help.contains("quorate gateway start [flags]") && help.contains("--listen-addr"), "{help}");
+    assert!(code == 0 && help.contains("gateway start [flags]") && help.contains("--listen-addr"), "{help}");
 
     let (code, help, _) = run(&["help", "dev"], &[]);
     assert!(code == 0 && help.contains("quorate dev [flags]") && help.contains("--members"), "{help}");

@@ -199,7 +199,7 @@ fn bad_flags_end_a_proxy_with_their_names_and_values() {
         assert!(stderr.contains(text), "{args:?}: {stderr}");
     }
     let (code, stdout, _) = run(&["grpc-proxy"], &[]);
-    assert!(code == 0 && stdout.contains("quorate grpc-proxy [command]"), "{stdout}");
+    assert!(code == 0 && stdout.contains("etcd grpc-proxy [command]"), "{stdout}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,6 @@ use quorate_system::argv;
 
 use super::StartError;
 use super::flag_tables::Group;
-use crate::terminal::is_called_etcd;
 
 /// A subcommand of the server binary, started by its own subcommand `start`.
 pub(super) struct Command {
@@ -58,18 +57,18 @@ impl Command {
     }
 
     fn help(&self) -> String {
-        let (program, name) = (program_name(), self.name);
+        let name = self.name;
         format!(
-            "{name} related command\n\nUsage:\n  {program} {name} [command]\n\nAvailable Commands:\n  start       start the {}\n\n\
+            "{name} related command\n\nUsage:\n  etcd {name} [command]\n\nAvailable Commands:\n  start       start the {}\n\n\
              Flags:\n  -h, --help   help for {name}\n\n\
-             Use \"{program} {name} [command] --help\" for more information about a command.",
+             Use \"etcd {name} [command] --help\" for more information about a command.",
             self.about
         )
     }
 
     /// Returns the usage of `start`, with its flags by topic.
     pub(super) fn usage(&self) -> String {
-        let mut usage = format!("Usage:\n  {} {} start [flags]\n", program_name(), self.name);
+        let mut usage = format!("Usage:\n  etcd {} start [flags]\n", self.name);
         for (index, group) in self.groups.iter().enumerate() {
             // The general flags and `--help` come first, under cobra's heading.
             let (title, help) = if index == 0 { ("Flags", Some(&HELP)) } else { (group.title, None) };
@@ -78,10 +77,6 @@ impl Command {
         }
         usage
     }
-}
-
-fn program_name() -> &'static str {
-    if is_called_etcd() { "etcd" } else { "quorate" }
 }
 
 /// Returns the index of the subcommand. Flags and their values can precede it. (cobra: stripFlags)
@@ -158,7 +153,7 @@ mod tests {
 
     #[test]
     fn usage_lists_flags_with_kinds_and_defaults() {
-        let lines = "Usage:\n  quorate test start [flags]\n\nFlags:\n      --all              take all\n      \
+        let lines = "Usage:\n  etcd test start [flags]\n\nFlags:\n      --all              take all\n      \
                      --delay duration   wait so long (default 1m0s)\n      \
                      --files uint       open so many (default 1)\n  -h, --help             help for start\n      \
                      --hosts strings    ask them (default [a,b])\n";
