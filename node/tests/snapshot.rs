@@ -81,14 +81,14 @@ async fn save(node: &Node, path: &Path) {
 }
 
 fn plan(node: &Node, file: &Path) -> Restore {
+    plan_with_token(node, file, "etcd-cluster")
+}
+
+fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
     let flags = node.flags();
     let flag = |name: &str| flags[flags.iter().position(|flag| flag == name).unwrap() + 1].clone();
-    let initial_cluster = InitialCluster::parse(
-        &node.name,
-        &flag("--initial-cluster"),
-        "etcd-cluster",
-        &flag("--initial-advertise-peer-urls"),
-    );
+    let initial_cluster =
+        InitialCluster::parse(&node.name, &flag("--initial-cluster"), token, &flag("--initial-advertise-peer-urls"));
     let initial_cluster = initial_cluster.unwrap();
     Restore {
         file: file.to_owned(),
@@ -175,6 +175,31 @@ async fn a_restored_cluster_begins_with_a_majority_and_the_last_member_joins() {
     nodes[2].wait_counts(); // Another one can be missed then.
     nodes[0].kill();
     assert_eq!(put(&nodes[2], "new", b"4", 0).await, revision + 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_members_do_not_need_the_token_of_the_restore() {
+    let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut nodes = cluster(before.path(), 1);
+    started(&mut nodes, 1);
+    let file = folder.path().join("backup.db");
+    save(&nodes[0], &file).await;
+
+    let mut nodes = cluster(folder.path(), 3);
+    let plans: Vec<Restore> = nodes.iter().map(|node| plan_with_token(node, &file, "other")).collect();
+    for plan in &plans {
+        restore(plan, &mut go_on).unwrap();
+    }
+    let expected: Vec<u64> = plans[0].initial_cluster.members.iter().map(|member| member.id.0).collect();
+    for start in 1..=2 {
+        started(&mut nodes, start);
+        for node in &nodes {
+            let mut client = pb::cluster_client::ClusterClient::new(node.channel().await);
+            let list = client.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner();
+            assert_eq!(list.members.iter().map(|member| member.id).collect::<Vec<_>>(), expected);
+        }
+        nodes.iter_mut().for_each(Node::kill);
+    }
 }
 
 /// The operator restores the others, and forgets the data directory of this one.

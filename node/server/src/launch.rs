@@ -11,7 +11,7 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
 use quorate_core::request::Member as MemberInfo;
-use quorate_etcd::initial_cluster::InitialMember;
+use quorate_etcd::initial_cluster::{InitialCluster, InitialMember};
 use quorate_member::backend::{Backend, BackendError};
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
@@ -162,6 +162,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     if data_dir.is_removed() {
         return Err(LaunchError::Removed);
     }
+    let restored = data_dir.restored_cluster()?.map(|restored| as_restored(config, restored));
+    let config = restored.as_ref().unwrap_or(config);
     let epoch = std::time::Instant::now();
     let (started, others) = match recover(config, &data_dir, &connector, is_excluded).await {
         Err(LaunchError::Boot(BootError::Removed)) => {
@@ -172,6 +174,9 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     };
     let Started { wal, applier, replica, .. } = started;
     let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
+    if restored.is_some() && applier.members().get(member).is_some() {
+        data_dir.forget_restored_cluster()?;
+    }
     // From here on, use the IDs recorded in the log.
     let config = &Config { cluster, member, ..config.clone() };
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
@@ -429,6 +434,11 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
             }
         }
     }
+}
+
+/// Returns `config` with the cluster that a restore has created, instead of the one in the flags.
+fn as_restored(config: &Config, InitialCluster { members, member, cluster }: InitialCluster) -> Config {
+    Config { initial_cluster: members, member, cluster, state: ClusterState::New, ..config.clone() }
 }
 
 /// Returns the members listed in `--initial-cluster`.

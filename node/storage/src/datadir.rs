@@ -8,6 +8,7 @@
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
+//! <data-dir>/member/restored-cluster text: the members that a restore has created, until the state lists them
 //! <data-dir>/member/lock             an empty file, locked by the process that uses the directory and never removed
 //! <data-dir>/restoring/              a data directory that is being restored from a snapshot; never next to `member`
 //! ```
@@ -32,6 +33,7 @@ use crate::fjall::{FjallBackends, Options};
 
 mod inventory;
 mod log_dir;
+mod restored_cluster;
 
 /// The format this build writes. A build that must change the layout raises it and reads both.
 pub const FORMAT: u32 = 1;

@@ -38,7 +38,7 @@ pub struct Restore {
     pub skip_hash_check: bool,
     /// See [`quorate_core::store::Import::bump`].
     pub bump: u64,
-    /// The cluster, as each of its members will be configured when it starts.
+    /// The new cluster. At a member's first start, it takes the place of `--initial-cluster` and its token.
     pub initial_cluster: InitialCluster,
 }
 
@@ -175,6 +175,7 @@ fn make(
         filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
     })?;
     filling.finish()?;
+    data_dir.set_restored_cluster(&options.initial_cluster)?;
     // The log says where the state is, so it comes last.
     create_restored_log(data_dir.wal()?, wal::Options::default(), boot, awaited(boot.cluster, imported.hash))?;
     Ok(imported)

@@ -1,7 +1,7 @@
 //! `kubernetes restore`: turns a backup into the volume of pod 0, from which the cluster grows again.
 //!
-//! `snapshot restore` is not enough for that. A restored member lists itself correctly only if its first start has the
-//! same `--initial-cluster-token` as the restore, so this command stores the token where `kubernetes start` finds it.
+//! `snapshot restore` is not enough for that. This command also derives the pod's name and URL, and stores a new cluster
+//! token where `kubernetes start` finds it.
 
 use std::fs;
 use std::io::ErrorKind;
