@@ -202,6 +202,43 @@ async fn restored_members_do_not_need_the_token_of_the_restore() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_member_recovers_from_members_that_joined_later() {
+    let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut nodes = cluster(before.path(), 1);
+    started(&mut nodes, 1);
+    let file = folder.path().join("backup.db");
+    save(&nodes[0], &file).await;
+
+    let mut nodes = cluster(folder.path(), 3);
+    let entries: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
+    nodes[0].flag("--initial-cluster", &entries[0]);
+    restored(&nodes[..1], &file);
+    started(&mut nodes[..1], 1);
+    for size in 2..=3 {
+        let mut client = pb::cluster_client::ClusterClient::new(nodes[0].channel().await);
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![nodes[size - 1].peer_url()], is_learner: false };
+        // The leader refuses until its connections to the other members are old enough.
+        for attempt in 1.. {
+            let Err(error) = client.member_add(add.clone()).await else { break };
+            assert!(attempt < 600, "{error}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        nodes[size - 1].flag("--initial-cluster", &entries[..size].join(","));
+        nodes[size - 1].flag("--initial-cluster-state", "existing");
+        started(&mut nodes[size - 1..size], 1);
+        nodes[size - 1].wait_counts();
+    }
+    let revision = put(&nodes[0], "k", b"1", 0).await;
+
+    nodes[0].kill();
+    fs::remove_dir_all(nodes[0].data_dir().join("member/wal")).unwrap();
+    nodes[0].flag("--initial-cluster", &entries.join(","));
+    nodes[0].flag("--initial-cluster-state", "existing");
+    started(&mut nodes[..1], 2);
+    assert_eq!(put(&nodes[0], "k", b"2", 0).await, revision + 1);
+}
+
 /// The operator restores the others, and forgets the data directory of this one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_data_from_before_a_restore_stays_out() {

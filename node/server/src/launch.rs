@@ -17,6 +17,7 @@ use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::{Settings, WallClock};
 use quorate_member::url::{Address, Url};
+use quorate_member::wal;
 use quorate_member::wire::Responder;
 use quorate_storage::datadir::{DataDir, DataDirError};
 use quorate_storage::fjall::FjallBackend;
@@ -162,10 +163,18 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     if data_dir.is_removed() {
         return Err(LaunchError::Removed);
     }
-    let restored = data_dir.restored_cluster()?.map(|restored| as_restored(config, restored));
-    let config = restored.as_ref().unwrap_or(config);
+    let configured = config;
+    let restored = match data_dir.restored_cluster()? {
+        // A member that has lost its log must not found the restored cluster again.
+        Some(restored) if wal::exists(&mut data_dir.wal()?)? => Some(as_restored(configured, restored)),
+        _ => None,
+    };
+    let config = restored.as_ref().unwrap_or(configured);
+    // A member that needs help prefers the members in its flags, because the cluster may have changed since the restore.
+    let has_others = configured.initial_cluster.iter().any(|other| other.name != configured.name);
+    let helpers = if has_others { configured } else { config };
     let epoch = std::time::Instant::now();
-    let (started, others) = match recover(config, &data_dir, &connector, is_excluded).await {
+    let (started, others) = match recover(config, helpers, &data_dir, &connector, is_excluded).await {
         Err(LaunchError::Boot(BootError::Removed)) => {
             data_dir.mark_removed()?;
             return Err(LaunchError::Removed);
@@ -223,7 +232,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         background_tasks.push(task::spawn(defragment(Arc::clone(&server), threshold)).abort_handle());
     }
     if is_state_lost {
-        let others = config.initial_cluster.iter().filter(|other| other.name != config.name);
+        let others = helpers.initial_cluster.iter().filter(|other| other.name != config.name);
         let urls = others.flat_map(|other| other.peer_urls.clone()).collect();
         background_tasks.push(
             task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),

@@ -27,8 +27,11 @@ pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 
 /// Starts the member from its data directory. If that fails and the member may only be rebuilt with confirmation from
 /// the other members, asks them and tries again.
+///
+/// `helpers` is the configuration that lists the members to ask if the local data is not usable.
 pub(super) async fn recover(
     config: &Config,
+    helpers: &Config,
     data_dir: &DataDir,
     connector: &Connector,
     is_excluded: bool,
@@ -46,8 +49,8 @@ pub(super) async fn recover(
     let error = reason.conflict().map_or_else(|| reason.to_string(), Conflict::to_string);
     warn!(error, "cannot determine from the local log whether this member can be rebuilt; asking the other members");
     let answer = match reason.conflict() {
-        Some(Conflict::LogMissing | Conflict::LogOutdated { .. }) => ask_quorum(config, data_dir, connector).await,
-        _ => ask_active_configs(config, data_dir, connector).await,
+        Some(Conflict::LogMissing | Conflict::LogOutdated { .. }) => ask_quorum(helpers, data_dir, connector).await,
+        _ => ask_active_configs(helpers, data_dir, connector).await,
     };
     let others = match answer.and_then(from_cluster) {
         Ok((boot, others)) => {
