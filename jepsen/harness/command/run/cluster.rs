@@ -238,7 +238,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes [`Cluster::check_running`] restart a member, instead of failing, if it exits within `time`.
+    /// Makes [`Cluster::check_running`] restart a member, instead of failing, if it exits with code 1 within `time`.
     pub(crate) fn allow_exit(&mut self, number: usize, time: Duration) {
         self.member(number).may_exit_until = Some(Instant::now() + time);
     }
@@ -297,8 +297,14 @@ impl Cluster {
     /// Fails if a member or a proxy has exited by itself, unless [`Cluster::allow_exit`] permits that.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
         for number in self.numbers() {
-            if self.members[&number].may_exit_until.is_some_and(|until| Instant::now() < until) {
-                self.restart_if_ended(number)?;
+            let Some(until) = self.members[&number].may_exit_until else { continue };
+            match self.member(number).process.check_running() {
+                // A panic or a signal ends the member in another way.
+                Err(quorate_launcher::Error::Exited { status, .. }) if status.code() == Some(1) => {
+                    self.restart_if_ended(number)?;
+                }
+                _ if Instant::now() >= until => self.member(number).may_exit_until = None,
+                _ => {}
             }
         }
         let proxies = self.proxies.iter_mut().map(|proxy| &mut proxy.process);
