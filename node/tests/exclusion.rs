@@ -256,6 +256,11 @@ async fn flip_a_bit(nodes: &[Node], damaged: usize) {
     let value: Vec<u8> = (0..400_000).map(|_| byte()).collect();
     nodes[0].kv().await.put(put("k", value)).await.unwrap();
     nodes[damaged].flush().await;
+    // The last four write buffers stay in memory, where a read would find the intact value.
+    for _ in 0..4 {
+        nodes[0].kv().await.put(put("later", "v")).await.unwrap();
+        nodes[damaged].flush().await;
+    }
     assert!(!nodes[damaged].log().contains("damaged"), "{}", nodes[damaged].log());
     let (size, path) = largest(&generation(&nodes[damaged]));
     assert!(size > 300_000, "{}: {size} bytes", path.display());

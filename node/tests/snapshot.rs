@@ -86,7 +86,7 @@ fn plan(node: &Node, file: &Path) -> Restore {
 
 fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
     let flags = node.flags();
-    let flag = |name: &str| flags[flags.iter().position(|flag| flag == name).unwrap() + 1].clone();
+    let flag = |name: &str| flags[flags.iter().rposition(|flag| flag == name).unwrap() + 1].clone();
     let initial_cluster =
         InitialCluster::parse(&node.name, &flag("--initial-cluster"), token, &flag("--initial-advertise-peer-urls"));
     let initial_cluster = initial_cluster.unwrap();
