@@ -165,7 +165,7 @@ pub(super) enum ScaleBlocker {
         found: ClusterId,
         expected: ClusterId,
     },
-    /// This member is not part of the StatefulSet, so somebody else is changing the membership.
+    /// This member is not part of the StatefulSet, so an operator or another tool is changing the membership.
     UnknownMember(NodeId),
     /// See [`Cluster::is_removing`].
     Removal,

@@ -230,7 +230,7 @@ impl World {
             10..12 => self.pods[pod as usize] = Pod { is_running: false, is_blocked: true, ..self.pods[pod as usize] },
             12..22 => self.pods[pod as usize].is_blocked = false,
             22..25 => self.lose_volume(pod),
-            // The StatefulSet is created again, or somebody runs `kubectl scale`.
+            // The StatefulSet is created again, or an operator runs `kubectl scale`.
             25 => self.set_scale(pod),
             26..70 => _ = self.scale(rng.chance(1, 10)),
             70..110 => self.advance(rng),
