@@ -40,7 +40,22 @@ impl Origin {
         Self { member: NodeId(0), incarnation: Incarnation(0), sequence: index.0 }
     }
 
-    /// Whether this origin was created by [`Origin::in_etcd`]. Such origins have member ID 0, which no real member has.
+    /// Returns the origin for the entry at `index` that a member has received from an etcd leader. `proposal` is the
+    /// boot ID and the sequence number of the Quorate process that proposed it, unless an etcd did.
+    #[must_use]
+    pub fn followed(index: LogIndex, proposal: Option<(BootId, u64)>) -> Self {
+        let (boot_id, sequence) = proposal.unwrap_or((BootId(u64::MAX), index.0));
+        Self { member: NodeId(0), incarnation: boot_id.to_field(), sequence }
+    }
+
+    /// Whether this origin was created by [`Origin::followed`].
+    #[must_use]
+    pub fn is_followed(self) -> bool {
+        self.is_in_etcd() && self.incarnation != Incarnation(0)
+    }
+
+    /// Whether this origin was created by [`Origin::in_etcd`] or [`Origin::followed`]. Such origins have member ID 0,
+    /// which no real member has.
     #[must_use]
     pub fn is_in_etcd(self) -> bool {
         self.member == NodeId(0)

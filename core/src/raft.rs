@@ -26,6 +26,7 @@
 //! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
 //! | `rollback.rs` | detection of followers whose disk was reverted to an older copy |
 //! | `former_cluster.rs` | detection of members whose data belongs to an earlier cluster with the same IDs |
+//! | `etcd.rs` | following etcd's log while a cluster moves from etcd |
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -269,6 +270,7 @@ pub struct Status {
 }
 
 mod election;
+mod etcd;
 mod former_cluster;
 mod log;
 mod membership;
@@ -281,6 +283,7 @@ mod replication;
 mod rollback;
 mod snapshot;
 
+pub use etcd::DeriveIncarnation;
 pub use membership::{TargetMembership, UNKNOWN_INCARNATION};
 pub use message::{Body, Message};
 pub use rollback::Rollback;
@@ -345,6 +348,10 @@ pub struct Raft {
     is_state_damaged: bool,
     /// The number of heartbeats answered since this member started.
     heartbeats_answered: u64,
+    /// Set while this member follows etcd's log.
+    etcd_incarnation: Option<DeriveIncarnation>,
+    /// Set if the next step must start a campaign. The value is whether the leader has asked for it.
+    requested_campaign: Option<bool>,
 
     // Pending writes.
     /// The records produced by the current step. They are emitted at its end as write `next_write`.
@@ -501,6 +508,8 @@ impl Raft {
             rollbacks: Rollbacks::default(),
             is_state_damaged: false,
             heartbeats_answered: 0,
+            etcd_incarnation: None,
+            requested_campaign: None,
             records: Vec::new(),
             next_write: WriteId(1),
             persisted: WriteId(0),
@@ -545,6 +554,7 @@ impl Raft {
             Input::SnapshotSent { to, index } => self.snapshot_sent(to, index),
             Input::PeerConnected { .. } | Input::Wake => {}
         }
+        self.start_requested_campaign(out);
         self.append_next_config();
         self.start_waiting_reads(out);
         self.send_ready_messages(out);

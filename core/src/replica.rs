@@ -29,6 +29,7 @@ use crate::{
 pub mod lease_expiry;
 
 mod compactor;
+mod etcd;
 mod exclusion;
 mod feature_level;
 mod keep_alive;
@@ -49,6 +50,7 @@ pub use peer::{LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotC
 pub use proposal::ttl_min;
 
 use compactor::Compactor;
+use etcd::Following;
 use exclusion::Exclusion;
 use feature_level::ClusterLevel;
 use keep_alive::KeepAlives;
@@ -184,7 +186,7 @@ pub enum Input {
         index: LogIndex,
         /// The leases in the snapshot.
         leases: Vec<LeaseRecord>,
-        /// The snapshot's state hash. It is meant for test checkers, and the replica ignores it.
+        /// The snapshot's state hash.
         hash: u64,
         /// The snapshot's store revision.
         revision: Revision,
@@ -367,6 +369,10 @@ pub struct Replica {
     revision: Revision,
     compactor: Compactor,
     level: ClusterLevel,
+    /// Set until a member that follows etcd has applied the switch.
+    following: Option<Following>,
+    /// See [`Replica::set_fenced`].
+    is_fenced: bool,
 }
 
 impl Replica {
@@ -410,6 +416,8 @@ impl Replica {
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
             level: ClusterLevel::default(),
+            following: None,
+            is_fenced: false,
             config,
         }
     }
@@ -445,11 +453,11 @@ impl Replica {
         self
     }
 
-    /// Returns whether the applied state differs from the majority's or is lost. In either case, the replica rejects
-    /// client requests.
+    /// Returns whether the applied state differs from the majority's, is lost or is [fenced](Replica::set_fenced). In
+    /// each case, the replica rejects client requests.
     #[must_use]
     pub fn is_diverged(&self) -> bool {
-        self.exclusion.is_diverged()
+        self.exclusion.is_diverged() || self.is_fenced
     }
 
     /// Processes one input at time `now`, and appends the resulting outputs to `out`.
@@ -475,11 +483,12 @@ impl Replica {
             }
             Input::Persisted { write } => self.consensus(raft::Input::Persisted { write }, out),
             Input::Applied { applied, durable } => self.applied(applied, durable, out),
-            Input::Restored { index, leases, hash: _, revision, alarms, members, level } => {
+            Input::Restored { index, leases, hash, revision, alarms, members, level } => {
                 self.revision = revision;
                 self.level.applied(level);
                 self.state_replaced(alarms, out);
                 self.restored(index, &leases, members, out);
+                self.followed_snapshot_restored(hash);
             }
             Input::SnapshotRead { snapshot, to, index, term, rows, last } => {
                 self.snapshot_read(snapshot, to, (index, term), rows, last, out);
@@ -642,7 +651,7 @@ impl Replica {
     }
 
     fn request(&mut self, id: RequestId, request: Request, out: &mut Vec<Output>) {
-        if self.exclusion.is_diverged() {
+        if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
         }
         if self.waiting.len() >= WAITING_MAX {
@@ -743,9 +752,11 @@ impl Replica {
         }
         self.membership.entry_applied(applied.term);
         self.level.applied(applied.level);
+        let has_new_members = applied.members.is_some();
         if let Some(members) = applied.members {
             self.members_changed(members, out);
         }
+        self.followed_entries_applied(applied.hash, has_new_members);
         self.serve_reads(out);
         self.alarms_applied(applied.index, applied.alarms, out);
         self.consensus(raft::Input::Applied { index: applied.index, durable }, out);

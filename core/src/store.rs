@@ -327,7 +327,7 @@ impl Store {
     fn answers(&self, origin: Origin) -> bool {
         let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id());
         let is_own = origin.member == self.member && !origin.is_in_etcd();
-        is_own && is_this_process
+        (is_own && is_this_process) || (origin.is_followed() && self.boot_id == Some(origin.boot_id()))
     }
 
     /// Applies committed `entries` in order. Stops before an entry that this build does not support (see

@@ -18,7 +18,8 @@ pub enum SessionChange {
     Opened {
         /// The index of the entry that opened the session.
         index: LogIndex,
-        /// The random part of the session's token.
+        /// The random part of the session's token. For a session that etcd opened, it is the whole token, which ends in
+        /// the previous index.
         secret: String,
         /// The name of the session's user.
         user: String,
@@ -43,7 +44,7 @@ pub struct Sessions {
 
 #[derive(Clone, Debug)]
 struct Session {
-    secret: String,
+    token: String,
     user: String,
     until: Instant,
 }
@@ -84,7 +85,8 @@ impl Sessions {
         for change in changes {
             match change {
                 SessionChange::Opened { index, secret, user } if *index > self.since => {
-                    let session = Session { secret: secret.clone(), user: user.clone(), until: now + self.ttl };
+                    let token = if secret.contains('.') { secret.clone() } else { Self::token(secret, *index) };
+                    let session = Session { token, user: user.clone(), until: now + self.ttl };
                     self.open.insert(*index, session);
                 }
                 SessionChange::Opened { .. } => {}
@@ -100,8 +102,9 @@ impl Sessions {
     pub fn user(&mut self, now: Instant, token: &str) -> Option<String> {
         let index = Self::opened_by(token)?;
         self.sweep(now);
-        let session = self.open.get_mut(&index)?;
-        if session.until <= now || Self::token(&session.secret, index) != token {
+        let indexes = index..=LogIndex(index.0.saturating_add(1));
+        let (_, session) = self.open.range_mut(indexes).find(|(_, session)| session.token == token)?;
+        if session.until <= now {
             return None;
         }
         session.until = now + self.ttl;

@@ -17,15 +17,21 @@ impl Raft {
             _ if self.recovery_state() == RecoveryState::Bootstrapping => self.continue_bootstrap(out),
             Role::Leader => self.tick_leader(out),
             _ if self.now < self.election_deadline => {}
+            _ if self.has_etcds_config() => self.forget_leader(),
             _ if self.is_promotable() && self.rollbacks.allows_leader(self.log.last()) => self.pre_campaign(out),
             _ => {
                 reach!(NotPromotable);
-                self.leader_id = None;
-                self.leader_heard = None;
-                self.role = Role::Follower;
-                self.reset_election_deadline();
+                self.forget_leader();
             }
         }
+    }
+
+    /// Handles an election timeout on a member that must not campaign.
+    fn forget_leader(&mut self) {
+        self.leader_id = None;
+        self.leader_heard = None;
+        self.role = Role::Follower;
+        self.reset_election_deadline();
     }
 
     /// Runs the leader's timers: the transfer timeout, check quorum and the heartbeat.
@@ -76,7 +82,7 @@ impl Raft {
     }
 
     /// Starts a pre-vote, which checks whether this member could win an election. (Raft thesis §9.6)
-    fn pre_campaign(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn pre_campaign(&mut self, out: &mut Vec<Output>) {
         self.role = Role::PreCandidate;
         self.leader_id = None;
         self.leader_heard = None;
@@ -91,7 +97,7 @@ impl Raft {
     }
 
     /// Starts an election in the next term. `transfer` is true if the leader requested the election. (Raft §5.2)
-    fn campaign(&mut self, transfer: bool, out: &mut Vec<Output>) {
+    pub(super) fn campaign(&mut self, transfer: bool, out: &mut Vec<Output>) {
         assert!(self.is_promotable(), "member {} campaigns but is not promotable", self.id());
         self.set_term(self.term.next());
         self.record_vote(self.id());
@@ -160,6 +166,9 @@ impl Raft {
         let is_restored = (self.log.start(), self.log.last()) == (RESTORED_LOG_START.0, RESTORED_LOG_START.0);
         let is_first_entry = self.log.config_index() == LogIndex(0) || is_restored;
         reach!(BootstrapConfig if is_first_entry);
+        // Members that follow etcd may also have different configurations, because each has applied its own part of the
+        // log.
+        let is_first_entry = is_first_entry || self.has_etcds_config();
         let first = if is_first_entry { Payload::Config(self.log.config().clone()) } else { Payload::Empty };
         self.append_new(first);
         self.start_round(out);

@@ -60,7 +60,9 @@ impl Raft {
         if self.leader_check.known == Some(incarnation) || self.recovery_state() != RecoveryState::Normal {
             return true;
         }
-        if self.log.config().members().any(|member| member == (from, incarnation)) {
+        if self.log.config().members().any(|member| member == (from, incarnation))
+            || self.is_from_etcds_cluster(from, incarnation)
+        {
             self.leader_check.known = Some(incarnation);
             return true;
         }

@@ -120,6 +120,11 @@ impl Log {
         self.configs = VecDeque::from([(self.start, config)]);
     }
 
+    /// Replaces the configuration that is active at the compaction point.
+    pub(super) fn replace_first_config(&mut self, config: Configuration) {
+        self.configs[0].1 = config;
+    }
+
     /// Returns the term at `index`, or `None` if `index` is before the compaction point or after the last entry.
     pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
         if index == self.start {

@@ -125,7 +125,7 @@ impl Exclusion {
     }
 
     /// Returns whether this member has lost its applied state, which is recorded as being both diverged and damaged.
-    fn is_state_lost(&self) -> bool {
+    pub(super) fn is_state_lost(&self) -> bool {
         self.is_diverged && self.is_damaged
     }
 
@@ -284,7 +284,7 @@ impl Replica {
     }
 
     /// Fails all waiting client requests with [`Error::Stopped`].
-    fn refuse_waiting(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn refuse_waiting(&mut self, out: &mut Vec<Output>) {
         for id in self.waiting.remove_all() {
             self.forget(id);
             out.push(refusal(id, Error::Stopped));

@@ -160,7 +160,7 @@ impl Proposals {
     /// Removes the applied proposal `origin` and returns its client request. Returns `None` if another process proposed
     /// it, or if its client has stopped waiting.
     pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
-        if origin.member != self.member || origin.boot_id() != self.boot_id {
+        if (origin.member != self.member && !origin.is_followed()) || origin.boot_id() != self.boot_id {
             return None;
         }
         let (id, command) = self.waiting.remove(&origin.sequence)?;
@@ -222,6 +222,29 @@ impl Proposals {
             }
             self.held_bytes = self.waiting_bytes;
         }
+    }
+
+    /// Queues all proposals that clients are waiting for again, behind the commands that other members have forwarded.
+    pub(super) fn resubmit_own(&mut self, leader: Option<NodeId>) {
+        let forwarded = core::mem::take(&mut self.held).into_iter().filter(|held| held.meta.sequence.is_none());
+        self.leader_changed(leader);
+        for held in forwarded.rev() {
+            self.held_bytes += held.command.len() as u64;
+            self.held.push_front(held);
+        }
+    }
+
+    /// Empties the queue. Returns this process's commands with a sequence number above `last`, and advances `last`.
+    pub(super) fn take_own_after(&mut self, last: &mut u64) -> Vec<Blob> {
+        self.held_bytes = 0;
+        let is_new = |held: &Held| held.meta.sequence.filter(|it| it > last).map(|it| *last = it).is_some();
+        self.held.drain(..).filter(is_new).map(|held| held.command).collect()
+    }
+
+    /// Stops submitting the proposals with a sequence number up to `last`. Their requests time out.
+    pub(super) fn forget_through(&mut self, last: u64) {
+        let requests: Vec<RequestId> = self.waiting.range(..=last).map(|(_, (id, _))| *id).collect();
+        requests.into_iter().for_each(|id| self.forget(id));
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -331,7 +354,7 @@ impl Replica {
     /// Returns false if the command was rejected, in which case it will never take effect.
     pub(super) fn propose_here(&mut self, command: Command, out: &mut Vec<Output>) -> bool {
         assert!(self.leads(), "only a leader proposes for itself");
-        if self.level.check(&command).is_err() {
+        if self.level.check(&command).is_err() || self.follows_etcd() {
             return false;
         }
         let (sequence, bytes) = self.proposals.encode(Author::Member, command);
@@ -368,7 +391,7 @@ impl Replica {
     /// and several messages regardless of its size. With 64 clients, this gives 25% more put throughput than proposing
     /// a batch as soon as the log write finishes.
     pub(super) fn flush_proposals(&mut self, out: &mut Vec<Output>) {
-        if self.proposals.held.is_empty() {
+        if self.proposals.held.is_empty() || self.follows_etcd() {
             return;
         }
         match self.proposals.blocked_until {

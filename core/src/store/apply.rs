@@ -136,7 +136,7 @@ impl Builder<'_> {
                 self.builds_reply = self.store.answers(origin);
                 self.allowance = self.store.reply_limits.allowance(self.reply_bytes);
                 let outcome = if origin.is_in_etcd() {
-                    self.etcd_command(command, &author, entry.index)
+                    self.etcd_command(origin, command, &author, entry.index)
                 } else {
                     let allowed = self.store.view.authorize(&author, &Need::Command(&command));
                     allowed.and_then(|()| self.command(command, entry.index))

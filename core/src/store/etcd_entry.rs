@@ -1,36 +1,84 @@
-//! Applies the entries that were taken over from etcd's log.
+//! Applies the entries of etcd's log, which a member has taken over or has received from an etcd leader.
 //!
-//! etcd accepts a few requests that Quorate rejects, and etcd may have acknowledged such a request before the takeover.
-//! The member that translates etcd's log therefore checks txns and changes to users by the rules of the etcd version
-//! that wrote them. It sets the author of those that pass to [`Author::Member`], and the store does not authorize them
-//! again.
+//! etcd accepts a few requests that Quorate rejects, and etcd may have acknowledged such a request. A takeover
+//! therefore checks txns and changes to users by the rules of the etcd version that wrote them. It sets the author of
+//! those that pass to [`Author::Member`], and the store does not authorize them again.
+//!
+//! A member that follows a running etcd translates each entry before it knows the state at that entry. Such an entry
+//! keeps its author, and the store decides it by the rules of etcd 3.5 and later.
 
-use super::Need;
+use alloc::format;
+use alloc::string::String;
+
 use super::apply::Builder;
+use super::{Need, SessionChange};
 use crate::LogIndex;
-use crate::auth::Author;
-use crate::command::{Command, Outcome};
+use crate::auth::{AuthCommand, AuthRevision, Author};
+use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
 
 impl Builder<'_> {
-    /// Applies the command of entry `index`, whose origin is [`Origin::in_etcd`](crate::command::Origin::in_etcd).
+    /// Applies the command of entry `index`, for which [`Origin::is_in_etcd`] holds.
     pub(super) fn etcd_command(
         &mut self,
+        origin: Origin,
         command: Command,
         author: &Author,
         index: LogIndex,
     ) -> Result<Outcome, Error> {
+        let view = &self.store.view;
         match (command, author) {
             (Command::Txn(txn), Author::Member) => self.txn(&txn).map(Outcome::Txn),
+            (Command::Auth(AuthCommand::OpenSession { name, revision, secret }), _) => {
+                self.open_etcds_session(name, revision, &secret, index)
+            }
             (Command::Auth(command), Author::Member) => self.etcd_auth(command, index),
-            // etcd checks the author once per attached key, so anyone may revoke a lease that has no keys.
-            (Command::LeaseRevoke(id), _) if self.store.view.leases.first_key(id, &[]).is_none() => {
+            (Command::Auth(command), author) => {
+                view.authorize(author, &Need::Root)?;
+                match &command {
+                    AuthCommand::RoleGrantPermission { permission: Some(it), .. } if !it.is_valid() => {
+                        Err(Error::InvalidAuthManagement)
+                    }
+                    _ => self.etcd_auth(command, index),
+                }
+            }
+            // etcd checks the author once per attached key, so anyone may revoke a lease that has no keys. Root may
+            // revoke a lease even if users or roles have changed since it was authenticated.
+            (Command::LeaseRevoke(id), author)
+                if view.leases.first_key(id, &[]).is_none()
+                    || origin.is_followed() && view.authorize(author, &Need::Root).is_ok() =>
+            {
                 self.command(Command::LeaseRevoke(id), index)
             }
             (command, author) => {
-                self.store.view.authorize(author, &Need::Command(&command))?;
+                view.authorize(author, &Need::Command(&command))?;
                 self.command(command, index)
             }
         }
+    }
+
+    /// Opens the session of an `Authenticate` entry. etcd's token ends in the index of the *previous* entry.
+    ///
+    /// `revision` is 0 if an etcd proposed the entry. That etcd withholds the token if users have changed meanwhile.
+    fn open_etcds_session(
+        &mut self,
+        user: String,
+        revision: AuthRevision,
+        secret: &str,
+        index: LogIndex,
+    ) -> Result<Outcome, Error> {
+        let auth = self.store.view.auth();
+        if !auth.is_enabled() {
+            return Err(Error::AuthNotEnabled);
+        }
+        if revision != AuthRevision(0) && revision != auth.revision() {
+            return Err(Error::AuthOldRevision);
+        }
+        if auth.user(&user).is_none_or(|it| it.no_password) {
+            return Err(Error::AuthFailed);
+        }
+        let previous = LogIndex(index.0 - 1);
+        self.sessions.push(SessionChange::Opened { index, secret: format!("{secret}.{previous}"), user });
+        Ok(Outcome::SessionOpened(previous))
     }
 }

@@ -13,6 +13,7 @@
 
 mod access;
 mod entry_error;
+mod followed;
 mod members;
 mod request;
 mod roster;
@@ -20,6 +21,7 @@ mod rules;
 mod txn;
 mod wal_reader;
 
+pub use followed::{Rules, translate};
 pub(crate) use members::parse_learners;
 pub use members::{SnapshotContents, parse_member, snapshot_contents, snapshot_learners};
 pub use request::Hash;
@@ -29,7 +31,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
-use quorate_core::entry::{Configuration, Entry, Identity, Payload, Recovered, RecoveryState};
+use quorate_core::entry::{Entry, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::request::{Alarm, Lease};
 use quorate_core::store::{AuthState, Members};
@@ -197,7 +199,7 @@ pub fn takeover_with(
         hard_state: log.hard_state,
         start_index,
         start_term,
-        config: configuration(cluster, configured),
+        config: configured.configuration_in_etcd(cluster, self::incarnation),
         entries,
         generation: Generation::first(incarnation),
     };
@@ -206,7 +208,8 @@ pub fn takeover_with(
 
 /// The incarnation of a member's disk when it takes over etcd's data. It follows from the IDs, so all members know each
 /// other's from the start.
-fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {
+#[must_use]
+pub fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {
     let mut digest = Sha256::new();
     digest.update("quorate takes over etcd");
     digest.update(cluster.0.to_be_bytes());
@@ -214,16 +217,6 @@ fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {
     let digest = digest.finalize();
     // 0 stands for an incarnation that nobody has.
     Incarnation(u64::from_be_bytes(digest[..8].try_into().expect("a SHA-256 digest has 32 bytes")).max(1))
-}
-
-/// The configuration of consensus that the records of `members` describe.
-fn configuration(cluster: ClusterId, members: &Members) -> Configuration {
-    let mut config = Configuration::default();
-    for member in members.iter() {
-        let set = if member.is_learner { &mut config.learners } else { &mut config.voters };
-        set.insert(member.id, incarnation(cluster, member.id));
-    }
-    config
 }
 
 /// Returns the entry of Quorate's log that takes the place of etcd's entry `index`.

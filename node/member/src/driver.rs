@@ -166,6 +166,19 @@ impl Driver {
         }
     }
 
+    /// Calls `step` with the replica between two turns, and appends the outputs that it produces to `effects`. The
+    /// adapter for etcd's protocol uses it.
+    pub fn with_replica<R>(
+        &mut self,
+        now: Instant,
+        effects: &mut Effects,
+        step: impl FnOnce(&mut Replica, &mut Vec<replica::Output>) -> R,
+    ) -> R {
+        let result = step(&mut self.replica, &mut self.outputs);
+        self.collect_outputs(now, effects);
+        result
+    }
+
     fn collect_outputs(&mut self, now: Instant, effects: &mut Effects) {
         for output in self.outputs.drain(..) {
             match output {

@@ -1,0 +1,300 @@
+//! Lets a Quorate member follow and vote in a running etcd cluster, until a Quorate leader commits its first entry.
+//! That entry is the *switch*. `docs/internals/moving.md` has the rules and their safety argument.
+//!
+//! The [`Adapter`] is a state machine without I/O that wraps the member's [`Driver`]. It converts etcd's messages to
+//! inputs of the replica, and the replica's replies to etcd's messages. Terms, votes and indexes are those of one Raft
+//! group, so the replica needs no second log. A Quorate leader's own messages are never converted, so it never leads an
+//! etcd.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `inbound.rs`, `outbound.rs` | the conversion of messages |
+//! | `peers.rs` | which program each member runs |
+//! | `campaign.rs` | when a Quorate member tries to become the leader |
+//! | `relay.rs` | passing entries on to an etcd whose log is too short to win an election |
+//! | `comparison.rs` | comparing this member's state with etcd's |
+
+mod campaign;
+mod comparison;
+mod inbound;
+mod outbound;
+mod peers;
+mod relay;
+
+use std::collections::BTreeMap;
+
+use quorate_core::replica::{self, PeerMessage, Replica, SnapshotChunk, SnapshotId};
+use quorate_core::store::KvHash;
+use quorate_core::{Instant, LogIndex, NodeId};
+use quorate_member::driver::{Driver, Effects, Event};
+
+use self::campaign::Campaign;
+use self::comparison::Comparison;
+pub use self::comparison::Verdict;
+use self::inbound::Contexts;
+use self::peers::Peers;
+use self::relay::Relay;
+use crate::etcd_dir::incarnation;
+use crate::peer::{Answer, Message, Program, Question, Version};
+
+/// The settings of an [`Adapter`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Whether this member waits for etcd when there is no leader. It then campaigns only if the last etcd hands over
+    /// its leadership, or if all voters run Quorate.
+    pub forbids_unplanned_switch: bool,
+    /// The value of etcd's `--max-learners`.
+    pub learners_max: u32,
+}
+
+/// An event from an etcd member, or the result of an [`Output`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// A message arrived from an etcd. It may be late, duplicated or out of order.
+    Message(Message),
+    /// The result of [`Output::Ask`]. It may be late, or never come.
+    Answer {
+        /// The member that was asked.
+        from: NodeId,
+        /// The question.
+        question: Question,
+        /// The answer, or `None` if the request failed.
+        answer: Option<Answer>,
+    },
+    /// The result of [`Output::Hash`].
+    Hashed(KvHash),
+    /// The next rows of a snapshot from an etcd, which is the member in the chunk's [`SnapshotId`]. Repeat the chunk
+    /// until [`Output::SnapshotAck`] confirms it, because the replica drops it while it is busy.
+    Snapshot(SnapshotChunk),
+    /// A snapshot from an etcd cannot be converted, for this reason.
+    Unsupported(String),
+}
+
+/// An action that the caller must perform, in addition to the driver's [`Effects`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Send a message to the etcd that it names, **at most once**, because etcd applies a duplicated proposal twice.
+    Send(Message),
+    /// Send a request to the peer URL of a member, and report [`Input::Answer`].
+    Ask {
+        /// The member.
+        to: NodeId,
+        /// The request.
+        question: Question,
+    },
+    /// Hash the published state at its current revision, and report [`Input::Hashed`].
+    Hash,
+    /// The reply to [`Input::Snapshot`]. The fields are those of [`PeerMessage::SnapshotAck`].
+    SnapshotAck {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The stored chunk, or `u64::MAX` if the transfer has failed.
+        sequence: u64,
+        /// If set, the member has the state at this index and needs no more chunks.
+        installed: Option<LogIndex>,
+    },
+    /// The status changed.
+    Changed(Status),
+}
+
+/// The progress of a member's move from etcd.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Whether this member has applied the switch. From then on, etcd must be told that it was removed.
+    pub is_switched: bool,
+    /// The cluster's version, once an etcd has reported it. This member must present it as its own.
+    pub cluster_version: Option<Version>,
+    /// The program of each other member that has reported one.
+    pub programs: BTreeMap<NodeId, Program>,
+    /// The result of the last comparison with etcd's state.
+    pub verdict: Verdict,
+    /// Why this member has stopped following etcd and serving clients, if it has.
+    pub halted: Option<String>,
+}
+
+/// The state machine that connects one member to etcd. See the [module documentation](self).
+#[derive(Debug)]
+pub struct Adapter {
+    config: Config,
+    peers: Peers,
+    contexts: Contexts,
+    campaign: Campaign,
+    relay: Relay,
+    comparison: Comparison,
+    /// See [`Status::halted`].
+    halted: Option<String>,
+    /// The status as of the last turn.
+    status: Status,
+}
+
+/// The driver and the buffers of one turn.
+struct Turn<'a> {
+    now: Instant,
+    driver: &'a mut Driver,
+    effects: &'a mut Effects,
+    out: &'a mut Vec<Output>,
+}
+
+impl Turn<'_> {
+    fn replica(&self) -> &Replica {
+        self.driver.replica()
+    }
+
+    fn own(&self) -> NodeId {
+        self.replica().raft().identity().member
+    }
+
+    fn with_replica<R>(&mut self, step: impl FnOnce(&mut Replica, &mut Vec<replica::Output>) -> R) -> R {
+        self.driver.with_replica(self.now, self.effects, step)
+    }
+
+    fn step(&mut self, input: replica::Input) {
+        let now = self.now;
+        self.with_replica(|replica, out| replica.step(now, input, out));
+    }
+
+    fn receive(&mut self, from: NodeId, message: PeerMessage) {
+        self.step(replica::Input::Receive { from, message });
+    }
+}
+
+/// Returns whether the log of this member was begun by etcd, whether or not the cluster has switched since.
+#[must_use]
+pub fn has_moved_from_etcd(replica: &Replica) -> bool {
+    let identity = replica.raft().identity();
+    identity.incarnation == incarnation(identity.cluster, identity.member)
+}
+
+impl Adapter {
+    /// Makes `replica` follow etcd, before its first step. `state_hash` is the hash of its applied state.
+    ///
+    /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch.
+    #[must_use]
+    pub fn new(config: Config, replica: &mut Replica, state_hash: u64, now: Instant) -> Option<Self> {
+        replica.follow_etcd(state_hash, incarnation);
+        let lost = "its applied state is lost; remove the member from the cluster, and add it again";
+        replica.follows_etcd().then(|| Self {
+            config,
+            peers: Peers::new(now),
+            contexts: Contexts::default(),
+            campaign: Campaign::new(replica, now),
+            relay: Relay::default(),
+            comparison: Comparison::new(now),
+            halted: replica.is_state_lost().then(|| lost.to_owned()),
+            status: Status::default(),
+        })
+    }
+
+    /// Returns the status as of the last turn. Once it says that the member has switched, the caller may drop the
+    /// adapter and use the driver alone.
+    #[must_use]
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// The latest time at which the next turn must run, apart from [`Driver::deadline`].
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        match self.status.is_switched {
+            true => Instant::FAR,
+            false => self.peers.deadline().min(self.campaign.deadline()).min(self.comparison.deadline()),
+        }
+    }
+
+    /// Runs [`Driver::turn`] with `events`, and processes `inputs`. Appends the results to `effects` and `out`.
+    pub fn turn(
+        &mut self,
+        now: Instant,
+        driver: &mut Driver,
+        (events, inputs): (&mut Vec<Event>, &mut Vec<Input>),
+        (effects, out): (&mut Effects, &mut Vec<Output>),
+    ) {
+        if self.status.is_switched {
+            inputs.clear();
+            return driver.turn(now, events, effects);
+        }
+        let earlier_frames = effects.frames.len();
+        let turn = &mut Turn { now, driver, effects, out };
+        events.retain(|event| self.admit(event, turn));
+        for input in inputs.drain(..) {
+            self.input(input, turn);
+        }
+        turn.driver.turn(now, events, turn.effects);
+        if turn.replica().follows_etcd() {
+            self.peers.survey(turn);
+            self.forward_proposals(turn);
+            self.run_campaign(turn);
+            self.run_comparison(turn);
+        } else {
+            self.switch(turn);
+        }
+        let is_fenced = self.halted.is_some() || self.comparison.has_difference();
+        turn.with_replica(|replica, out| replica.set_fenced(is_fenced, out));
+        // The driver decides on its gate at the end of a turn, so it must see the steps above.
+        turn.driver.turn(now, events, turn.effects);
+        self.convert_frames(earlier_frames, turn);
+        self.report_status(turn);
+    }
+
+    /// Notes an event for the driver. Returns false if it is a request that the adapter has answered instead.
+    fn admit(&mut self, event: &Event, turn: &mut Turn<'_>) -> bool {
+        match event {
+            Event::Frame(from, _) | Event::Input(replica::Input::PeerConnected { from }) => {
+                self.peers.heard_quorate(*from, turn.now);
+            }
+            Event::Input(replica::Input::Restored { .. }) => self.comparison = Comparison::new(turn.now),
+            Event::Input(_) => {}
+            Event::Request(id, request) => {
+                if let Some(answer) = self.answer_unsupported(request) {
+                    turn.effects.responses.push((*id, answer));
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    fn input(&mut self, input: Input, turn: &mut Turn<'_>) {
+        match input {
+            Input::Answer { from, question: Question::Version, answer } => self.peers.answered(from, answer, turn.now),
+            _ if self.halted.is_some() => {}
+            Input::Message(message) => self.receive(message, turn),
+            Input::Answer { from, question, answer } => self.answered(from, question, answer, turn),
+            Input::Hashed(hash) => self.hashed(hash, turn),
+            Input::Snapshot(chunk) => {
+                let from = chunk.snapshot.member;
+                self.peers.heard_etcd(from, turn.now);
+                turn.receive(from, PeerMessage::Snapshot(chunk));
+            }
+            Input::Unsupported(reason) => self.halted = Some(reason),
+        }
+    }
+
+    /// Handles the switch. The state hashes of the Quorate members cover only later entries, so they would not show a
+    /// difference from etcd's state. A member with such a difference therefore asks the leader to rebuild it.
+    fn switch(&mut self, turn: &mut Turn<'_>) {
+        self.halted = None;
+        if self.comparison.has_difference() {
+            turn.step(replica::Input::Damaged);
+        }
+    }
+
+    /// Returns the leader, if it is an etcd.
+    fn etcd_leader(&self, turn: &Turn<'_>) -> Option<NodeId> {
+        turn.replica().status().leader.filter(|leader| self.peers.is_etcd(*leader))
+    }
+
+    fn report_status(&mut self, turn: &mut Turn<'_>) {
+        let status = Status {
+            is_switched: !turn.replica().follows_etcd(),
+            cluster_version: self.peers.cluster_version(),
+            programs: self.peers.programs(),
+            verdict: self.comparison.verdict().clone(),
+            halted: self.halted.clone(),
+        };
+        if status != self.status {
+            self.status = status.clone();
+            turn.out.push(Output::Changed(status));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Compares this member's state with etcd's, because Raft does not show that both apply an entry alike.
+//!
+//! A *round* hashes the local history, and asks one etcd for its hash at the same revision. If that differs, it asks
+//! the others too, because that etcd may be the one that is wrong. A round also compares the members with the leader's.
+//!
+//! etcd reads its whole database for a hash, so the pause between two rounds grows with their duration.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_core::request::Member;
+use quorate_core::store::KvHash;
+use quorate_core::{Instant, NodeId, Revision};
+
+use super::{Adapter, Output, Turn};
+use crate::peer::{Answer, Question};
+
+/// The shortest pause between two rounds, in election timeouts. It is 1 if the round had no result.
+const PAUSE_TIMEOUTS: u32 = 5;
+/// The pause is also at least this many times the duration of the round.
+const PAUSE_FACTOR: u32 = 20;
+/// The longest pause, and the time after which an unanswered round is abandoned, in election timeouts.
+const ROUND_TIMEOUTS_MAX: u32 = 300;
+/// The most committed entries that a member may still have to apply when it starts a round.
+const LAG_MAX: u64 = 1000;
+/// The number of consecutive rounds in which the members must differ in the same way. One round may only see a change
+/// that one side has not applied yet.
+const MEMBER_ROUNDS: u32 = 3;
+
+/// The result of the last comparison with etcd's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Verdict {
+    /// No comparison has finished since the member started or installed a snapshot.
+    #[default]
+    Unknown,
+    /// An etcd has the same history up to this revision.
+    Equal(Revision),
+    /// The states differ, as the text describes. The member acknowledges entries, but neither serves nor campaigns.
+    Different(String),
+}
+
+/// The ID of each member, and whether it is a learner.
+type Roles = BTreeSet<(NodeId, bool)>;
+
+/// The comparisons of one applied state.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    history: Verdict,
+    /// The hash that an etcd has last confirmed. It is not asked for again.
+    confirmed: Option<KvHash>,
+    /// This member's and the leader's members if they differed in the last rounds, and the number of those rounds.
+    members: Option<(Roles, Roles, u32)>,
+    /// Set once the members have differed in [`MEMBER_ROUNDS`] rounds.
+    members_verdict: Option<Verdict>,
+    round: Option<Round>,
+    /// The time at which the next round starts, or the current one is abandoned.
+    due: Instant,
+}
+
+#[derive(Debug)]
+struct Round {
+    started: Instant,
+    /// This member's hash, once it is computed.
+    own: Option<KvHash>,
+    /// The etcd members to ask. The last one has been asked.
+    etcds: Vec<NodeId>,
+    /// An etcd with a different hash, and that hash.
+    differing: Option<(NodeId, u32)>,
+}
+
+impl Comparison {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { history: Verdict::Unknown, confirmed: None, members: None, members_verdict: None, round: None, due: now }
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.due
+    }
+
+    pub(super) fn verdict(&self) -> &Verdict {
+        self.members_verdict.as_ref().unwrap_or(&self.history)
+    }
+
+    pub(super) fn has_difference(&self) -> bool {
+        matches!(self.verdict(), Verdict::Different(_))
+    }
+
+    /// Asks the next etcd for its hash, or ends the round if none is left.
+    fn ask_next(&mut self, turn: &mut Turn<'_>) {
+        let Some(Round { own: Some(own), etcds, differing, .. }) = &self.round else { return };
+        if let Some(&to) = etcds.last() {
+            return turn.out.push(Output::Ask { to, question: Question::HashKv(own.revision) });
+        }
+        let verdict = differing.map(|(etcd, theirs)| {
+            let KvHash { hash, revision, .. } = own;
+            Verdict::Different(format!(
+                "the history up to revision {revision} has hash {hash} here, but {theirs} on etcd member {:x}",
+                etcd.0
+            ))
+        });
+        self.end_round(verdict, turn);
+    }
+
+    fn end_round(&mut self, verdict: Option<Verdict>, turn: &Turn<'_>) {
+        let Some(round) = self.round.take() else { return };
+        let timeout = election_timeout(turn);
+        let shortest = if verdict.is_some() { PAUSE_TIMEOUTS * timeout } else { timeout };
+        self.due = turn.now + (PAUSE_FACTOR * turn.now.since(round.started)).clamp(shortest, ROUND_TIMEOUTS_MAX * timeout);
+        if let Some(verdict) = verdict {
+            self.confirmed = round.own.filter(|_| matches!(verdict, Verdict::Equal(_)));
+            self.history = verdict;
+        }
+    }
+
+    fn compare_hash(&mut self, from: NodeId, revision: Revision, answer: Option<Answer>, turn: &mut Turn<'_>) {
+        let Some(round) = &mut self.round else { return };
+        let Some(own) = round.own.filter(|own| own.revision == revision) else { return };
+        if round.etcds.pop_if(|asked| *asked == from).is_none() {
+            return;
+        }
+        match answer {
+            Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted && hash == own.hash => {
+                return self.end_round(Some(Verdict::Equal(revision)), turn);
+            }
+            Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted => round.differing = Some((from, hash)),
+            _ => {} // That etcd lags, or has compacted since.
+        }
+        self.ask_next(turn);
+    }
+
+    fn compare_members(&mut self, theirs: &[Member], turn: &Turn<'_>) {
+        let role = |member: &Member| (member.id, member.is_learner);
+        let ours: Roles = turn.replica().members().iter().map(role).collect();
+        let theirs: Roles = theirs.iter().map(role).collect();
+        let before = self.members.take().filter(|(own, other, _)| (own, other) == (&ours, &theirs));
+        let Some(&(member, _)) = ours.symmetric_difference(&theirs).next() else { return self.members_verdict = None };
+        let rounds = before.map_or(1, |(.., rounds)| rounds.saturating_add(1));
+        if rounds >= MEMBER_ROUNDS {
+            let text = format!("the record of member {:x} differs from etcd's; check --max-learners", member.0);
+            self.members_verdict = Some(Verdict::Different(text));
+        }
+        self.members = Some((ours, theirs, rounds));
+    }
+}
+
+fn election_timeout(turn: &Turn<'_>) -> Duration {
+    turn.replica().config().raft.election_timeout
+}
+
+impl Adapter {
+    /// Starts a round if one is due and this member has caught up.
+    pub(super) fn run_comparison(&mut self, turn: &mut Turn<'_>) {
+        if turn.now < self.comparison.due {
+            return;
+        }
+        let (replica, timeout) = (turn.replica(), election_timeout(turn));
+        let lag = replica.raft().status().commit.0 - replica.applied_index().0;
+        // A fenced member never finishes starting, but must notice when the difference is gone.
+        let has_started = !turn.driver.gate().holds_connections() || self.comparison.has_difference();
+        let leader = self.etcd_leader(turn).filter(|_| has_started && lag <= LAG_MAX && self.halted.is_none());
+        let Some(leader) = leader else {
+            (self.comparison.round, self.comparison.due) = (None, turn.now + timeout / 4);
+            return;
+        };
+        // The leader is asked last, because it has the most work.
+        let etcds = [leader].into_iter().chain(self.peers.etcds().filter(|id| *id != leader)).collect();
+        self.comparison.round = Some(Round { started: turn.now, own: None, etcds, differing: None });
+        self.comparison.due = turn.now + ROUND_TIMEOUTS_MAX * timeout;
+        turn.out.extend([Output::Hash, Output::Ask { to: leader, question: Question::Members }]);
+    }
+
+    /// Handles [`super::Input::Hashed`].
+    pub(super) fn hashed(&mut self, own: KvHash, turn: &mut Turn<'_>) {
+        let comparison = &mut self.comparison;
+        let Some(round) = comparison.round.as_mut().filter(|round| round.own.is_none()) else { return };
+        round.own = Some(own);
+        if comparison.confirmed == Some(own) {
+            comparison.end_round(Some(Verdict::Equal(own.revision)), turn);
+        } else if own.revision == own.compacted {
+            // At that revision, etcd answers with the hash that it computed before the compaction.
+            comparison.end_round(None, turn);
+        } else {
+            comparison.ask_next(turn);
+        }
+    }
+
+    /// Handles the result of [`Question::HashKv`] or [`Question::Members`].
+    pub(super) fn compare(&mut self, from: NodeId, question: Question, answer: Option<Answer>, turn: &mut Turn<'_>) {
+        match (question, answer) {
+            (Question::HashKv(revision), answer) => self.comparison.compare_hash(from, revision, answer, turn),
+            (_, Some(Answer::Members(members))) => self.comparison.compare_members(&members, turn),
+            _ => {}
+        }
+    }
+}

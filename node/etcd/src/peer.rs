@@ -1,0 +1,15 @@
+//! The protocol between etcd's members, as far as a follower needs it. (etcd: rafthttp, and the other paths of the
+//! peer URLs)
+//!
+//! This module only encodes and decodes. [`crate::adapter`] decides what to send.
+
+mod message;
+mod obstacle;
+pub mod proposal;
+mod question;
+mod version;
+
+pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
+pub use obstacle::{Obstacle, Survey, VOTERS_MIN};
+pub use question::{Answer, Question};
+pub use version::{Program, Version};
