@@ -8,6 +8,7 @@
 # leaves no process behind. A scenario that lacks a tool is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. ci/tools.sh
 
 all=(patroni coredns traefik vault kubeadm)
 [ $# -gt 0 ] || set -- "${all[@]}"
@@ -27,12 +28,6 @@ if [ ! -x "$client" ]; then
   echo "ci/apps.sh: ${server%/*} contains neither quoratectl nor etcdctl" >&2
   exit 2
 fi
-
-skip() {
-  echo "skipped: this needs $1"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
-}
 
 # need COMMAND PACKAGE: skips the scenario if the command is missing. With QUORATE_CI=1, it installs the Debian package.
 need() {

@@ -9,25 +9,12 @@
 # All servers run in private namespaces, so they stop when the script does. ci/helm/kubelet.py runs the pods.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
-skip() {
-  echo "skipped: this needs $1"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
-}
+. ci/tools.sh
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# provide DIRECTORY PACKAGE...: installs the packages unless the directory has them, and adds their programs to PATH.
-provide() {
-  if [ ! -d "$target/$1/bin" ]; then
-    command -v micromamba >/dev/null || skip micromamba
-    micromamba create --yes --quiet --prefix "$target/$1" --channel conda-forge "${@:2}"
-  fi
-  PATH=$target/$1/bin:$PATH
-}
-helm=${HELM_VERSION:-4.2.0} kubernetes=${KUBERNETES_VERSION:-1.34.3}
+helm=${HELM_VERSION:-4.2.0}
 provide "helm-$helm" "kubernetes-helm=$helm"
-provide "kubernetes-$kubernetes" "kubernetes-server=$kubernetes" "kubernetes-client=$kubernetes"
+provide_kubernetes
 
 tmp=$(mktemp -d)
 # The mounts inside this directory disappear with their namespace.

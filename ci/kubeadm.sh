@@ -12,32 +12,19 @@
 # laid out like the image, as the image's user and with the manifest's volumes. Each node has its own network namespace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
-skip() {
-  echo "skipped: this needs $1"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
-}
+. ci/tools.sh
 
 if [ "${1:-}" != --inside ]; then
   [ "$(id -u)" = 0 ] || skip "root, for namespaces"
   target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-  if [ -z "${QUORATE_KUBERNETES:-}" ]; then
-    version=${KUBERNETES_VERSION:-1.34.3}
-    QUORATE_KUBERNETES=$target/kubernetes-$version/bin
-    if [ ! -x "$QUORATE_KUBERNETES/kubeadm" ]; then
-      command -v micromamba >/dev/null || skip "micromamba or QUORATE_KUBERNETES"
-      micromamba create --yes --quiet --prefix "${QUORATE_KUBERNETES%/bin}" --channel conda-forge \
-        "kubernetes-server=$version" "kubernetes-client=$version"
-    fi
-  fi
+  provide_kubernetes
   [ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
   server=$(realpath "${QUORATE_BIN:-$target/debug/quorate}") etcd=
   [ "${1:-}" = --failover ] || etcd=$(realpath "$(ci/etcd.sh)/etcd")
   tmp=$(mktemp -d)
   # The mounts inside this directory disappear with their namespace.
   trap 'rm -rf --one-file-system "$tmp"' EXIT
-  PATH=$(realpath "$QUORATE_KUBERNETES"):$PATH timeout --foreground --signal KILL 900 \
+  timeout --foreground --signal KILL 900 \
     unshare --net --mount --pid --fork --kill-child --mount-proc ci/kubeadm.sh --inside "$tmp" "$server" "$etcd" "${1:-}"
   exit
 fi

@@ -5,14 +5,11 @@
 # The script needs curl, openssl, Go, and root for a network namespace. Building the API server takes about ten minutes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. ci/tools.sh
 
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
-{ command -v go >/dev/null && [ "$(id -u)" = 0 ]; } || {
-  echo "skipped: this needs Go, and root for a network namespace"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
-}
+{ command -v go >/dev/null && [ "$(id -u)" = 0 ]; } || skip "Go, and root for a network namespace"
 if [ "${1:-}" != --inside ]; then
   [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
   (cd ci/kubernetes && GOFLAGS=-mod=readonly CGO_ENABLED=0 go build -o "$target/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver)

@@ -10,17 +10,14 @@
 # It fails if a test fails that is not listed in ci/suites.txt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. ci/tools.sh
 
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 lists=$PWD/ci/suites.txt
 build=$target/etcd-3.7 out=${SUITES_OUT:-$target/suites}
 export GOFLAGS=-mod=readonly CGO_ENABLED=0
-{ [ "$(id -u)" = 0 ] && command -v go >/dev/null; } || {
-  echo "skipped: this needs Go, and root for namespaces"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
-}
+{ [ "$(id -u)" = 0 ] && command -v go >/dev/null; } || skip "Go, and root for namespaces"
 
 if [ -z "${QUORATE_BIN:-}" ]; then
   cargo build --release --locked --bin quorate
