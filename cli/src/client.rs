@@ -161,6 +161,15 @@ impl Client {
         Ok(Client { warns: self.warns, ..client })
     }
 
+    /// Creates a client that uses this client's current token instead of logging in, which a learner refuses.
+    pub(crate) fn with_current_token(&self) -> Client {
+        let mut config = self.config.clone();
+        if let Some(connection) = &self.state().connection {
+            (config.user, config.token) = (None, connection.token.clone());
+        }
+        Client { config, state: Mutex::default(), connecting: tokio::sync::Mutex::default(), warns: self.warns }
+    }
+
     /// Turns off the logging of failed calls.
     pub fn silent(self) -> Client {
         Client { warns: false, ..self }

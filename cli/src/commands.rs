@@ -20,6 +20,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod member;
+mod migrate;
 mod mirror;
 mod offline;
 mod program;
@@ -284,6 +285,14 @@ pub const COMMANDS: &[Command] = &[
         "migrate --data-dir m1.etcd --target-version 3.6",
     )
     .of(OFFLINE),
+    command(
+        "migrate status",
+        "[options]",
+        "Shows the progress of a move from etcd, its next step and the way back",
+        migrate::FLAGS,
+        "migrate status",
+    )
+    .of(&[Tool::Quoratectl]),
     command(
         "move-leader",
         "<transferee-member-id>",
@@ -572,6 +581,7 @@ async fn dispatch(c: &Context) -> Result<()> {
         "member remove" => member::remove(c).await,
         "member update" => member::update(c).await,
         "migrate" => offline::migrate(c),
+        "migrate status" => migrate::status(c).await,
         "move-leader" => maintenance::move_leader(c).await,
         "options" => help::options(),
         "put" => kv::put(c).await,

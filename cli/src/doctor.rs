@@ -1,5 +1,6 @@
 //! The checks of `quoratectl doctor`. They derive findings from the collected state of a cluster, and do no I/O.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::StatusResponse;
@@ -98,6 +99,26 @@ pub struct Finding {
 impl Finding {
     fn new(subject: &str, kind: &'static str, problem: &str, advice: &str) -> Self {
         Self { subject: subject.to_owned(), kind, problem: problem.to_owned(), advice: advice.to_owned() }
+    }
+}
+
+impl Cluster {
+    /// The states of the members that responded.
+    pub(crate) fn answers(&self) -> impl Iterator<Item = &Answer> + Clone {
+        self.members.iter().filter_map(|member| member.answer.as_ref().ok())
+    }
+
+    /// The leader's ID, which is 0 if there is none, and the term. Returns `None` if no member responded.
+    pub(crate) fn leader(&self) -> Option<(u64, u64)> {
+        // A member that is cut off may still report the leader of an earlier term.
+        let latest = self.answers().map(|answer| &answer.status).max_by_key(|it| (it.leader != 0, it.raft_term))?;
+        Some((latest.leader, latest.raft_term))
+    }
+
+    /// The names of the alarms that the members report in their status.
+    pub(crate) fn alarms_in_status(&self) -> BTreeSet<String> {
+        let errors = self.answers().flat_map(|answer| &answer.status.errors);
+        errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim().to_owned())).collect()
     }
 }
 
@@ -228,12 +249,14 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let problem = format!("has a clock that is at least {seconds:.0} s ahead of {behind}'s");
         add(ahead, "clock", problem, "synchronize both clocks with NTP");
     }
-    let mut versions: Vec<String> = answers.iter().map(|(_, answer)| version(answer)).collect();
-    versions.sort();
-    versions.dedup();
-    if versions.len() > 1 {
-        let problem = format!("has members with different versions: {}", versions.join(", "));
-        add("cluster", "versions", problem, "finish the upgrade");
+    // During a move from etcd, only members that run the same program are compared.
+    for is_quorate in [true, false] {
+        let alike = cluster.answers().filter(|answer| answer.quorate.is_some() == is_quorate);
+        let versions = Vec::from_iter(alike.map(version).collect::<BTreeSet<_>>());
+        if versions.len() > 1 {
+            let problem = format!("has members with different versions: {}", versions.join(", "));
+            add("cluster", "versions", problem, "finish the upgrade");
+        }
     }
     let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
     if voters > 0 && voters.is_multiple_of(2) {
@@ -333,6 +356,7 @@ mod tests {
         let full = |it: &mut Answer| (it.status.db_size, it.status.db_size_quota) = (80, 100);
         assert_eq!(after(full), of_m2("quota"));
         assert_eq!(after(|it| it.status.version = "3.6.0".into()), [("cluster".to_owned(), "versions")]);
+        assert_eq!(after(|it| it.quorate = Some("0.1.0".into())), [], "a move from etcd is not an unfinished upgrade");
     }
 
     #[test]

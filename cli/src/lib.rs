@@ -16,6 +16,7 @@ pub mod failure;
 pub mod json;
 mod key_range;
 pub mod logging;
+mod migration;
 pub mod print;
 pub mod progress;
 pub mod prompt;

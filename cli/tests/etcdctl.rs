@@ -358,3 +358,14 @@ fn quoratectl_prints_what_etcdctl_prints() {
     }
     assert!(different.is_empty(), "{} differences:\n{}", different.len(), different.join("\n"));
 }
+
+#[test]
+fn migrate_status_names_the_obstacles_of_a_real_etcd() {
+    let Some(etcd) = find("etcd") else { return skip("no etcd in QUORATE_ETCD or PATH") };
+    let etcd = Etcd::start(&etcd);
+    let status = || run(Path::new(env!("CARGO_BIN_EXE_quoratectl")), &etcd.endpoint, "migrate status");
+    let Outcome { code, stdout, .. } = status();
+    assert_eq!(code, Some(1), "{stdout}");
+    assert!(stdout.contains(" runs etcd.") && stdout.contains("- too few voters: the cluster has 1,"), "{stdout}");
+    assert!(!stdout.contains("downgrade") && !stdout.contains("hashes"), "{stdout}");
+}

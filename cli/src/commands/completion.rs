@@ -147,6 +147,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
         ("lock" | "watch", _, Some(_))
         | ("snapshot save" | "snapshot status" | "snapshot restore" | "hashkv", 0, _) => Values::File,
         ("completion", 0, _) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
+        ("migrate", 0, _) if tool == Tool::Quoratectl => Values::plain(["status"]),
         ("help", 0, _) => Values::Of(first_words(program)),
         ("role grant-permission", 1, _) => Values::plain(["read", "readwrite", "write"]),
         ("get" | "del" | "watch", 0 | 1, _)
@@ -180,6 +181,7 @@ fn formats(found: &Found) -> Vec<&'static str> {
             | "endpoint status"
             | "hashkv"
             | "member list"
+            | "migrate status"
             | "snapshot status"
     );
     let has_protobuf = !has_table || command.name == "member list";
@@ -194,6 +196,7 @@ fn formats(found: &Found) -> Vec<&'static str> {
             | "member promote"
             | "member remove"
             | "member update"
+            | "migrate status"
             | "move-leader"
             | "user get"
             | "user list"

@@ -1,15 +1,14 @@
 //! `doctor`: collects the state of every member and prints the findings of [`crate::doctor`].
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::etcdserverpb::{AlarmRequest, StatusRequest};
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use quorate_api::etcdserverpb::AlarmRequest;
 
 use crate::client::Client;
-use crate::commands::examine::examine_all;
+use crate::commands::examine::{catch_up, examine_all, reports};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::verify;
@@ -18,6 +17,7 @@ use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
 use crate::json::{self, Object};
+use crate::migration::report::{Comparison, Phase, Report};
 use crate::print::{Show, Style, Text, alarm_name};
 use crate::progress::Progress;
 use crate::table::Table;
@@ -31,9 +31,6 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::string("max-backup-age", "24h", "maximum age of the latest backup in --backups, such as 36h or 7d"),
 ];
 
-/// How long a member may take to apply the entries that other members had already committed.
-const CATCH_UP: Duration = Duration::from_secs(2);
-
 /// `doctor`.
 pub(super) async fn doctor(context: &Context) -> Result<()> {
     context.no_arguments("doctor does not accept arguments")?;
@@ -43,10 +40,12 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     })?;
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
-    let (mut examined, _) = examine_all(&client).await?;
+    let (mut examined, records) = examine_all(&client).await?;
+    let mut notes = Vec::new();
     for cluster in &mut examined.clusters {
         list_alarms(&client, cluster).await?;
         catch_up(&client, cluster).await;
+        notes.extend(move_notes(cluster, &reports(&client, cluster, &records).await, &context.program.name));
     }
     let folder = context.args.string("backups");
     if !folder.is_empty() {
@@ -55,7 +54,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let report = Diagnosis { members, findings: diagnose(&examined) };
+    let report = Diagnosis { members, findings: diagnose(&examined), notes };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }
@@ -83,8 +82,8 @@ fn age(text: &str) -> std::result::Result<Duration, AgeError> {
 /// Adds the active alarms to `cluster`.
 async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
     // Alarms cannot be listed without a leader, and a missing leader is the more urgent finding.
-    let mut answers = cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
-    let Some(answer) = answers.find(|answer| answer.status.leader != 0) else { return Ok(()) };
+    let voter = cluster.answers().find(|answer| answer.status.leader != 0 && !answer.status.is_learner);
+    let Some(answer) = voter else { return Ok(()) };
     let one = client.only(&answer.endpoint).map_err(Failure::bad_connection)?.silent();
     match one.alarm(AlarmRequest::default()).await {
         Ok(response) => {
@@ -95,35 +94,21 @@ async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Polls lagging members for up to [`CATCH_UP`], and records whether they reached the highest index that any member
-/// reported.
-async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
-    let answers = || cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
-    let latest = answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
-    let deadline = Instant::now() + CATCH_UP;
-    let mut behind = JoinSet::new();
-    for (at, member) in cluster.members.iter().enumerate() {
-        let Ok(answer) = &member.answer else { continue };
-        let (client, mut status) = (client.clone(), answer.status.clone());
-        let endpoint = answer.endpoint.clone();
-        behind.spawn(async move {
-            while status.raft_applied_index < latest && Instant::now() < deadline {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                if let Ok(one) = client.only(&endpoint)
-                    && let Ok(newer) = one.silent().status(StatusRequest {}).await
-                {
-                    status.raft_applied_index = newer.raft_applied_index;
-                }
-            }
-            (at, status.raft_applied_index)
-        });
+/// Describes a move from etcd that is in progress. That needs no action, because a canary may run for weeks.
+fn move_notes(cluster: &Cluster, reports: &BTreeMap<u64, Report>, program: &str) -> Vec<String> {
+    if reports.is_empty() || reports.values().any(|report| report.phase != Phase::Following) {
+        return Vec::new();
     }
-    for (at, applied) in behind.join_all().await {
-        if let Ok(answer) = &mut cluster.members[at].answer {
-            answer.status.raft_applied_index = applied;
-            answer.has_caught_up = applied >= latest;
-        }
-    }
+    let comparisons = cluster.members.iter().filter(|member| member.answer.is_ok()).filter_map(|member| {
+        let result = match reports.get(&member.id)?.comparison {
+            Comparison::Unknown => "has not compared its state with etcd's yet".to_owned(),
+            Comparison::Equal(revision) => format!("had the same state as etcd at revision {revision}"),
+            Comparison::Different(_) => return None, // That is a finding.
+        };
+        Some(format!("{} runs Quorate, and {result}.", member.label()))
+    });
+    let first = format!("A move from etcd is in progress. Run \"{program} migrate status\" for the next step.");
+    [first].into_iter().chain(comparisons).collect()
 }
 
 /// Checks whether the latest backup in `folder` is missing, too old or damaged.
@@ -159,6 +144,8 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
 struct Diagnosis {
     members: usize,
     findings: Vec<Finding>,
+    /// Facts that need no action.
+    notes: Vec<String>,
 }
 
 impl Show for Diagnosis {
@@ -167,6 +154,7 @@ impl Show for Diagnosis {
             0 => out.line(format!("Nothing to act on. Members: {}.", self.members)),
             _ => out.verbatim(self.table(style).unwrap_or_default().trim_end()),
         }
+        self.notes.iter().for_each(|note| out.line(note));
     }
 
     fn json(&self, _style: Style) -> Option<String> {
@@ -179,7 +167,8 @@ impl Show for Diagnosis {
                 .build()
         });
         let object = Object::new().raw("healthy", self.findings.is_empty()).raw("members", self.members);
-        Some(object.raw("findings", json::list(findings)).build())
+        let notes = self.notes.iter().map(|note| json::string(note));
+        Some(object.raw("findings", json::list(findings)).list("notes", notes).build())
     }
 
     fn table(&self, _style: Style) -> Option<String> {

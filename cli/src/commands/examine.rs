@@ -1,4 +1,5 @@
-//! Finds the members behind a list of endpoints and collects their state, for `doctor` and `status`.
+//! Finds the members behind a list of endpoints and collects their state, for `doctor`, `status` and
+//! `migrate status`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,23 +14,34 @@ use crate::cause::{Cause, awaited_members, probe};
 use crate::client::Client;
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
 use crate::failure::{Failure, Result};
+use crate::migration::report::{DIVERGED, HALTED, Report};
 use crate::web;
 
 /// The number of status calls that measure a member's response time.
 const ASKED: usize = 3;
+/// How long a member may take to apply the entries that other members had already committed.
+const CATCH_UP: Duration = Duration::from_secs(2);
+/// The [`Cause::kind`] of a learner that has refused a login.
+const LEARNER: &str = "learner";
 
-/// The first client URL of each member that has published one, by cluster ID and member ID.
-pub(super) type ClientUrls = BTreeMap<(u64, u64), String>;
+/// The record of each member, by cluster ID and member ID.
+pub(super) type Records = BTreeMap<(u64, u64), pb::Member>;
+
+/// An endpoint, and its member ID and state.
+type Examination = (String, std::result::Result<(u64, Answer), Cause>);
 
 /// Examines the given endpoints, and then the remaining members of their clusters. Alarms are not listed.
-pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, ClientUrls)> {
-    let mut given = JoinSet::new();
-    for endpoint in client.config().endpoints.clone() {
-        let client = client.clone();
-        given.spawn(async move { (endpoint.clone(), examine(&client, &endpoint).await) });
+pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Records)> {
+    let mut given = examine_each(client, client.config().endpoints.clone()).await;
+    if !given.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|(_, answer)| !answer.status.is_learner)) {
+        // Only a serving voter lists the members. But any member that follows etcd names the others in its report.
+        let running = given.iter().filter(|(_, answer)| answer.as_ref().err().is_none_or(is_running));
+        let reports = Report::fetch_all(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
+        let urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
+        given.extend(examine_each(client, urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
     }
     let (mut clusters, mut examined) = (BTreeMap::<u64, Vec<(u64, Answer)>>::new(), Examined::default());
-    for (endpoint, answer) in given.join_all().await {
+    for (endpoint, answer) in given {
         match answer {
             Ok((id, answer)) => {
                 let cluster = answer.status.header.as_ref().map_or(0, |header| header.cluster_id);
@@ -38,37 +50,67 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Clien
             Err(why) => examined.unreachable.push((endpoint, why)),
         }
     }
+    // A learner is examined again as a member of its cluster.
+    examined.unreachable.retain(|(_, cause)| cause.kind != LEARNER || clusters.is_empty());
     examined.unreachable.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let mut urls = ClientUrls::new();
+    let mut records = Records::new();
     for (id, answers) in clusters {
-        let cluster = examine_cluster(client, id, answers, &mut examined.unreachable, &mut urls).await?;
+        let cluster = examine_cluster(client, id, answers, &mut examined.unreachable, &mut records).await?;
         examined.clusters.push(cluster);
     }
-    Ok((examined, urls))
+    Ok((examined, records))
+}
+
+/// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
+fn is_running(cause: &Cause) -> bool {
+    matches!(cause.kind, "starting" | HALTED | DIVERGED | LEARNER)
+}
+
+/// Fetches the reports of the members that run Quorate, and returns them by member ID.
+pub(super) async fn reports(client: &Client, cluster: &Cluster, records: &Records) -> BTreeMap<u64, Report> {
+    let url = |member: &Member| match &member.answer {
+        Ok(answer) => answer.quorate.as_ref().map(|_| answer.endpoint.clone()),
+        Err(cause) if is_running(cause) => records.get(&(cluster.id, member.id))?.client_ur_ls.first().cloned(),
+        Err(_) => None,
+    };
+    Report::fetch_all(client.config(), cluster.members.iter().filter_map(url)).await
+}
+
+async fn examine_each(client: &Arc<Client>, endpoints: Vec<String>) -> Vec<Examination> {
+    let mut examinations = JoinSet::new();
+    for endpoint in endpoints {
+        let client = client.clone();
+        examinations.spawn(async move { (endpoint.clone(), examine(&client, &endpoint).await) });
+    }
+    examinations.join_all().await
 }
 
 /// Examines the members of cluster `id` that are not in `answers`, and removes their endpoints from `unreachable`.
-/// Adds the client URLs of all its members to `urls`.
+/// Adds the records of all its members to `records`.
 async fn examine_cluster(
     client: &Arc<Client>,
     id: u64,
     mut answers: Vec<(u64, Answer)>,
     unreachable: &mut Vec<(String, Cause)>,
-    urls: &mut ClientUrls,
+    records: &mut Records,
 ) -> Result<Cluster> {
     answers.sort_by(|(_, a), (_, b)| a.endpoint.cmp(&b.endpoint));
     let endpoints = answers.iter().map(|(_, answer)| answer.endpoint.clone()).collect();
     let mut cluster = Cluster { id, endpoints, ..Cluster::default() };
-    let one = client.only(&cluster.endpoints[0]).map_err(Failure::bad_connection)?.silent();
+    let voter = answers.iter().map(|(_, answer)| answer).find(|answer| !answer.status.is_learner);
+    let endpoint = voter.map_or(&cluster.endpoints[0], |answer| &answer.endpoint);
+    let one = client.only(endpoint).map_err(Failure::bad_connection)?.silent();
+    let list = one.member_list(MemberListRequest { linearizable: false }).await?;
+    let for_learners = Arc::new(one.with_current_token());
     let mut others = JoinSet::new();
-    for member in one.member_list(MemberListRequest { linearizable: false }).await?.members {
-        urls.extend(member.client_ur_ls.first().map(|url| ((id, member.id), url.clone())));
+    for member in list.members {
+        records.insert((id, member.id), member.clone());
         match answers.iter().position(|(id, _)| *id == member.id) {
             Some(at) => cluster.members.push(describe(&member, Ok(answers.swap_remove(at).1))),
             None => {
                 let is_its = |endpoint: &str| member.client_ur_ls.iter().any(|url| is_same(url, endpoint));
                 unreachable.retain(|(endpoint, _)| !is_its(endpoint));
-                let client = client.clone();
+                let client = Arc::clone(if member.is_learner { &for_learners } else { client });
                 others.spawn(async move { describe(&member, examine_any(&client, &member).await) });
             }
         }
@@ -109,8 +151,21 @@ async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Resul
 /// Examines one endpoint. Returns its member ID and its state.
 async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
     // Probe first, because a call would retry until its timeout.
-    probe(client.config(), endpoint).await?;
-    let refused = |status: Status| Cause::of_status(&status);
+    let probed = probe(client.config(), endpoint).await;
+    if probed.as_ref().err().is_none_or(is_running)
+        && let Some(cause) = Report::fetch(client.config(), endpoint).await.and_then(|report| report.refusal())
+    {
+        return Err(cause);
+    }
+    probed?;
+    let refused = |status: Status| match status.message().ends_with("rpc not supported for learner") {
+        true => Cause {
+            kind: LEARNER,
+            problem: "is a learner, which refuses logins".to_owned(),
+            advice: "add the endpoint of a voter".to_owned(),
+        },
+        false => Cause::of_status(&status),
+    };
     let one = client.only(endpoint).map_err(|error| Cause::unknown(&error))?.silent();
     let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
     // The first call is not timed, because it opens the connection.
@@ -146,6 +201,51 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
         answer.certificate_days = Some((expiry - i64::try_from(now).unwrap_or(i64::MAX)).div_euclid(86_400));
     }
     Ok((answer.status.header.as_ref().map_or(0, |header| header.member_id), answer))
+}
+
+/// Returns a client with a token from a voter, if a learner of `cluster` would otherwise be asked for a login.
+async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Client> {
+    if client.config().user.is_some()
+        && cluster.answers().any(|answer| answer.status.is_learner)
+        && let Some(voter) = cluster.answers().find(|answer| !answer.status.is_learner)
+        && let Ok(one) = client.only(&voter.endpoint)
+        && one.connect().await.is_ok()
+    {
+        return Arc::new(one.with_current_token());
+    }
+    Arc::clone(client)
+}
+
+/// Polls lagging members for up to [`CATCH_UP`], and records whether they reached the highest index that any member
+/// reported.
+pub(super) async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
+    let latest = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
+    let deadline = Instant::now() + CATCH_UP;
+    let mut behind = JoinSet::new();
+    let for_learners = client_for_learners(client, cluster).await;
+    for (at, member) in cluster.members.iter().enumerate() {
+        let Ok(answer) = &member.answer else { continue };
+        let client = Arc::clone(if member.is_learner { &for_learners } else { client });
+        let mut status = answer.status.clone();
+        let endpoint = answer.endpoint.clone();
+        behind.spawn(async move {
+            while status.raft_applied_index < latest && Instant::now() < deadline {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                if let Ok(one) = client.only(&endpoint)
+                    && let Ok(newer) = one.silent().status(StatusRequest {}).await
+                {
+                    status.raft_applied_index = newer.raft_applied_index;
+                }
+            }
+            (at, status.raft_applied_index)
+        });
+    }
+    for (at, applied) in behind.join_all().await {
+        if let Ok(answer) = &mut cluster.members[at].answer {
+            answer.status.raft_applied_index = applied;
+            answer.has_caught_up = applied >= latest;
+        }
+    }
 }
 
 /// How many seconds `to` is after `from`; negative if it is before.

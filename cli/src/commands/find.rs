@@ -43,18 +43,19 @@ pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<
         let more = format!("Run '{} --help' for usage.", program.name);
         return Err(program.refuse(&unknown(program, &typed), &more));
     };
-    if let Some(command) = program.commands().find(|command| command.name == first) {
-        return Ok((Found::Command(command), raw));
-    }
+    let own = program.commands().find(|command| command.name == first);
+    // `migrate` is also a command, which ignores its arguments. So its flags take precedence over a subcommand.
+    let is_own = |word: &Word| word.starts_with(b"--data-dir");
     let second = |command: &'static Command| command.name.strip_prefix(first)?.strip_prefix(' ');
-    if let Some(&at) = positions(&flags, &raw).first()
+    if (own.is_none() || !raw.iter().any(is_own))
+        && let Some(&at) = positions(&flags, &raw).first()
         && let Some(name) = unique(&String::from_utf8_lossy(&raw[at]), program.commands().filter_map(second))
         && let Some(command) = program.commands().find(|command| second(command) == Some(name))
     {
         raw.remove(at);
         return Ok((Found::Command(command), raw));
     }
-    Ok((Found::Group(first), raw))
+    Ok((own.map_or(Found::Group(first), Found::Command), raw))
 }
 
 /// Refuses arguments that are not UTF-8 where `command` needs text, such as a user's name or a path. Replacing the bytes
@@ -147,6 +148,16 @@ mod tests {
     fn each_program_has_its_own_commands() {
         assert!(found("etcdutl", "get a").is_none() && found("etcdctl", "get a").is_some());
         assert!(found("etcdutl", "snapshot status f").is_some() && found("quoratectl", "snapshot status f").is_some());
+    }
+
+    #[test]
+    fn migrate_status_leaves_the_offline_command_as_it_is() {
+        let name = |program, line| found(program, line).unwrap().0;
+        assert_eq!(name("quoratectl", "--endpoints a:1 migrate -w json status"), "migrate status");
+        for line in ["migrate", "migrate --data-dir status", "migrate status --data-dir=d --target-version 3.6"] {
+            assert_eq!(name("quoratectl", line), "migrate", "{line}");
+        }
+        assert_eq!(name("etcdutl", "migrate status"), "migrate");
     }
 
     #[test]

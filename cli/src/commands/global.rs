@@ -78,7 +78,8 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
     Ok(())
 }
 
-fn variable_of(flag: &Flag) -> String {
+/// Returns the environment variable that sets `flag`.
+pub(super) fn variable_of(flag: &Flag) -> String {
     format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_"))
 }
 

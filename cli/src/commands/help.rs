@@ -74,17 +74,19 @@ fn more(program: &Program, command: &str) -> String {
 pub(super) fn group(program: &Program, group: &str) -> String {
     let about = about_group(group);
     let mut text = format!("{about}\n\nUsage:\n  {} {group} [command]\n\nAvailable Commands:\n", program.name);
-    for command in program.commands() {
-        if let Some(name) = command.name.strip_prefix(group).and_then(|rest| rest.strip_prefix(' ')) {
-            text += &line(name, command.about);
-        }
-    }
+    text += &subcommands(program, group);
     text + &format!(
         "\nFlags:\n{}{}{}",
         help_lines(group_flags(group).iter().chain([&FLAG])),
         global_lines(program),
         more(program, &format!("{group} [command]"))
     )
+}
+
+/// The list of the commands whose names start with the word `first`, or nothing if there are none.
+fn subcommands(program: &Program, first: &str) -> String {
+    let second = |command: &'static Command| command.name.strip_prefix(first)?.strip_prefix(' ');
+    program.commands().filter_map(|command| Some(line(second(command)?, command.about))).collect()
 }
 
 /// The flags that all commands in `group` accept.
@@ -103,7 +105,11 @@ pub(super) fn command(program: &Program, command: &Command) -> String {
         "{about}\n\n{}\nExample:\n  {} {example}\n{}{}",
         self::usage(program, &format!("{name}{space}{usage}"), command.flags),
         program.name,
-        if *name == "completion" { super::completion::installation(program) } else { String::new() },
+        match subcommands(program, name) {
+            _ if *name == "completion" => super::completion::installation(program),
+            list if list.is_empty() => list,
+            list => format!("\nAvailable Commands:\n{list}"),
+        },
         match program.tool {
             Tool::Etcdutl => String::new(),
             _ => format!("\nUse \"{} options\" for the global flags, which apply to all commands.\n", program.name),

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::cause::Cause;
-use crate::commands::examine::{ClientUrls, examine_all};
+use crate::commands::examine::{Records, examine_all};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
+use crate::migration::report::{DIVERGED, HALTED};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 use crate::table::wrap;
@@ -25,9 +26,9 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("status does not accept arguments")?;
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
-    let (examined, urls) = examine_all(&client).await?;
+    let (examined, records) = examine_all(&client).await?;
     drop(progress);
-    let overview = Overview::new(&examined, &urls, &context.program.name);
+    let overview = Overview::new(&examined, &records, &context.program.name);
     context.printer.show(&overview)?;
     let is_available = !overview.clusters.is_empty() && overview.clusters.iter().all(|it| it.leader.is_some());
     if is_available { Ok(()) } else { Err(Failure::silent(1)) }
@@ -65,15 +66,19 @@ struct Row {
 }
 
 impl<'a> Overview<'a> {
-    fn new(examined: &'a Examined, urls: &ClientUrls, program: &'a str) -> Self {
-        let clusters = examined.clusters.iter().map(|cluster| Summary::new(cluster, urls)).collect();
+    fn new(examined: &'a Examined, records: &Records, program: &'a str) -> Self {
+        let clusters = examined.clusters.iter().map(|cluster| Summary::new(cluster, records)).collect();
         Self { clusters, unreachable: &examined.unreachable, program }
     }
 
     fn lines(&self) -> Vec<String> {
         let mut paragraphs = Vec::new();
         for cluster in &self.clusters {
-            paragraphs.extend([sentences(cluster.heading()), table(&cluster.rows), sentences(cluster.problems())]);
+            paragraphs.extend([
+                sentences(cluster.heading()),
+                table(HEADER, cluster.rows.iter().map(Row::cells)),
+                sentences(cluster.problems()),
+            ]);
         }
         let unreachable = self.unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}."));
         paragraphs.push(sentences(unreachable.collect()));
@@ -87,22 +92,18 @@ impl<'a> Overview<'a> {
 }
 
 impl Summary {
-    fn new(cluster: &Cluster, urls: &ClientUrls) -> Self {
-        let answers = cluster.members.iter().filter_map(|member| member.answer.as_ref().ok());
-        let statuses = answers.map(|answer| &answer.status);
-        // A member that is cut off may still report the leader of an earlier term.
-        let latest = statuses.clone().max_by_key(|status| (status.leader != 0, status.raft_term));
-        let (leader, term) = latest.map_or((0, 0), |status| (status.leader, status.raft_term));
+    fn new(cluster: &Cluster, records: &Records) -> Self {
+        let (leader, term) = cluster.leader().unwrap_or_default();
         let label = cluster.members.iter().find(|member| member.id == leader).map(Member::label);
-        let revisions = statuses.clone().filter_map(|status| Some(status.header.as_ref()?.revision));
-        let errors = statuses.flat_map(|status| &status.errors);
-        let row = |member: &Member| Row::new(member, leader, urls.get(&(cluster.id, member.id)));
+        let revisions = cluster.answers().filter_map(|answer| Some(answer.status.header.as_ref()?.revision));
+        let url = |member: &Member| records.get(&(cluster.id, member.id))?.client_ur_ls.first();
+        let row = |member: &Member| Row::new(member, leader, url(member));
         Self {
             id: cluster.id,
             leader: (leader != 0).then(|| label.unwrap_or_else(|| format!("{leader:x}"))),
             term,
             revision: revisions.max().unwrap_or(0),
-            alarms: errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim().to_owned())).collect(),
+            alarms: cluster.alarms_in_status(),
             rows: cluster.members.iter().map(row).collect(),
         }
     }
@@ -156,7 +157,9 @@ impl Row {
                 (if member.id == leader { "leader" } else { follower }, (status.leader == 0).then_some("has no leader"))
             }
             Err(_) if member.name.is_empty() => ("unknown", Some("was added but has never started")),
-            Err(Cause { kind: "starting", problem, .. }) => ("starting", Some(problem.as_str())),
+            Err(Cause { kind: kind @ ("starting" | HALTED | DIVERGED), problem, .. }) => {
+                (*kind, Some(problem.as_str()))
+            }
             Err(Cause { problem, .. }) => ("unknown", Some(problem.as_str())),
         };
         let answer = member.answer.as_ref().ok();
@@ -212,16 +215,17 @@ impl Show for Overview<'_> {
 }
 
 /// Escapes and wraps each sentence.
-fn sentences(sentences: Vec<String>) -> Vec<String> {
+pub(super) fn sentences(sentences: Vec<String>) -> Vec<String> {
     let lines = sentences.iter().flat_map(|sentence| wrap(&escape::name(sentence), COLUMNS));
     lines.map(|line| shorten(&line, COLUMNS)).collect()
 }
 
-/// Returns the header and one line for each member. Names and endpoints are shortened as far as necessary.
-fn table(rows: &[Row]) -> Vec<String> {
+/// Returns the header and one line for each member. The first and the third column are shortened as far as necessary,
+/// and the last two are aligned to the right.
+pub(super) fn table(header: [&str; 6], rows: impl Iterator<Item = [String; 6]>) -> Vec<String> {
     const GAP: &str = "  ";
     let (name, endpoint, first_number) = (0, 2, 4);
-    let rows: Vec<[String; 6]> = [HEADER.map(str::to_owned)].into_iter().chain(rows.iter().map(Row::cells)).collect();
+    let rows: Vec<[String; 6]> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
     let mut widths: [usize; 6] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     for column in [endpoint, name] {
@@ -250,7 +254,7 @@ fn shorten(text: &str, width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_api::etcdserverpb::{ResponseHeader, StatusResponse};
+    use quorate_api::etcdserverpb::{self as pb, ResponseHeader, StatusResponse};
 
     use super::*;
 
@@ -270,8 +274,9 @@ mod tests {
 
     fn shown(members: Vec<Member>) -> String {
         let clusters = vec![Cluster { id: 0xc1, members, ..Default::default() }];
-        let urls = [((0xc1, 3), "https://10.0.0.3:2379".to_owned())].into();
-        Overview::new(&Examined { clusters, ..Default::default() }, &urls, "quoratectl").lines().join("\n")
+        let record = pb::Member { client_ur_ls: vec!["https://10.0.0.3:2379".to_owned()], ..Default::default() };
+        let records = [((0xc1, 3), record)].into();
+        Overview::new(&Examined { clusters, ..Default::default() }, &records, "quoratectl").lines().join("\n")
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A command skips a learner among its endpoints.
+//! A command skips a learner among its endpoints, and examines it with a token from a voter.
 
 use crate::command::run;
 use crate::server::Server;
@@ -23,5 +23,14 @@ async fn a_call_or_login_that_a_learner_refuses_goes_to_the_next_endpoint() {
         assert_eq!(code, Some(0), "{words:?}: {error}");
         let (_, _, error) = run(&learner.endpoint, words);
         assert!(error.contains("rpc not supported for learner"), "{words:?}: {error}");
+    }
+
+    for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
+        let (code, _, error) = run(&voter.endpoint, words);
+        assert_eq!(code, Some(0), "{words:?}: {error}");
+    }
+    for endpoints in [&voter.endpoint, &both] {
+        let (_, output, error) = run(endpoints, &["--user=root:secret", "status"]);
+        assert!(output.contains(" is healthy: 2 of 2 members respond."), "{output}{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Tests `status`, and `doctor` on a cluster that has not formed yet.
+//! Tests `status` and `migrate status`, and `doctor` on a cluster that has not formed yet.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,10 +57,14 @@ async fn a_cluster_is_described_while_it_forms_serves_and_loses_a_member() {
     assert_eq!((code, output.matches(" leader ").count(), output.matches(" follower ").count()), (Some(0), 1, 2));
     assert!(output.lines().all(|line| line.chars().count() <= 80), "{output}");
 
+    assert_eq!(run_until(&first, &["migrate", "status"], "\nThe move is complete.\n").0, Some(0));
+
     m3.stop(Duration::from_secs(1)).await;
     let (code, output) = run_until(&first, &["status", "-w", "json"], r#""state":"degraded""#);
     let stopped = format!(r#""endpoint":"{}","role":"unknown","problem":"#, endpoint(directory, 3));
     assert!(code == Some(0) && output.contains(&stopped), "{output}");
+    let (code, output, _) = run(&first, &["migrate", "status", "-w", "json"]);
+    assert!(code == Some(1) && output.contains(r#"{"kind":"down","text":"m3 "#), "{output}");
     tokio::join!(m1.stop(Duration::ZERO), m2.stop(Duration::ZERO));
 }
 

@@ -1,0 +1,169 @@
+//! `migrate status`: collects the facts about a move from etcd, and prints the decision of [`crate::migration::plan`].
+
+mod hashes;
+mod instructions;
+mod output;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_api::etcdserverpb::{self as pb, DowngradeRequest};
+use quorate_etcd::peer::Version;
+use serde_json::Value;
+
+use self::instructions::Shell;
+use self::output::Output;
+use crate::cause::Cause;
+use crate::client::{Client, Config};
+use crate::commands::examine::{Records, catch_up, examine_all, reports};
+use crate::commands::{Context, client_of};
+use crate::doctor::{self, Cluster, Examined};
+use crate::failure::{Failure, Result, status_text};
+use crate::flags::Flag;
+use crate::migration::plan::Plan;
+use crate::migration::report::Report;
+use crate::migration::{Facts, Member, Program};
+use crate::progress::Progress;
+use crate::web;
+
+pub(super) const FLAGS: &[Flag] = &[Flag::strings(
+    "http-endpoints",
+    "",
+    "comma-separated --listen-client-http-urls of the members that use that flag",
+)];
+
+/// `migrate status`. Fails unless the next step is safe or the move is complete.
+pub(super) async fn status(context: &Context) -> Result<()> {
+    context.no_arguments("migrate status does not accept arguments")?;
+    let client = Arc::new(client_of(context.config()?)?.silent());
+    let progress = Progress::endless("checking the members");
+    let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
+    let (examined, records) = examine_all(&client).await?;
+    let mut cluster = only_cluster(examined)?;
+    catch_up(&client, &mut cluster).await;
+    let (members, cluster_version) = members(&client, &cluster, &records, &http_endpoints).await;
+    progress.say("comparing the hashes");
+    let facts = Facts {
+        leader: cluster.leader().map(|(leader, _)| leader).filter(|leader| *leader != 0),
+        cluster_version,
+        is_downgrading: is_downgrading(&client, &cluster, &members).await,
+        alarms: cluster.alarms_in_status().into_iter().collect(),
+        hashes: hashes::compare(&client, &members, context.args.is_given("command-timeout")).await,
+        members,
+    };
+    drop(progress);
+    let plan = Plan::new(&facts);
+    context.printer.show(&Output::new(cluster.id, &facts, &plan, &Shell::new(context)))?;
+    if plan.is_safe() { Ok(()) } else { Err(Failure::silent(1)) }
+}
+
+fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
+    if clusters.len() > 1 {
+        let text = format!("the endpoints belong to {} clusters: pass only those of one cluster", clusters.len());
+        return Err(Failure::error(text));
+    }
+    let causes = unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}"));
+    clusters.pop().ok_or_else(|| Failure::error(causes.collect::<Vec<_>>().join("; ")))
+}
+
+/// Returns the URLs in `--http-endpoints` by member ID. A member that is down is left out.
+async fn http_endpoints(config: &Config, urls: Vec<String>) -> Result<BTreeMap<u64, String>> {
+    let mut by_member = BTreeMap::new();
+    for url in urls {
+        config.target(&url).map_err(|error| Failure::bad_args(format!("--http-endpoints: {error}")))?;
+        let Ok(page) = web::fetch(config, &url, "/metrics").await else { continue };
+        let id = page.text.split_once("\netcd_server_id{server_id=\"").and_then(|(_, rest)| rest.split('"').next());
+        by_member.extend(id.and_then(|id| u64::from_str_radix(id, 16).ok()).map(|id| (id, url)));
+    }
+    Ok(by_member)
+}
+
+/// Returns the facts about each member, and the cluster's version.
+async fn members(
+    client: &Client,
+    cluster: &Cluster,
+    records: &Records,
+    http_endpoints: &BTreeMap<u64, String>,
+) -> (Vec<Member>, Option<Version>) {
+    let mut reports = reports(client, cluster, records).await;
+    reports.extend(Report::fetch_all(client.config(), http_endpoints.values().cloned()).await);
+    let latest = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
+    let (mut members, mut cluster_version) = (Vec::new(), None);
+    for member in &cluster.members {
+        let record: &pb::Member = &records[&(cluster.id, member.id)];
+        let (answer, report) = (member.answer.as_ref().ok(), reports.get(&member.id));
+        let mut program = Program::Unknown;
+        if let Some(answer) = answer {
+            let url = http_endpoints.get(&member.id).unwrap_or(&answer.endpoint);
+            let page = web::fetch(client.config(), url, "/version").await.ok();
+            let page: Option<Value> = page.and_then(|page| serde_json::from_str(&page.text).ok());
+            program = page.as_ref().and_then(identify).unwrap_or(Program::Unknown);
+            if let (Program::Etcd(_), Some(page)) = (&program, page) {
+                cluster_version = cluster_version.max(page["etcdcluster"].as_str().and_then(Version::parse));
+            }
+        }
+        if program == Program::Unknown {
+            let seen = reports.values().find_map(|other| other.programs.get(&member.id)).cloned();
+            program = report.map(|_| Program::Quorate(None)).or(seen).unwrap_or(Program::Unknown);
+        }
+        let endpoint = answer.map(|answer| &answer.endpoint).or(record.client_ur_ls.first());
+        members.push(Member {
+            id: member.id,
+            name: member.label(),
+            is_learner: member.is_learner,
+            peer_urls: record.peer_ur_ls.clone(),
+            endpoint: endpoint.cloned().unwrap_or_default(),
+            program,
+            lag: report.and_then(Report::refusal).map_or_else(|| lag(member, latest), Err),
+            report: report.cloned(),
+        });
+    }
+    (members, cluster_version)
+}
+
+/// Returns the program of a member with this `/version` page. The status does not identify it, because Quorate presents
+/// etcd's version there.
+fn identify(page: &Value) -> Option<Program> {
+    match page["quorate"].as_str() {
+        Some(version) => Some(Program::Quorate(Some(version.to_owned()))),
+        None => Version::parse(page["etcdserver"].as_str()?).map(Program::Etcd),
+    }
+}
+
+/// Returns how many entries up to the index `latest` a member has not applied, or why the member is unusable.
+fn lag(member: &doctor::Member, latest: u64) -> std::result::Result<u64, Cause> {
+    let cause = |kind, problem: &str, advice: &str| Cause { kind, problem: problem.into(), advice: advice.into() };
+    match &member.answer {
+        Ok(answer) if answer.status.leader == 0 => {
+            Err(cause("no-leader", "has no leader", "wait, or check its connection to the other members"))
+        }
+        Ok(answer) => Ok(latest.saturating_sub(answer.status.raft_applied_index)),
+        Err(_) if member.name.is_empty() => Err(cause(
+            "unstarted",
+            "was added but has not joined yet",
+            "start it or remove it; if it is running, wait or read its log",
+        )),
+        Err(cause) => Err(cause.clone()),
+    }
+}
+
+/// Returns whether a downgrade is in progress. etcd 3.5 does not report that in its status. But it refuses to validate
+/// a second downgrade, and a validation changes nothing.
+async fn is_downgrading(client: &Client, cluster: &Cluster, members: &[Member]) -> std::result::Result<bool, String> {
+    if cluster.answers().any(|answer| answer.status.downgrade_info.as_ref().is_some_and(|info| info.enabled)) {
+        return Ok(true);
+    }
+    let is_silent = |member: &&Member| matches!(member.program, Program::Etcd(Version { major: 3, minor: 5, .. }));
+    let Some(voter) = members.iter().filter(is_silent).find(|it| !it.is_learner && it.lag.is_ok()) else {
+        return Ok(false);
+    };
+    let request = DowngradeRequest { action: DowngradeAction::Validate.into(), version: "3.4".to_owned() };
+    match client.only(&voter.endpoint)?.downgrade(request).await {
+        Ok(_) => Ok(false),
+        Err(status) if status.message().contains("downgrade job in progress") => Ok(true),
+        // The cluster's version is below 3.5, which is an obstacle of its own.
+        Err(status) if status.message().contains("invalid downgrade target version") => Ok(false),
+        Err(status) => Err(status_text(&status)),
+    }
+}

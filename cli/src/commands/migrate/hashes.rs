@@ -1,0 +1,87 @@
+//! Hashes the key-value history of all voters up to one revision, while clients write and compact.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_api::etcdserverpb::{HashKvRequest, HashKvResponse, ResponseHeader, StatusRequest};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::cause::Cause;
+use crate::client::{Client, Config};
+use crate::failure::status_text;
+use crate::migration::{Hashes, Member};
+
+/// The number of attempts. A compaction that has not finished on all members can spoil an attempt.
+const ATTEMPTS: u32 = 4;
+/// The pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The timeout for a hash, unless `--command-timeout` is given. etcd reads its whole database for a hash.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A voter, and a client for it.
+type Voter<'a> = (&'a Member, Arc<Client>);
+
+/// Compares the voters that have caught up. Learners refuse the call.
+pub(super) async fn compare(client: &Client, members: &[Member], is_timeout_given: bool) -> Hashes {
+    let config = client.config();
+    let command_timeout = if is_timeout_given { config.command_timeout } else { Some(TIMEOUT) };
+    let voters = members.iter().filter(|member| !member.is_learner && member.lag == Ok(0)).filter_map(|member| {
+        let config = Config { endpoints: vec![member.endpoint.clone()], command_timeout, ..config.clone() };
+        Some((member, Arc::new(Client::new(config).ok()?.silent())))
+    });
+    let voters: Vec<Voter<'_>> = voters.collect();
+    let mut hashes = attempt(&voters, true).await.unwrap_or_else(Hashes::Unknown);
+    for number in 1..ATTEMPTS {
+        if hashes.agree() || voters.is_empty() {
+            break;
+        }
+        tokio::time::sleep(PAUSE).await;
+        hashes = attempt(&voters, number % 2 == 0).await.unwrap_or_else(Hashes::Unknown);
+    }
+    hashes
+}
+
+/// Hashes up to the latest revision that all voters have, which is passed in the request if `names_revision` is set.
+/// That works while clients write. But if it is the compacted revision, etcd may answer with a hash that it computed
+/// before the compaction, so an idle cluster is also asked for its current hashes.
+async fn attempt(voters: &[Voter<'_>], names_revision: bool) -> Result<Hashes, String> {
+    let revision_of = |header: &Option<ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
+    let statuses = ask_all(voters, |client| async move { client.status(StatusRequest {}).await }).await?;
+    let revisions = statuses.iter().map(|status| revision_of(&status.header));
+    let revision = revisions.clone().min().ok_or("no voter is ready")?;
+    let names_revision = names_revision || revisions.max() != Some(revision);
+    let request = HashKvRequest { revision: if names_revision { revision } else { 0 } };
+    let hashes = ask_all(voters, |client| async move { client.hash_kv(request).await }).await?;
+    let is_comparable = |hash: &HashKvResponse| {
+        hash.compact_revision == hashes[0].compact_revision && (names_revision || revision_of(&hash.header) == revision)
+    };
+    if !hashes.iter().all(is_comparable) {
+        return Err("the members are compacting their history; try again".to_owned());
+    }
+    let by_member = voters.iter().zip(&hashes).map(|((member, _), hash)| (member.id, hash.hash)).collect();
+    Ok(Hashes::Compared { revision, by_member })
+}
+
+/// Calls all voters concurrently. Returns the responses in the order of `voters`, or the first error.
+async fn ask_all<T, F>(voters: &[Voter<'_>], call: impl Fn(Arc<Client>) -> F) -> Result<Vec<T>, String>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Status>> + Send + 'static,
+{
+    let mut calls = JoinSet::new();
+    for (at, (_, client)) in voters.iter().enumerate() {
+        let response = call(Arc::clone(client));
+        calls.spawn(async move { (at, response.await) });
+    }
+    let mut responses = calls.join_all().await;
+    responses.sort_by_key(|(at, _)| *at);
+    let explain = |name: &str, status: &Status| match Cause::of_reply(status.message()) {
+        Some(cause) if cause.kind == "access" => format!("{name} {cause}"),
+        _ => format!("{name} failed with: {}", status_text(status)),
+    };
+    responses
+        .into_iter()
+        .map(|(at, response)| response.map_err(|status| explain(&voters[at].0.name, &status)))
+        .collect()
+}

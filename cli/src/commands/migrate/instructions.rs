@@ -1,0 +1,159 @@
+//! Describes the steps of a [`Plan`] in sentences, and in commands that can be pasted into a shell.
+
+use crate::commands::Context;
+use crate::commands::GLOBAL_FLAGS;
+use crate::commands::global::variable_of;
+use crate::migration::plan::{Plan, Stage, Step, WayBack};
+use crate::migration::{Facts, Member};
+
+/// The global flags that a printed command needs in order to connect. The password and the token are never printed.
+const CONNECTION_FLAGS: [&str; 6] = ["cacert", "cert", "insecure-skip-tls-verify", "insecure-transport", "key", "user"];
+
+/// A part of an instruction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    Text(String),
+    Command(String),
+}
+
+/// Builds command lines that connect as the current command did.
+pub(super) struct Shell {
+    /// The program's name, followed by the connection flags.
+    program: String,
+}
+
+impl Shell {
+    pub(super) fn new(context: &Context) -> Self {
+        let mut program = quote(&context.program.name);
+        for flag in GLOBAL_FLAGS.iter().filter(|flag| CONNECTION_FLAGS.contains(&flag.name)) {
+            // It is an error to pass a flag whose variable is set.
+            if context.args.is_given(flag.name) && !context.vars.contains_key(&variable_of(flag)) {
+                let value = context.args.string(flag.name);
+                let value = if flag.name == "user" { value.split(':').next().unwrap_or_default() } else { value };
+                program += &format!(" --{}={}", flag.name, quote(value));
+            }
+        }
+        Self { program }
+    }
+
+    /// Returns a command for the leader. It sets the variable, because `--endpoints` would conflict with an exported one.
+    fn command(&self, facts: &Facts, words: &str) -> Part {
+        let usable = facts.voters().filter(|member| member.lag.is_ok());
+        let member = usable.min_by_key(|member| facts.leader != Some(member.id));
+        let variable = member.map(|member| format!("ETCDCTL_ENDPOINTS={} ", quote(&member.endpoint)));
+        Part::Command(format!("{}{} {words}", variable.unwrap_or_default(), self.program))
+    }
+}
+
+/// Quotes a word for a POSIX shell if it needs that.
+fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=@".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+fn text(text: impl Into<String>) -> Part {
+    Part::Text(text.into())
+}
+
+/// Describes the next step.
+pub(super) fn next(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
+    let replace = |Member { name, .. }: &Member| {
+        format!("Stop etcd on {name}, and start quorate there with the same flags and data directory.")
+    };
+    let mut parts = match plan.next {
+        Step::Wait => Vec::new(),
+        Step::Replace(member) => vec![text(replace(member))],
+        Step::Switch(member) => vec![
+            text(format!(
+                "{} is the last etcd. After this step, going back needs an outage. Save a snapshot:",
+                member.name
+            )),
+            shell.command(facts, "snapshot save before-switch.db"),
+            text(replace(member)),
+        ],
+        Step::Done if facts.members.iter().any(|member| member.is_learner) => {
+            vec![text("If a learner was only a canary, remove it with \"member remove\".")]
+        }
+        Step::Done => Vec::new(),
+    };
+    if plan.risks_unplanned_switch {
+        parts.push(text(
+            "While a majority of the voters runs Quorate, a failure of etcd causes the switch. To wait for etcd \
+             instead, run quorate with --forbid-unplanned-switch on every voter.",
+        ));
+    }
+    if plan.suggests_canary {
+        parts.extend([
+            text("To try Quorate first, add a canary, and start quorate with the variables that this prints:"),
+            shell.command(facts, "member add canary --learner --peer-urls=PEER_URL"),
+        ]);
+    }
+    parts
+}
+
+/// Describes the way back to etcd.
+pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
+    let remove = |member: &Member| shell.command(facts, &format!("member remove {:x}", member.id));
+    let mut parts = match plan.back {
+        WayBack::Unneeded => return vec![text("No member that responds runs Quorate, so there is nothing to undo.")],
+        WayBack::Snapshot => return restore(facts, shell),
+        WayBack::StartEtcd => {
+            return vec![text(
+                "Start the members that are down, each with the program that it ran last. Then run this command again.",
+            )];
+        }
+        WayBack::Remove(learner) => {
+            vec![text(format!("Stop quorate on {}, and remove it:", learner.name)), remove(learner)]
+        }
+        WayBack::Rejoin(voter @ Member { name, peer_urls, .. }) => vec![
+            text(format!("Make sure that all other voters are running. Stop quorate on {name}, and run:")),
+            remove(voter),
+            shell.command(facts, &format!("member add {} --peer-urls={}", quote(name), quote(&peer_urls.join(",")))),
+            text(format!(
+                "Move the data directory of {name} aside, and any --wal-dir. Start etcd empty, with the variables that \
+                 \"member add\" prints in place of its --initial-cluster flags. Never start etcd on member.etcd."
+            )),
+        ],
+    };
+    if plan.stage == Stage::Mixed && facts.members.iter().filter(|member| member.runs_quorate()).count() > 1 {
+        parts.push(text("Then run this command again for the next member."));
+    }
+    parts
+}
+
+/// Describes the way back after the switch.
+fn restore(facts: &Facts, shell: &Shell) -> Vec<Part> {
+    let urls = facts.voters().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    let cluster = quote(&urls.collect::<Vec<_>>().join(","));
+    let restore = |Member { name, peer_urls, .. }: &Member| {
+        Part::Command(format!(
+            "etcdutl snapshot restore back.db --data-dir=etcd-restored --name={} --initial-advertise-peer-urls={} \
+             --initial-cluster={cluster}",
+            quote(name),
+            quote(&peer_urls.join(","))
+        ))
+    };
+    let mut parts = vec![
+        text("This needs an outage. Stop all clients that write, and save a snapshot:"),
+        shell.command(facts, "snapshot save back.db"),
+        text(
+            "Stop quorate on all members. On each voter, run its line with etcd's own etcdutl, and start etcd on the restored directory:",
+        ),
+    ];
+    parts.extend(facts.voters().map(restore));
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_from_the_cluster_stay_one_word() {
+        assert_eq!(quote("m1=https://a.example:2380,b"), "m1=https://a.example:2380,b");
+        assert_eq!(
+            ["", "a b", "it's $x", "http://[::1]:2380"].map(quote),
+            ["''", "'a b'", r"'it'\''s $x'", "'http://[::1]:2380'"]
+        );
+    }
+}

@@ -1,0 +1,180 @@
+//! The output of `migrate status`.
+
+use super::instructions::{self, Part, Shell};
+use crate::commands::status::{sentences, table};
+use crate::escape;
+use crate::json::{self, Object};
+use crate::migration::plan::{Plan, Stage, Step};
+use crate::migration::report::{Comparison, Phase};
+use crate::migration::{Facts, Hashes, Member, Program};
+use crate::print::{Show, Style, Text};
+
+const HEADER: [&str; 6] = ["NAME", "ID", "PROGRAM", "ROLE", "LAG", "HASH"];
+
+pub(super) struct Output<'a> {
+    cluster: u64,
+    facts: &'a Facts,
+    plan: &'a Plan<'a>,
+    next: Vec<Part>,
+    back: Vec<Part>,
+}
+
+impl<'a> Output<'a> {
+    pub(super) fn new(cluster: u64, facts: &'a Facts, plan: &'a Plan<'a>, shell: &Shell) -> Self {
+        let (next, back) = (instructions::next(facts, plan, shell), instructions::back(facts, plan, shell));
+        Self { cluster, facts, plan, next, back }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let Self { cluster, facts, plan, .. } = self;
+        let (quorates, voters) = (facts.voters().filter(|it| it.runs_quorate()).count(), facts.voters().count());
+        let stage = match plan.stage {
+            Stage::Etcd if facts.members.iter().all(|it| it.program == Program::Unknown) => "was not identified".into(),
+            Stage::Etcd => "runs etcd".to_owned(),
+            Stage::Canary => "runs etcd, with a Quorate canary".to_owned(),
+            Stage::Mixed => format!("is moving: Quorate runs on {quorates} of {voters} voters"),
+            Stage::Switched => "has switched to Quorate".to_owned(),
+            Stage::Complete => "runs Quorate".to_owned(),
+        };
+        let mut heading = vec![format!("Cluster {cluster:x} {stage}.")];
+        if let (Hashes::Compared { revision, by_member }, true) = (&facts.hashes, facts.hashes.agree())
+            && by_member.len() > 1
+        {
+            heading.push(format!("The hashes of {} voters agree at revision {revision}.", by_member.len()));
+        }
+        let mut next = vec![match plan.next {
+            Step::Wait if plan.stage == Stage::Switched => "The move is NOT complete:".to_owned(),
+            Step::Wait => "The next step is NOT safe:".to_owned(),
+            Step::Replace(member) | Step::Switch(member) => format!("The next step is safe: replace {}.", member.name),
+            Step::Done => "The move is complete.".to_owned(),
+        }];
+        next.extend(plan.problems.iter().map(|problem| format!("- {}.", problem.text)));
+        let paragraphs = [
+            sentences(heading),
+            table(HEADER, facts.members.iter().map(|member| self.cells(member))),
+            [sentences(next), lines(&self.next)].concat(),
+            [vec!["To go back to etcd:".to_owned()], lines(&self.back)].concat(),
+        ];
+        paragraphs.join(&String::new())
+    }
+
+    fn role(&self, member: &Member) -> &'static str {
+        match member.is_learner {
+            true => "learner",
+            false if self.facts.leader == Some(member.id) => "leader",
+            false if member.lag.is_err() => "voter",
+            false => "follower",
+        }
+    }
+
+    fn cells(&self, member: &Member) -> [String; 6] {
+        let (program, version) = program(member);
+        let program = format!("{program} {}", version.unwrap_or_default());
+        let lag = member.lag.as_ref().map_or_else(|_| "-".to_owned(), u64::to_string);
+        let hash = self.facts.hashes.of(member.id).map(|hash| hash.to_string());
+        let hash = hash.unwrap_or_else(|| comparison(member).unwrap_or("-").to_owned());
+        let (name, id) = (escape::name(&member.name), format!("{:x}", member.id));
+        [name, id, escape::name(program.trim_end()), self.role(member).to_owned(), lag, hash]
+    }
+
+    fn member_json(&self, member: &Member) -> String {
+        let (program, version) = program(member);
+        Object::new()
+            .string("name", &member.name)
+            .string("id", &format!("{:x}", member.id))
+            .string("endpoint", &member.endpoint)
+            .string("program", program)
+            .string("version", &version.unwrap_or_default())
+            .string("role", self.role(member))
+            .some("lag", member.lag.as_ref().ok())
+            .some("hash", self.facts.hashes.of(member.id))
+            .some("comparison", comparison(member).map(json::string))
+            .build()
+    }
+}
+
+/// Returns the name and the version of a member's program.
+fn program(member: &Member) -> (&'static str, Option<String>) {
+    match &member.program {
+        Program::Etcd(version) => ("etcd", Some(version.to_string())),
+        Program::Quorate(version) => ("quorate", version.clone()),
+        Program::Unknown => ("unknown", None),
+    }
+}
+
+/// Returns the result of a member's own comparison with etcd, if it follows etcd.
+fn comparison(member: &Member) -> Option<&'static str> {
+    let report = member.report.as_ref().filter(|report| report.phase == Phase::Following)?;
+    Some(match report.comparison {
+        Comparison::Unknown => "unknown",
+        Comparison::Equal(_) => "equal",
+        Comparison::Different(_) => "different",
+    })
+}
+
+/// Wraps the sentences, and indents each command on one line.
+fn lines(parts: &[Part]) -> Vec<String> {
+    let lines = |part: &Part| match part {
+        Part::Text(text) => sentences(vec![text.clone()]),
+        Part::Command(command) => vec![format!("    {}", escape::name(command))],
+    };
+    parts.iter().flat_map(lines).collect()
+}
+
+/// Adds the sentences and the commands of an instruction to `object`.
+fn with_parts(object: Object, parts: &[Part]) -> String {
+    let (mut texts, mut commands) = (Vec::new(), Vec::new());
+    for part in parts {
+        match part {
+            Part::Text(text) => texts.push(text.as_str()),
+            Part::Command(command) => commands.push(json::string(command)),
+        }
+    }
+    object.raw("text", json::string(&texts.join(" "))).raw("commands", json::list(commands)).build()
+}
+
+impl Show for Output<'_> {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        self.lines().iter().for_each(|line| out.verbatim(line));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let Self { facts, plan, .. } = self;
+        let stage = match plan.stage {
+            Stage::Etcd => "etcd",
+            Stage::Canary => "canary",
+            Stage::Mixed => "mixed",
+            Stage::Switched => "switched",
+            Stage::Complete => "complete",
+        };
+        let (action, member) = match plan.next {
+            Step::Wait => ("wait", ""),
+            Step::Replace(member) => ("replace", member.name.as_str()),
+            Step::Switch(member) => ("switch", member.name.as_str()),
+            Step::Done => ("none", ""),
+        };
+        let hashes = match &facts.hashes {
+            Hashes::Unknown(_) => Object::new().string("result", "unknown"),
+            Hashes::Compared { revision, .. } => {
+                let result = if facts.hashes.agree() { "equal" } else { "different" };
+                Object::new().string("result", result).raw("revision", revision)
+            }
+        };
+        let problems =
+            plan.problems.iter().map(|it| Object::new().string("kind", it.kind).string("text", &it.text).build());
+        let object = Object::new()
+            .string("cluster", &format!("{:x}", self.cluster))
+            .string("stage", stage)
+            .raw("safe", plan.is_safe())
+            .raw("members", json::list(facts.members.iter().map(|member| self.member_json(member))))
+            .raw("hashes", hashes.build())
+            .raw("problems", json::list(problems))
+            .raw("next", with_parts(Object::new().string("action", action).string("member", member), &self.next))
+            .raw("back", with_parts(Object::new(), &self.back));
+        Some(object.build())
+    }
+
+    fn table(&self, _style: Style) -> Option<String> {
+        Some(self.lines().join("\n") + "\n")
+    }
+}

@@ -1,0 +1,98 @@
+//! The state of a move from etcd, and the decision about its next step. `quoratectl migrate status` collects the facts.
+
+pub(crate) mod plan;
+pub(crate) mod report;
+
+use quorate_etcd::peer::Version;
+
+use self::report::{Phase, Report};
+use crate::cause::Cause;
+
+/// The facts about a cluster on which the next step depends.
+#[derive(Clone, Debug)]
+pub(crate) struct Facts {
+    /// The members, sorted by name.
+    pub(crate) members: Vec<Member>,
+    /// The ID of the leader, if a member that responds has one.
+    pub(crate) leader: Option<u64>,
+    /// The cluster's version, if an etcd member has reported it.
+    pub(crate) cluster_version: Option<Version>,
+    /// Whether a downgrade is in progress, or why that could not be checked.
+    pub(crate) is_downgrading: Result<bool, String>,
+    /// The names of the active alarms.
+    pub(crate) alarms: Vec<String>,
+    pub(crate) hashes: Hashes,
+}
+
+/// The facts about one member.
+#[derive(Clone, Debug)]
+pub(crate) struct Member {
+    pub(crate) id: u64,
+    /// The name, or the ID if the member has no name yet.
+    pub(crate) name: String,
+    pub(crate) is_learner: bool,
+    pub(crate) peer_urls: Vec<String>,
+    /// The URL at which the member responded, or else its first client URL. It is empty if there is none.
+    pub(crate) endpoint: String,
+    /// For a member that is down, this is the program that another member saw there last.
+    pub(crate) program: Program,
+    /// How many entries the member still had to apply after it was given time to catch up, or why it is unusable.
+    pub(crate) lag: Result<u64, Cause>,
+    pub(crate) report: Option<Report>,
+}
+
+/// The program that a member runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Program {
+    Etcd(Version),
+    /// Quorate, with its version if that is known.
+    Quorate(Option<String>),
+    Unknown,
+}
+
+/// The result of hashing the key-value history on each voter that responds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Hashes {
+    /// The hashes up to one revision, by member ID. All members had compacted to the same revision.
+    Compared { revision: i64, by_member: Vec<(u64, u32)> },
+    /// There are no comparable hashes, for this reason.
+    Unknown(String),
+}
+
+impl Hashes {
+    /// Returns whether the hashes were compared and are equal.
+    pub(crate) fn agree(&self) -> bool {
+        matches!(self, Self::Compared { by_member, .. } if by_member.windows(2).all(|pair| pair[0].1 == pair[1].1))
+    }
+
+    /// Returns the hash of the member `id`.
+    pub(crate) fn of(&self, id: u64) -> Option<u32> {
+        let Self::Compared { by_member, .. } = self else { return None };
+        by_member.iter().find(|(member, _)| *member == id).map(|(_, hash)| *hash)
+    }
+}
+
+impl Member {
+    pub(crate) fn runs_etcd(&self) -> bool {
+        matches!(self.program, Program::Etcd(_))
+    }
+
+    pub(crate) fn runs_quorate(&self) -> bool {
+        matches!(self.program, Program::Quorate(_))
+    }
+}
+
+impl Facts {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    /// Returns whether a Quorate leader has committed an entry. A leader without a report is a release of Quorate that
+    /// cannot follow etcd.
+    pub(crate) fn has_switched(&self) -> bool {
+        self.members.iter().any(|member| match &member.report {
+            Some(report) => report.phase != Phase::Following,
+            None => member.runs_quorate() && self.leader == Some(member.id),
+        })
+    }
+}

@@ -1,0 +1,224 @@
+//! Decides on the next step of a move from etcd, and on the way back. It does no I/O.
+
+#[cfg(test)]
+mod tests;
+
+use quorate_etcd::peer::{Obstacle, Survey};
+
+use super::report::Comparison;
+use super::{Facts, Hashes, Member, Program};
+use crate::cause::Cause;
+
+/// The decision for one state of a cluster.
+#[derive(Debug)]
+pub(crate) struct Plan<'a> {
+    pub(crate) stage: Stage,
+    pub(crate) next: Step<'a>,
+    /// The reasons why the next step is not safe.
+    pub(crate) problems: Vec<Problem>,
+    /// Whether no member runs Quorate yet, and a Quorate learner could join.
+    pub(crate) suggests_canary: bool,
+    /// Whether Quorate can elect a leader by itself after the next step, if the last etcd fails.
+    pub(crate) risks_unplanned_switch: bool,
+    pub(crate) back: WayBack<'a>,
+}
+
+/// How far the move has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// No member runs Quorate.
+    Etcd,
+    /// Only learners run Quorate.
+    Canary,
+    /// A voter runs Quorate, and follows etcd.
+    Mixed,
+    /// Quorate leads, but a member is not ready.
+    Switched,
+    /// Quorate leads, and all members run it and agree.
+    Complete,
+}
+
+/// What the operator does next.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step<'a> {
+    /// Resolve the problems, or wait for them to pass.
+    Wait,
+    /// Replace etcd on this member.
+    Replace(&'a Member),
+    /// Save a snapshot, and replace the last etcd. That causes the switch.
+    Switch(&'a Member),
+    /// Nothing is left to do.
+    Done,
+}
+
+/// How to return to a cluster of only etcd.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WayBack<'a> {
+    /// No member runs Quorate.
+    Unneeded,
+    /// Remove this learner.
+    Remove(&'a Member),
+    /// Remove this voter, add it again, and start etcd empty.
+    Rejoin(&'a Member),
+    /// No etcd can accept a change of members, so one must be started first.
+    StartEtcd,
+    /// Restore a snapshot with etcd.
+    Snapshot,
+}
+
+/// A reason why the next step is not safe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The machine-readable category, such as `lagging`.
+    pub(crate) kind: &'static str,
+    /// The problem and its fix.
+    pub(crate) text: String,
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(facts: &'a Facts) -> Self {
+        let survey = survey(facts);
+        let mut problems = health_problems(facts);
+        let is_healthy = problems.is_empty();
+        if !facts.has_switched() {
+            problems.extend(survey.obstacles_for_voter().iter().map(obstacle));
+        }
+        let next = if problems.is_empty() { next_step(facts) } else { Step::Wait };
+        let stage = match next {
+            Step::Done => Stage::Complete,
+            _ if facts.has_switched() => Stage::Switched,
+            _ if facts.voters().any(Member::runs_quorate) => Stage::Mixed,
+            _ if facts.members.iter().any(Member::runs_quorate) => Stage::Canary,
+            _ => Stage::Etcd,
+        };
+        Self {
+            stage,
+            next,
+            problems,
+            suggests_canary: stage == Stage::Etcd && is_healthy && survey.obstacles_for_learner().is_empty(),
+            risks_unplanned_switch: stage == Stage::Mixed && risks_unplanned_switch(facts, next),
+            back: way_back(facts),
+        }
+    }
+
+    /// Returns whether the next step is safe, or the move is complete.
+    pub(crate) fn is_safe(&self) -> bool {
+        self.problems.is_empty()
+    }
+}
+
+/// Chooses the member to replace in a cluster without problems. Learners come first, because they affect no quorum. The
+/// leader comes last, because stopping it causes an election.
+fn next_step(facts: &Facts) -> Step<'_> {
+    let etcds = || facts.members.iter().filter(|member| member.runs_etcd());
+    match etcds().min_by_key(|member| (facts.leader == Some(member.id), !member.is_learner)) {
+        None => Step::Done,
+        Some(last) if etcds().count() == 1 && !facts.has_switched() => Step::Switch(last),
+        Some(member) => Step::Replace(member),
+    }
+}
+
+fn risks_unplanned_switch(facts: &Facts, next: Step<'_>) -> bool {
+    let is_next = |member: &Member| matches!(next, Step::Replace(it) if it.id == member.id);
+    let quorates = facts.voters().filter(|member| member.runs_quorate() || is_next(member));
+    let may_campaign = |member: &Member| member.report.as_ref().is_some_and(|it| !it.forbids_unplanned_switch);
+    2 * quorates.clone().count() > facts.voters().count() && quorates.clone().any(may_campaign)
+}
+
+fn way_back(facts: &Facts) -> WayBack<'_> {
+    if facts.has_switched() {
+        return WayBack::Snapshot;
+    }
+    // An unusable voter comes first, because stopping any other voter could cost the quorum.
+    let quorates = facts.members.iter().filter(|member| member.runs_quorate());
+    match quorates.min_by_key(|member| (member.is_learner, member.lag.is_ok())) {
+        None => WayBack::Unneeded,
+        Some(_) if facts.leader.is_none() => WayBack::StartEtcd,
+        Some(learner) if learner.is_learner => WayBack::Remove(learner),
+        Some(voter) => WayBack::Rejoin(voter),
+    }
+}
+
+fn survey(facts: &Facts) -> Survey {
+    let etcd = |member: &Member| match member.program {
+        Program::Etcd(version) => Some((member.name.clone(), version)),
+        Program::Quorate(_) | Program::Unknown => None,
+    };
+    Survey {
+        etcd_members: facts.members.iter().filter_map(etcd).collect(),
+        cluster_version: facts.cluster_version,
+        is_downgrading: facts.is_downgrading == Ok(true),
+        voters: facts.voters().count(),
+    }
+}
+
+fn obstacle(obstacle: &Obstacle) -> Problem {
+    let kind = match obstacle {
+        Obstacle::TooOld { .. } | Obstacle::OldCluster(_) => "too-old",
+        Obstacle::TooNew { .. } => "too-new",
+        Obstacle::Downgrade => "downgrade",
+        Obstacle::TooFewVoters(_) => "too-few-voters",
+    };
+    Problem { kind, text: obstacle.to_string() }
+}
+
+/// Returns the problems that do not depend on etcd's version or on the size of the cluster.
+fn health_problems(facts: &Facts) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = facts.members.iter().filter_map(|member| of_member(facts, member)).collect();
+    let mut add = |kind, text: String| problems.push(Problem { kind, text });
+    if facts.leader.is_none() {
+        // The other checks need a leader, or would only repeat this problem.
+        add("no-leader", "the cluster has no leader: wait for the election, or start the members that are down".into());
+        return problems;
+    }
+    if !facts.has_switched() && facts.members.iter().all(Member::runs_quorate) {
+        add("switching", "the switch is not committed yet: wait".to_owned());
+    }
+    for alarm in &facts.alarms {
+        add("alarm", format!("the {alarm} alarm is active: doctor shows how to clear it"));
+    }
+    match &facts.hashes {
+        Hashes::Unknown(why) => add("hashes-unknown", format!("the hashes could not be compared: {why}")),
+        hashes if hashes.agree() => {}
+        Hashes::Compared { revision, .. } => add(
+            "hashes-differ",
+            format!("the hashes differ at revision {revision}: replace the member that disagrees with the majority"),
+        ),
+    }
+    if let (Err(why), false) = (&facts.is_downgrading, facts.has_switched()) {
+        add("downgrade-unknown", format!("could not check for a downgrade: {why}"));
+    }
+    problems
+}
+
+fn of_member(facts: &Facts, member: &Member) -> Option<Problem> {
+    let has_switched = facts.has_switched();
+    let is_compared = member.report.as_ref().is_some_and(|it| matches!(it.comparison, Comparison::Equal(_)));
+    let (kind, text) = match &member.lag {
+        Err(Cause { kind: "unreachable", problem, .. }) if has_switched => {
+            ("down", format!("{problem}: start quorate on it; etcd can no longer join"))
+        }
+        Err(Cause { kind: "unreachable", problem, .. }) => {
+            ("down", format!("{problem}: start it, or wait if quorate is converting its data"))
+        }
+        Err(cause) => (cause.kind, cause.to_string()),
+        // An etcd that the switch has left behind never catches up.
+        Ok(_) if has_switched && member.runs_etcd() => return None,
+        Ok(lag @ 1..) => ("lagging", format!("is {lag} entries behind: wait until it has caught up")),
+        Ok(0) if member.program == Program::Unknown => (
+            "unidentified",
+            "does not serve /version on its client URL: pass all --listen-client-http-urls in --http-endpoints".into(),
+        ),
+        Ok(0) if member.runs_quorate() && member.report.is_none() && !has_switched => (
+            "no-report",
+            "does not serve /migration: upgrade Quorate if it is too old to follow etcd, or pass --http-endpoints"
+                .into(),
+        ),
+        Ok(0) if member.is_learner && member.runs_quorate() && !is_compared && !has_switched => (
+            "not-compared",
+            "has not compared its state with etcd's yet: wait; if the latest revision is compacted, write a key".into(),
+        ),
+        Ok(0) => return None,
+    };
+    Some(Problem { kind, text: format!("{} {text}", member.name) })
+}
