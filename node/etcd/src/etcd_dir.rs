@@ -15,6 +15,8 @@ mod access;
 mod entry_error;
 mod followed;
 mod members;
+mod received;
+pub(crate) mod replicated;
 mod request;
 mod roster;
 mod rules;
@@ -22,14 +24,15 @@ mod txn;
 mod wal_reader;
 
 pub use followed::{Rules, translate};
-pub(crate) use members::parse_learners;
 pub use members::{SnapshotContents, parse_member, snapshot_contents, snapshot_learners};
+pub(crate) use members::{parse_learners, parse_members};
+pub use received::{ReceivedError, received_members};
 pub use request::Hash;
+pub(crate) use rules::Release;
 pub use wal_reader::{LogError, LogReader, RawEntry, WrittenLog, sequence};
 
 use std::collections::BTreeSet;
 
-use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Entry, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
@@ -40,8 +43,8 @@ use sha2::{Digest as _, Sha256};
 
 use self::access::Access;
 use self::entry_error::EntryError;
+use self::request::Decoded;
 use self::roster::Roster;
-use self::rules::Release;
 
 /// Why etcd's data cannot be taken over, although it can be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -165,7 +168,8 @@ pub fn takeover_with(
         }
         // A version that is too old is refused below, unless the cluster was upgraded later.
         let release = Release::parse("cluster", &version).unwrap_or(Some(Release::V3_4)).unwrap_or(undecided);
-        let (command, author) = request::command(raw, release, hash)?;
+        let refused = |error: EntryError| error.in_takeover(raw.index);
+        let Decoded { command, author, proposer } = request::decode(raw, release, Some(hash)).map_err(refused)?;
         if index <= start_index {
             if is_listed {
                 roster.confirm(&command);
@@ -175,16 +179,19 @@ pub fn takeover_with(
             members.clone_from(roster.members());
             continue;
         }
-        let (command, author) = match roster.decide(command, release) {
-            Command::LeaseGrant(Lease { id, ttl }) => {
-                (Command::LeaseGrant(Lease { id, ttl: ttl.max(replay.ttl_min) }), author)
-            }
-            command => access.decide(command, author, release),
+        let command = match roster.decide(command, release) {
+            Command::LeaseGrant(Lease { id, ttl }) => Command::LeaseGrant(Lease { id, ttl: ttl.max(replay.ttl_min) }),
+            command => command,
         };
+        // The proposer may receive this entry from a Quorate leader. It must find its result there, as in `translate`.
+        // Otherwise it would propose the command again after the switch.
+        let proposed = proposer.map(|origin| Envelope { origin, command: command.clone(), author: author.clone() });
+        let (command, author) = access.decide(command, author, release);
+        let envelope = proposed.unwrap_or(Envelope { origin: Origin::in_etcd(index), command, author });
         if index <= log.hard_state.commit {
-            committed.get_or_insert_with(|| members.clone()).apply(&command);
+            committed.get_or_insert_with(|| members.clone()).apply(&envelope.command);
         }
-        entries.push(checked(entry(Term(raw.term), index, command, author))?);
+        entries.push(checked(entry(Term(raw.term), index, &envelope)).map_err(refused)?);
     }
     Release::parse("cluster", &version)?;
     // etcd's configuration follows the records when a change is applied, which it is once it is committed.
@@ -220,17 +227,19 @@ pub fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {
 }
 
 /// Returns the entry of Quorate's log that takes the place of etcd's entry `index`.
-fn entry(term: Term, index: LogIndex, command: Command, author: Author) -> Entry {
-    let envelope = Envelope { origin: Origin::in_etcd(index), command, author };
-    Entry { term, index, payload: Payload::Command(codec::encode(&envelope)) }
+fn entry(term: Term, index: LogIndex, envelope: &Envelope) -> Entry {
+    Entry { term, index, payload: Payload::Command(codec::encode(envelope)) }
 }
 
 /// Refuses an entry that the store could not decode, such as a txn of tens of millions of operations.
-fn checked(entry: Entry) -> Result<Entry, Unsupported> {
+fn checked(entry: Entry) -> Result<Entry, EntryError> {
+    /// Decoding fails only for lack of memory, and the codec has enough for any value of up to 72 MiB.
+    const UNCHECKED_BYTES_MAX: usize = 1 << 20;
     if let Payload::Command(bytes) = &entry.payload
+        && bytes.len() > UNCHECKED_BYTES_MAX
         && let Err(error) = codec::decode::<Envelope>(bytes.0.clone())
     {
-        return Err(EntryError::Request(error.into()).at(entry.index.0));
+        return Err(EntryError::Request(error.into()));
     }
     Ok(entry)
 }

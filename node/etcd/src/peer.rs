@@ -3,6 +3,8 @@
 //!
 //! This module only encodes and decodes. [`crate::adapter`] decides what to send.
 
+pub mod frames;
+pub mod http;
 mod message;
 mod obstacle;
 pub mod proposal;
@@ -13,3 +15,6 @@ pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
 pub use obstacle::{Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
 pub use version::{Program, Version};
+
+#[cfg(test)]
+mod tests;

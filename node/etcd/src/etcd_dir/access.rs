@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::{AuthCommand, Author, Permission};
-use quorate_core::command::Command;
+use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, Need, Store, View, import};
@@ -57,11 +57,7 @@ impl Access {
         let view = self.store.view();
         let is_root = view.authorize(&author, &Need::Root).is_ok();
         let command = match command {
-            Command::Txn(mut txn) => {
-                if !release.checks_ranges_in_txns() {
-                    txn.success.retain(|op| !matches!(op, RequestOp::Range(_)));
-                    txn.failure.retain(|op| !matches!(op, RequestOp::Range(_)));
-                }
+            Command::Txn(txn) => {
                 if release.checks_txns_in_depth() {
                     return (Command::Txn(txn), author);
                 }
@@ -69,6 +65,7 @@ impl Access {
             }
             // Root may revoke a lease even if users or roles have changed since it was authenticated.
             Command::LeaseRevoke(_) if is_root && release >= Release::V3_5 => command,
+            Command::Auth(AuthCommand::OpenSession { .. }) => command,
             Command::Auth(change) if is_root => self.change(change, release).map_or_else(nothing, Command::Auth),
             Command::Auth(_) => nothing(),
             Command::RaiseAlarm(_) | Command::ClearAlarm(_) => {
@@ -108,8 +105,12 @@ impl Access {
 
     fn apply(&mut self, command: Command) {
         let (applied, term) = self.store.applied();
+        let index = applied.next();
         // These commands read no rows, so the rows that they write need not be kept.
-        self.store.apply(&[entry(term, applied.next(), command, Author::Member)], &MemRows::default());
+        self.store.apply(
+            &[entry(term, index, &Envelope { origin: Origin::in_etcd(index), command, author: Author::Member })],
+            &MemRows::default(),
+        );
     }
 }
 

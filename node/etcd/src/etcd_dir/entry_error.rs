@@ -21,15 +21,9 @@ pub(super) enum EntryError {
     Member(#[from] MalformedMember),
     #[error("{0:?} does not contain a valid member ID")]
     MemberPath(String),
-    #[error(
-        "{method} {path:?} of API version 2 is not supported: remove the v2 keys first, then restart etcd once with \
-         --snapshot-count=1 so that its log no longer needs this entry"
-    )]
+    #[error("{method} {path:?} of API version 2 is not supported")]
     V2Key { method: String, path: String },
-    #[error(
-        "{0}; start etcd on this data directory once more, put any key and stop it cleanly, so that its database \
-         contains the entry"
-    )]
+    #[error(transparent)]
     Request(#[from] RequestError),
 }
 
@@ -40,6 +34,8 @@ pub(super) enum RequestError {
     TooLarge { bytes: usize, limit: usize },
     #[error("a txn is nested more than {} levels deep", NESTING_MAX)]
     TooDeep,
+    #[error("it has a plaintext password, as only etcd 3.4 writes them")]
+    Plaintext,
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
     #[error(transparent)]
@@ -49,8 +45,28 @@ pub(super) enum RequestError {
 }
 
 impl EntryError {
-    /// Converts this error to the public error for the entry at `index`.
-    pub(super) fn at(self, index: u64) -> Unsupported {
-        Unsupported(format!("entry {index} of etcd's log: {self}"))
+    /// Converts this error to the public error of a takeover, for the entry at `index`.
+    pub(super) fn in_takeover(self, index: u64) -> Unsupported {
+        let advice = match self {
+            Self::V2Key { .. } => {
+                ": remove the v2 keys first, then restart etcd once with --snapshot-count=1 so that its log no longer \
+                 needs this entry"
+            }
+            Self::Request(_) => {
+                "; start etcd on this data directory once more, put any key and stop it cleanly, so that its database \
+                 contains the entry"
+            }
+            _ => "",
+        };
+        Unsupported(format!("entry {index} of etcd's log: {self}{advice}"))
+    }
+
+    /// Converts this error to the public error of a member that follows etcd, for the entry at `index`.
+    pub(super) fn while_following(self, index: u64) -> Unsupported {
+        let keys = if matches!(self, Self::V2Key { .. }) { "remove the v2 keys, and " } else { "" };
+        Unsupported(format!(
+            "entry {index} from etcd's leader cannot be applied: {self}; {keys}restart this member after the leader \
+             has dropped the entry from its log, so that it sends a snapshot instead"
+        ))
     }
 }

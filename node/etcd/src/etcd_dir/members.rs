@@ -11,6 +11,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Unsupported;
+use crate::peer::{ConfState, Snapshot};
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
@@ -59,6 +60,12 @@ pub fn parse_member(json: &[u8]) -> Result<Member, String> {
     parse(json).map(Member::from).map_err(|error| error.to_string())
 }
 
+/// Parses a list of member records. Returns `None` if it is malformed.
+pub(crate) fn parse_members(json: &[u8]) -> Option<Vec<Member>> {
+    let records: Vec<Record> = serde_json::from_slice(json).ok()?;
+    Some(records.into_iter().map(Member::from).collect())
+}
+
 /// Returns the member that a membership change adds or updates, and whether the change only promotes a learner.
 pub(super) fn parse_change(json: &[u8]) -> Result<(Member, bool), MalformedMember> {
     parse(json).map(|record| (record.is_promotion, record)).map(|(is_promotion, record)| (record.into(), is_promotion))
@@ -78,33 +85,9 @@ struct SnapshotFile {
     data: Bytes,
 }
 
-/// (etcd: raftpb.Snapshot)
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct Snapshot {
-    #[prost(bytes = "bytes", tag = "1")]
-    data: Bytes,
-    #[prost(message, tag = "2")]
-    metadata: Option<SnapshotMetadata>,
-}
-
-/// (etcd: raftpb.SnapshotMetadata) Its index and term are in the write-ahead log, too.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct SnapshotMetadata {
-    #[prost(message, tag = "1")]
-    configuration: Option<RaftConfiguration>,
-}
-
-/// (etcd: raftpb.ConfState) It is protobuf in a snapshot file, and JSON in the database.
-#[derive(Clone, PartialEq, Eq, prost::Message, Deserialize)]
-struct RaftConfiguration {
-    #[prost(uint64, repeated, tag = "2")]
-    #[serde(default)]
-    learners: Vec<u64>,
-}
-
 /// Returns the learners of the Raft configuration that etcd's database has.
 pub(crate) fn parse_learners(json: &[u8]) -> Result<BTreeSet<NodeId>, serde_json::Error> {
-    let configuration: RaftConfiguration = serde_json::from_slice(json)?;
+    let configuration: ConfState = serde_json::from_slice(json)?;
     Ok(configuration.learners.into_iter().map(NodeId).collect())
 }
 
@@ -169,25 +152,42 @@ pub struct SnapshotContents {
 /// # Errors
 /// It is damaged, or holds keys of API version 2.
 pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
-    let Snapshot { data, .. } = snapshot(file)?;
+    v2_contents(&snapshot(file)?.data).map_err(|error| match error {
+        V2Error::Damaged(reason) => wrong(reason),
+        V2Error::Keys(unsupported) => unsupported,
+    })
+}
+
+/// The reason why the JSON of a v2 store is refused.
+pub(super) enum V2Error {
+    /// It is malformed, for this reason.
+    Damaged(String),
+    /// It has keys.
+    Keys(Unsupported),
+}
+
+/// Reads the JSON of a v2 store, which is the data of etcd's Raft snapshots.
+pub(super) fn v2_contents(data: &[u8]) -> Result<SnapshotContents, V2Error> {
     if data.is_empty() {
         return Ok(SnapshotContents::default());
     }
-    let Store { root } = serde_json::from_slice(&data).map_err(|error| wrong(error.to_string()))?;
+    let Store { root } = serde_json::from_slice(data).map_err(|error| V2Error::Damaged(error.to_string()))?;
     if let Some((name, _)) = root.child("1").and_then(|keys| keys.children().next()) {
-        return Err(Unsupported(format!(
+        return Err(V2Error::Keys(Unsupported(format!(
             "etcd has keys of API version 2, such as {name:?}, which Quorate does not support: remove them first"
-        )));
+        ))));
     }
     let Some(cluster) = root.child("0") else { return Ok(SnapshotContents::default()) };
     let folder = |name: &str| cluster.child(name).into_iter().flat_map(Node::children);
-    let id = |text: &str| u64::from_str_radix(text, 16).map(NodeId).map_err(|_| wrong(format!("member {text:?}")));
+    let id = |text: &str| {
+        u64::from_str_radix(text, 16).map(NodeId).map_err(|_| V2Error::Damaged(format!("member {text:?}")))
+    };
     let mut members = Vec::new();
     for (name, node) in folder("members") {
         let record = |name: &str| node.child(name).map_or(Ok(Record::default()), |it| parse(it.value.as_bytes()));
         let (raft, attributes) = (
-            record("raftAttributes").map_err(|error| wrong(error.to_string()))?,
-            record("attributes").map_err(|error| wrong(error.to_string()))?,
+            record("raftAttributes").map_err(|error| V2Error::Damaged(error.to_string()))?,
+            record("attributes").map_err(|error| V2Error::Damaged(error.to_string()))?,
         );
         let (peer_urls, is_learner) = (raft.peer_urls, raft.is_learner);
         members.push(Member { id: id(name)?, ..Record { peer_urls, is_learner, ..attributes }.into() });

@@ -1,5 +1,8 @@
 //! Tests that entries of etcd's log have the same effect as in the version that wrote them.
 
+mod following;
+mod proposals;
+
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::bytes::encode as encode_field;

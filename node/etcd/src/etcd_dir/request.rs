@@ -5,92 +5,30 @@ use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
-use quorate_core::command::Command;
-use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange};
-use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl};
+use quorate_core::command::{Command, Origin};
+use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange, RequestOp, TxnRequest};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Ttl};
 use quorate_member::wire::{Limits, request};
 use sha2::{Digest as _, Sha256};
 
+use super::RawEntry;
 use super::entry_error::{EntryError, RequestError};
 use super::members::{parse_attributes, parse_change};
+use super::replicated::{Attributes, Authenticate, ClusterVersion, Header, MemberAttributes, Proposal, Replicated};
 use super::rules::Release;
-use super::{RawEntry, Unsupported, txn};
+use super::txn::{self, Detail};
 
 /// Hashes a password with a salt. etcd 3.4 replicates plaintext passwords, and each member hashes them.
 pub type Hash<'a> = dyn Fn(&str, [u8; 16]) -> String + 'a;
+
+/// Hashes the plaintext password of one entry.
+type Hasher<'a> = dyn Fn(&str) -> Result<String, RequestError> + 'a;
 
 /// etcd has checked these requests before.
 pub(super) const LIMITS: Limits = Limits { request_bytes_max: u64::MAX, txn_ops_max: u32::MAX };
 
 /// The longest entry that is replayed. Even as a txn of tiny operations it fits into an entry of Quorate's log.
 const ENTRY_BYTES_MAX: usize = 300 << 20;
-
-/// A request that was replicated. (etcd: InternalRaftRequest)
-#[derive(Clone, PartialEq, prost::Message)]
-struct Replicated {
-    #[prost(message, tag = "100")]
-    header: Option<Header>,
-    #[prost(message, tag = "3")]
-    range: Option<NoEffect>,
-    #[prost(message, tag = "4")]
-    put: Option<pb::PutRequest>,
-    #[prost(message, tag = "5")]
-    delete_range: Option<pb::DeleteRangeRequest>,
-    #[prost(bytes = "bytes", optional, tag = "6")]
-    txn: Option<bytes::Bytes>,
-    #[prost(message, tag = "7")]
-    compaction: Option<pb::CompactionRequest>,
-    #[prost(message, tag = "8")]
-    lease_grant: Option<pb::LeaseGrantRequest>,
-    #[prost(message, tag = "9")]
-    lease_revoke: Option<pb::LeaseRevokeRequest>,
-    #[prost(message, tag = "10")]
-    alarm: Option<pb::AlarmRequest>,
-    #[prost(message, tag = "11")]
-    lease_checkpoint: Option<pb::LeaseCheckpointRequest>,
-    #[prost(message, tag = "1000")]
-    auth_enable: Option<NoEffect>,
-    #[prost(message, tag = "1011")]
-    auth_disable: Option<NoEffect>,
-    #[prost(message, tag = "1012")]
-    authenticate: Option<NoEffect>,
-    #[prost(message, tag = "1013")]
-    auth_status: Option<NoEffect>,
-    #[prost(message, tag = "1100")]
-    user_add: Option<pb::AuthUserAddRequest>,
-    #[prost(message, tag = "1101")]
-    user_delete: Option<pb::AuthUserDeleteRequest>,
-    #[prost(message, tag = "1102")]
-    user_get: Option<NoEffect>,
-    #[prost(message, tag = "1103")]
-    user_change_password: Option<pb::AuthUserChangePasswordRequest>,
-    #[prost(message, tag = "1104")]
-    user_grant_role: Option<pb::AuthUserGrantRoleRequest>,
-    #[prost(message, tag = "1105")]
-    user_revoke_role: Option<pb::AuthUserRevokeRoleRequest>,
-    #[prost(message, tag = "1106")]
-    user_list: Option<NoEffect>,
-    #[prost(message, tag = "1107")]
-    role_list: Option<NoEffect>,
-    #[prost(message, tag = "1200")]
-    role_add: Option<pb::AuthRoleAddRequest>,
-    #[prost(message, tag = "1201")]
-    role_delete: Option<pb::AuthRoleDeleteRequest>,
-    #[prost(message, tag = "1202")]
-    role_get: Option<NoEffect>,
-    #[prost(message, tag = "1203")]
-    role_grant: Option<pb::AuthRoleGrantPermissionRequest>,
-    #[prost(message, tag = "1204")]
-    role_revoke: Option<pb::AuthRoleRevokePermissionRequest>,
-    #[prost(message, tag = "1300")]
-    cluster_version: Option<ClusterVersion>,
-    #[prost(message, tag = "1301")]
-    member_attributes: Option<MemberAttributes>,
-    #[prost(message, tag = "1302")]
-    downgrade: Option<NoEffect>,
-    #[prost(message, tag = "9900")]
-    downgrade_test: Option<NoEffect>,
-}
 
 /// The fields of [`Replicated`] that are about the cluster. An entry that the database contains is decoded only this
 /// far, so the rest of it cannot prevent a takeover.
@@ -102,43 +40,6 @@ struct Outline {
     cluster_version: Option<ClusterVersion>,
     #[prost(message, tag = "1301")]
     member_attributes: Option<MemberAttributes>,
-}
-
-/// The author of a request. (etcd: RequestHeader)
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct Header {
-    #[prost(string, tag = "2")]
-    user: String,
-    #[prost(uint64, tag = "3")]
-    auth_revision: u64,
-}
-
-/// A request whose content does not matter: it changes nothing that is taken over, or has no content.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-struct NoEffect {}
-
-/// (etcd: membershippb.ClusterVersionSetRequest)
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct ClusterVersion {
-    #[prost(string, tag = "1")]
-    version: String,
-}
-
-/// (etcd: membershippb.ClusterMemberAttrSetRequest)
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct MemberAttributes {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(message, tag = "2")]
-    attributes: Option<Attributes>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct Attributes {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, repeated, tag = "2")]
-    client_urls: Vec<String>,
 }
 
 /// A request of API version 2, with which etcd 3.4 and 3.5 also replicate names of members. (etcd: etcdserverpb.Request)
@@ -174,34 +75,47 @@ const REMOVE_NODE: i32 = 1;
 const UPDATE_NODE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// Returns the request in this entry as a command, and its author. Whether etcd accepted it is not decided here.
+/// The request in an entry. Whether etcd accepted it is not decided here.
+pub(super) struct Decoded {
+    pub(super) command: Command,
+    pub(super) author: Author,
+    /// The entry's origin, if a Quorate member proposed it.
+    pub(super) proposer: Option<Origin>,
+}
+
+/// Returns the request in `entry` as a command. Without `hash`, a plaintext password is an error.
 ///
 /// # Errors
 /// It is about keys of API version 2, or no version up to 3.7 writes it.
-pub(super) fn command(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Command, Author), Unsupported> {
-    convert(entry, release, hash).map_err(|error| error.at(entry.index))
-}
-
-fn convert(entry: &RawEntry, release: Release, hash: &Hash<'_>) -> Result<(Command, Author), EntryError> {
+pub(super) fn decode(entry: &RawEntry, release: Release, hash: Option<&Hash<'_>>) -> Result<Decoded, EntryError> {
     if entry.data.len() > ENTRY_BYTES_MAX {
         return Err(RequestError::TooLarge { bytes: entry.data.len(), limit: ENTRY_BYTES_MAX }.into());
     }
-    match entry.kind {
+    let command = match entry.kind {
         // The first entry of a leader.
-        NORMAL if entry.data.is_empty() => Ok((nothing(), Author::Member)),
+        NORMAL if entry.data.is_empty() => nothing(),
         NORMAL => match parse(entry)? {
-            Request::V2(request) => Ok((v2(&request)?, Author::Member)),
+            Request::V2(request) => v2(&request)?,
             Request::V3(_) => {
-                // The salt depends only on the entry's position, so all members compute the same password hash.
-                let digest = Sha256::digest([entry.term.to_be_bytes(), entry.index.to_be_bytes()].concat());
-                let salt = digest[..16].try_into().expect("a SHA-256 digest has 32 bytes");
                 let request = Replicated::decode(entry.data.clone()).map_err(RequestError::from)?;
-                v3(request, release, &|password| hash(password, salt))
+                let proposal = request.header.as_ref().and_then(|header| header.proposal);
+                let hash = |password: &str| Ok(hash.ok_or(RequestError::Plaintext)?(password, salt(entry)));
+                let (command, author) = v3(request, proposal, release, &hash)?;
+                let origin =
+                    |it: Proposal| Origin::followed(LogIndex(entry.index), Some((BootId(it.boot_id), it.sequence)));
+                return Ok(Decoded { command, author, proposer: proposal.map(origin) });
             }
         },
-        MEMBERSHIP => Ok((membership(&ConfChange::decode(entry.data.clone())?)?, Author::Member)),
-        other => Err(EntryError::UnknownType(other)),
-    }
+        MEMBERSHIP => membership(&ConfChange::decode(entry.data.clone())?)?,
+        other => return Err(EntryError::UnknownType(other)),
+    };
+    Ok(Decoded { command, author: Author::Member, proposer: None })
+}
+
+/// Returns a salt that depends only on the entry's position, so that all members compute the same password hash.
+fn salt(entry: &RawEntry) -> [u8; 16] {
+    let digest = Sha256::digest([entry.term.to_be_bytes(), entry.index.to_be_bytes()].concat());
+    digest[..16].try_into().expect("a SHA-256 digest has 32 bytes")
 }
 
 /// Whether the entry may change the members, the cluster version or v2 keys. The database of etcd 3.4 and 3.5 does not
@@ -279,7 +193,7 @@ fn membership(change: &ConfChange) -> Result<Command, EntryError> {
     Ok(Command::Members(match change.kind {
         ADD_NODE | ADD_LEARNER => {
             let (member, is_promotion) = parse_change(&change.context)?;
-            let learners_max = u32::MAX; // `Roster` applies the limit.
+            let learners_max = u32::MAX; // The caller applies the limit.
             if is_promotion {
                 MemberChange::Promote { id, strict }
             } else {
@@ -294,11 +208,12 @@ fn membership(change: &ConfChange) -> Result<Command, EntryError> {
 
 fn v3(
     replicated: Replicated,
+    proposal: Option<Proposal>,
     release: Release,
-    hash: &dyn Fn(&str) -> String,
+    hash: &Hasher<'_>,
 ) -> Result<(Command, Author), EntryError> {
     let author = match &replicated.header {
-        Some(Header { user, auth_revision }) if !user.is_empty() => {
+        Some(Header { user, auth_revision, .. }) if !user.is_empty() => {
             Author::User { name: user.clone(), revision: AuthRevision(*auth_revision) }
         }
         _ => Author::Nobody,
@@ -309,49 +224,75 @@ fn v3(
     } else if let Some(delete) = replicated.delete_range {
         Command::DeleteRange(request::delete_range(delete, LIMITS).map_err(RequestError::from)?)
     } else if let Some(txn) = replicated.txn {
-        Command::Txn(txn::decode(txn)?)
+        Command::Txn(self::txn(txn, proposal, release)?)
     } else if let Some(revoke) = replicated.lease_revoke {
         Command::LeaseRevoke(LeaseId(revoke.id))
-    } else if let Some(command) = users(&replicated, release, hash).or_else(|| roles(&replicated).map(Command::Auth)) {
+    } else if let Some(command) = users(&replicated, release, hash)?.or_else(|| roles(&replicated).map(Command::Auth)) {
         command
+    } else if let Some(login) = replicated.authenticate {
+        // An etcd compares the auth revision itself after it has applied the entry, and retries if that has changed.
+        let revision = replicated.header.filter(|_| proposal.is_some()).map_or(0, |header| header.auth_revision);
+        return Ok((session(login, AuthRevision(revision), release), Author::Member));
     } else {
         return Ok((unchecked(replicated)?, Author::Member));
     };
     Ok((checked, author))
 }
 
-fn users(replicated: &Replicated, release: Release, hash: &dyn Fn(&str) -> String) -> Option<Command> {
-    // The stored hash, or an error if etcd cannot decode it and refuses the request.
+/// Decodes a txn. The proposer of a Quorate member's txn builds the reply, so that txn keeps all of its ranges.
+fn txn(bytes: bytes::Bytes, proposal: Option<Proposal>, release: Release) -> Result<TxnRequest, RequestError> {
+    let mut txn = txn::decode(bytes, if proposal.is_some() { Detail::Reply } else { Detail::Effect })?;
+    match proposal {
+        Some(Proposal { has_guard: true, .. }) => _ = txn.success.pop(),
+        None if !release.checks_ranges_in_txns() => {
+            txn.success.retain(|op| !matches!(op, RequestOp::Range(_)));
+            txn.failure.retain(|op| !matches!(op, RequestOp::Range(_)));
+        }
+        _ => {}
+    }
+    Ok(txn)
+}
+
+fn session(Authenticate { name, simple_token }: Authenticate, revision: AuthRevision, release: Release) -> Command {
+    // A session without a secret would accept a token that consists of a dot and an index, which anyone can guess.
+    if simple_token.is_empty() || !release.has_known_tokens() {
+        return nothing();
+    }
+    Command::Auth(AuthCommand::OpenSession { name, revision, secret: simple_token })
+}
+
+fn users(replicated: &Replicated, release: Release, hash: &Hasher<'_>) -> Result<Option<Command>, RequestError> {
+    // The stored hash. The inner error means that etcd cannot decode the hash, and refuses the request.
     let hashed = |plain: &str, hashed: &str| {
         let stored = if hashed.is_empty() && (release.replicates_passwords() || !plain.is_empty()) {
-            hash(plain)
+            Ok(hash(plain)?)
         } else {
             // A hash that is not text matches no password, like an empty one.
-            String::from_utf8(BASE64_STANDARD.decode(hashed)?).unwrap_or_default()
+            BASE64_STANDARD.decode(hashed).map(|bytes| String::from_utf8(bytes).unwrap_or_default())
         };
-        Ok::<_, base64::DecodeError>((!stored.is_empty()).then(|| local_hash::mark(&stored)))
+        Ok::<_, RequestError>(stored.map(|stored| (!stored.is_empty()).then(|| local_hash::mark(&stored))))
     };
-    Some(Command::Auth(if replicated.auth_enable.is_some() {
+    Ok(Some(Command::Auth(if replicated.auth_enable.is_some() {
         AuthCommand::Enable
     } else if replicated.auth_disable.is_some() {
         AuthCommand::Disable
     } else if let Some(add) = &replicated.user_add {
         let no_password = add.options.as_ref().is_some_and(|options| options.no_password);
-        let password = if no_password { Ok(None) } else { hashed(&add.password, &add.hashed_password) };
-        let Ok(password) = password else { return Some(nothing()) };
+        let password = if no_password { Ok(None) } else { hashed(&add.password, &add.hashed_password)? };
+        let Ok(password) = password else { return Ok(Some(nothing())) };
         AuthCommand::UserAdd { name: add.name.clone(), password, no_password }
     } else if let Some(delete) = &replicated.user_delete {
         AuthCommand::UserDelete(delete.name.clone())
     } else if let Some(change) = &replicated.user_change_password {
-        let Ok(password) = hashed(&change.password, &change.hashed_password) else { return Some(nothing()) };
+        let Ok(password) = hashed(&change.password, &change.hashed_password)? else { return Ok(Some(nothing())) };
         AuthCommand::UserChangePassword { name: change.name.clone(), password }
     } else if let Some(grant) = &replicated.user_grant_role {
         AuthCommand::UserGrantRole { name: grant.user.clone(), role: grant.role.clone() }
     } else if let Some(revoke) = &replicated.user_revoke_role {
         AuthCommand::UserRevokeRole { name: revoke.name.clone(), role: revoke.role.clone() }
     } else {
-        return None;
-    }))
+        return Ok(None);
+    })))
 }
 
 fn roles(replicated: &Replicated) -> Option<AuthCommand> {
@@ -377,7 +318,6 @@ fn roles(replicated: &Replicated) -> Option<AuthCommand> {
 fn unchecked(replicated: Replicated) -> Result<Command, EntryError> {
     let no_effect = [
         &replicated.range,
-        &replicated.authenticate,
         &replicated.auth_status,
         &replicated.user_get,
         &replicated.user_list,

@@ -4,10 +4,11 @@
 //! rules of 3.4.23, which Debian ships, and of the latest releases of 3.5, 3.6 and 3.7.
 
 use super::Unsupported;
+use crate::peer::Version;
 
 /// A minor version of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Release {
+pub(crate) enum Release {
     V3_4,
     V3_5,
     V3_6,
@@ -31,6 +32,16 @@ impl Release {
         }
     }
 
+    /// Returns the release of a running etcd, or `None` if Quorate cannot follow it.
+    pub(crate) fn followed(version: Version) -> Option<Self> {
+        match (version.major, version.minor) {
+            (3, 5) => Some(Self::V3_5),
+            (3, 6) => Some(Self::V3_6),
+            (3, 7) => Some(Self::V3_7),
+            _ => None,
+        }
+    }
+
     /// The limit of learners, given the value of `--max-learners`. That flag was added in 3.6.
     pub(super) fn learners_max(self, flag: u32) -> u32 {
         if self >= Self::V3_6 { flag } else { 1 }
@@ -43,7 +54,7 @@ impl Release {
 
     /// Whether the top-level ranges of a txn are checked by a member that has no client waiting for the reply. Older
     /// versions drop them, so a range at a compacted or future revision does not stop the txn's writes.
-    pub(super) fn checks_ranges_in_txns(self) -> bool {
+    pub(crate) fn checks_ranges_in_txns(self) -> bool {
         self >= Self::V3_7
     }
 
@@ -55,6 +66,11 @@ impl Release {
 
     /// Whether a permission is refused if its key is empty or its range ends before it begins.
     pub(super) fn validates_permissions(self) -> bool {
+        self >= Self::V3_5
+    }
+
+    /// Whether the store can derive the token that a login has returned. It ends in the previous entry's index.
+    pub(super) fn has_known_tokens(self) -> bool {
         self >= Self::V3_5
     }
 

@@ -166,8 +166,8 @@ fn a_change_of_the_membership_counts_once_it_is_committed() {
 }
 
 fn command_of(entry: &RawEntry) -> Result<Command, String> {
-    let command = request::command(entry, Release::V3_5, &|password, _| format!("hash of {password}"));
-    command.map(|(command, _)| command).map_err(|error| error.to_string())
+    let decoded = request::decode(entry, Release::V3_5, Some(&|password, _| format!("hash of {password}")));
+    decoded.map(|decoded| decoded.command).map_err(|error| error.in_takeover(entry.index).to_string())
 }
 
 /// Tag 1100 with a request to add user `u`: 3.4 replicates the password, later versions its hash.

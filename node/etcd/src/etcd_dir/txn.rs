@@ -33,27 +33,35 @@ struct Op {
     put: Option<pb::PutRequest>,
     #[prost(message, tag = "3")]
     delete: Option<pb::DeleteRangeRequest>,
-    #[prost(bytes = "bytes", tag = "4")]
-    txn: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    txn: Option<Bytes>,
+}
+
+/// How much of a txn is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// The parts that can change the state or make the txn fail.
+    Effect,
+    /// Also the parts that only shape the reply: the options of ranges, and empty nested txns.
+    Reply,
 }
 
 /// Decodes a txn of at most [`NESTING_MAX`] levels, which is as many as etcd's default `--max-txn-ops` allows.
-pub(super) fn decode(bytes: Bytes) -> Result<TxnRequest, RequestError> {
-    level(bytes, 1)
+pub(super) fn decode(bytes: Bytes, detail: Detail) -> Result<TxnRequest, RequestError> {
+    level(bytes, 1, detail)
 }
 
-fn level(bytes: Bytes, depth: u32) -> Result<TxnRequest, RequestError> {
+fn level(bytes: Bytes, depth: u32, detail: Detail) -> Result<TxnRequest, RequestError> {
     if depth > NESTING_MAX {
         return Err(RequestError::TooDeep);
     }
     let Level { compare, success, failure } = Level::decode(bytes)?;
     let mut txn = request::txn(pb::TxnRequest { compare, ..Default::default() }, LIMITS)?;
     for (ops, decoded) in [(success, &mut txn.success), (failure, &mut txn.failure)] {
-        for op in ops {
-            if op.txn.is_empty() {
-                decoded.extend(leaf(op)?);
-            } else {
-                decoded.push(RequestOp::Txn(level(op.txn, depth + 1)?));
+        for mut op in ops {
+            match op.txn.take().filter(|nested| !nested.is_empty() || detail == Detail::Reply) {
+                Some(nested) => decoded.push(RequestOp::Txn(level(nested, depth + 1, detail)?)),
+                None => decoded.extend(leaf(op, detail)?),
             }
         }
     }
@@ -61,12 +69,17 @@ fn level(bytes: Bytes, depth: u32) -> Result<TxnRequest, RequestError> {
 }
 
 /// Returns the range, put or delete in `op`, or `None` for an empty nested txn.
-fn leaf(op: Op) -> Result<Option<RequestOp>, Error> {
+fn leaf(op: Op, detail: Detail) -> Result<Option<RequestOp>, Error> {
     Ok(Some(if let Some(range) = op.range {
-        // Nobody reads the result. Only the keys and the revision matter, because the txn can be refused for them.
         let revision = (range.revision != 0).then_some(Revision(range.revision));
-        let keys = request::key_range(range.key, range.range_end)?;
-        RequestOp::Range(RangeRequest { revision, count_only: true, ..RangeRequest::new(keys) })
+        let range = match detail {
+            // Nobody reads the result. Only the keys and the revision matter, because the txn can be refused for them.
+            Detail::Effect => {
+                RangeRequest { count_only: true, ..RangeRequest::new(request::key_range(range.key, range.range_end)?) }
+            }
+            Detail::Reply => request::range(range)?,
+        };
+        RequestOp::Range(RangeRequest { revision, ..range })
     } else if let Some(put) = op.put {
         RequestOp::Put(request::put(put, LIMITS)?)
     } else if let Some(delete) = op.delete {
