@@ -2,7 +2,7 @@
 //!
 //! [`datadir`] locks and checks the data directory. Inside it, [`file_disk`] holds the files of the write-ahead log, and
 //! [`fjall`](mod@fjall) holds the applied state. These two implement the storage traits of `quorate-member`, which the simulator
-//! implements in memory.
+//! implements in memory. [`etcd_snapshot`] converts the snapshots that a member receives from an etcd leader.
 //!
 //! The other modules work on the data of a member that is not running:
 //!
@@ -11,6 +11,7 @@
 //! - [`offline`] implements the other `etcdutl` commands, such as `defrag`.
 
 pub mod datadir;
+pub mod etcd_snapshot;
 pub mod file_disk;
 pub mod fjall;
 pub mod offline;

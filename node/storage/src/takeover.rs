@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
+use quorate_core::request::Member;
 use quorate_core::store::{Change, History, Import, import_member};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_etcd::etcd_dir::{
@@ -167,6 +168,22 @@ pub async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -
     };
     let done = when_free(attempt, |reason| matches!(reason, Reason::File(FileError::Locked(_)))).await;
     done.map_err(|reason| TakeoverError { path: path.to_owned(), reason })
+}
+
+/// Returns the members that etcd's data directory at `path` lists, ordered by ID, so that the caller can ask them about
+/// their cluster before a takeover. The directory is not changed, and etcd may still be running on it.
+///
+/// The list may lack the most recent changes. It is empty if the directory is not etcd's, was taken over before, or
+/// cannot be read.
+#[must_use]
+pub fn peer_urls(path: &Path) -> Vec<Member> {
+    let listed = || {
+        // Without a lock, a running etcd may change a page while it is read. The reader then returns an error.
+        let file = DiskFile::of(fs::File::open(path.join("member/snap/db")).ok()?).ok()?;
+        Some(EtcdFile::open(file).ok()?.info().ok()?.members.iter().cloned().collect())
+    };
+    let is_waiting = is_etcd(path) && !path.join("member").join(MARK).exists();
+    is_waiting.then(listed).flatten().unwrap_or_default()
 }
 
 /// The directories of the table above.
