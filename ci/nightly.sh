@@ -42,6 +42,12 @@ part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh kill9
 part env QUORATE_CI=1 ci/differential.sh "$((day * 1000))..$((day * 1000 + 100))" 5000
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh routes
 part ci/takeover.sh "$((day * 1000))..$((day * 1000 + 120))"
+part ci/move.sh "$((day * 30))..$((day * 30 + 30))"
+part ci/move.sh pause
+# `.ci/run` runs these tests only with etcd 3.5.
+for version in 3.6 3.7; do
+  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version" etcd)" cargo test --locked -p quorate-node --test all moving::
+done
 # The long forms of the generated tests. `cargo test --workspace` runs a short slice of each.
 part env QUORATE_PROXY_FROM="$((day * 10000))" QUORATE_PROXY_SEEDS=2000 cargo test --release --locked -p quorate-sim --test all proxy::
 part env QUORATE_DATADIR_ROWS=all cargo test --locked -p quorate-node --test all datadir::table
@@ -66,6 +72,7 @@ part ci/install.sh
 part ci/fuzz.sh
 part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh
+part env QUORATE_CI=1 ci/move-kubernetes.sh
 part env QUORATE_CI=1 ci/apps.sh
 part ci/bench.sh
 part ci/bench.sh production

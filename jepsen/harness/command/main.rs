@@ -28,6 +28,8 @@ enum Command {
     Takeover(differential::takeover::Flags),
     /// Injects faults into a cluster while clients use it, and checks that the responses are linearizable
     Run(run::Flags),
+    /// Measures how long writes pause during a rolling restart of etcd, and during a move from etcd to Quorate
+    Pause(run::pause::Flags),
     /// Checks recorded histories
     Check(check::Flags),
 }
@@ -41,6 +43,7 @@ fn main() -> ExitCode {
                 Command::Differential(flags) => differential::run(flags).await,
                 Command::Takeover(flags) => differential::takeover::run(flags).await,
                 Command::Run(flags) => run::run(flags).await,
+                Command::Pause(flags) => run::pause::run(flags).await,
                 Command::Check(flags) => check::check(flags),
             }
         }),

@@ -8,8 +8,11 @@ mod connection;
 mod disk;
 mod gateway;
 mod measure;
+mod migration;
+mod moving;
 mod nemesis;
 mod network;
+pub(crate) mod pause;
 mod proxy;
 mod recorder;
 mod report;
@@ -33,6 +36,7 @@ use tokio::task::JoinSet;
 use self::auth::Session;
 use self::client::Client;
 use self::cluster::{Cluster, Tools};
+use self::moving::{Move, Plan};
 use self::nemesis::{Episode, Fault};
 use self::network::Kind;
 use self::recorder::Recorder;
@@ -46,6 +50,10 @@ pub(crate) struct Flags {
     /// run these programs in turn, and a new member runs the program of the member that it replaces
     #[arg(long, env = "QUORATE_BIN", value_name = "PROGRAM", required = true)]
     server: Vec<PathBuf>,
+    /// Start the cluster with this etcd, and move it to --server while it serves. The seed chooses the steps, a fault for
+    /// each step, and whether the move is undone. Going back after the switch needs etcdutl in the same directory
+    #[arg(long, value_name = "ETCD", conflicts_with_all = ["via", "nemesis", "faults", "time"])]
+    from: Option<PathBuf>,
     /// How clients reach the cluster
     #[arg(long, value_enum, default_value = "members")]
     via: Via,
@@ -70,7 +78,7 @@ pub(crate) struct Flags {
     /// How members are connected
     #[arg(long, value_enum, default_value = "proxies")]
     network: Kind,
-    /// Time between two faults, in which the clients can make progress
+    /// Time between two faults or steps of a move, in which the clients can make progress
     #[arg(long, default_value = "2s", value_parser = duration)]
     pause: Duration,
     /// Stop after this many faults, or when --time is over, whichever comes first
@@ -127,7 +135,8 @@ fn duration(text: &str) -> anyhow::Result<Duration> {
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let nodes = usize::from(flags.nodes);
     let workloads = all_unless_named(&flags.workload, |_| true);
-    let programs = &flags.server;
+    let plan = flags.from.as_deref().map(|etcd| Plan::new(etcd, flags)).transpose()?;
+    let programs = flags.from.as_ref().map_or(&flags.server[..], std::slice::from_ref);
     anyhow::ensure!(programs.len() <= nodes, "--server is given {} times for {nodes} members", programs.len());
     let faketime = programs.iter().map(|program| cluster::faketime(program)).reduce(Option::and).flatten();
     let has_disks = disk::is_possible();
@@ -138,7 +147,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             && (*fault != Fault::Slow || flags.network == Kind::Proxies)
             && (*fault != Fault::KillProxy || flags.via == Via::GrpcProxy)
     };
-    let faults = if flags.calm {
+    let faults = if flags.calm || plan.is_some() {
         Vec::new()
     } else {
         all_unless_named(&flags.nemesis, |fault| fault.is_default() && is_possible(fault))
@@ -155,8 +164,8 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         auth: flags.auth,
         faketime: faketime.filter(|_| faults.contains(&Fault::Clock)),
         disks: faults.iter().any(|fault| fault.needs_disk()),
-        certificates: faults.contains(&Fault::Certificates),
-        server_flags: flags.server_flags.clone(),
+        certificates: faults.contains(&Fault::Certificates) || plan.as_ref().is_some_and(|plan| plan.has_peer_tls),
+        server_flags: plan.iter().flat_map(Plan::server_flags).chain(flags.server_flags.clone()).collect(),
     };
     anyhow::ensure!(!flags.dir.exists(), "{} exists: remove it or choose another --dir", flags.dir.display());
     let (mut interrupted, servers) = (std::pin::pin!(interrupted()?), flags.dir.join("servers"));
@@ -168,9 +177,9 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let alarm = Arc::clone(&anomaly_found);
     let (recorder, judge) = Recorder::start(&flags.dir.join("history.txt"), move || alarm.notify_one())?;
 
-    let rng = Rng::new(flags.seed);
+    let (rng, routes) = (Rng::new(flags.seed), Arc::clone(&cluster.routes));
     let client = |number, user| {
-        let mut client = Client::new(number, rng.split(number), Arc::clone(&recorder), Arc::clone(&cluster.routes));
+        let mut client = Client::new(number, rng.split(number), Arc::clone(&recorder), Arc::clone(&routes));
         client.session = flags.auth.then(|| Session::new(user));
         client
     };
@@ -188,10 +197,22 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     }
     let outsider = auth::try_without_permission(client(u64::from(flags.clients) + 2, auth::WRITER));
     let (mut operator, mut episodes, progress) = (client(0, auth::ROOT), Vec::new(), progress(flags.time));
+    let mut notes = Vec::from_iter(plan.as_ref().map(|plan| format!("plan: {plan}")));
     let test = async {
-        inflict(flags, &faults, &mut cluster, &mut operator, &mut episodes, &progress).await?;
+        let Some(plan) = &plan else {
+            inflict(flags, &faults, &mut cluster, &mut operator, &mut episodes, &progress).await?;
+            writers.shutdown().await;
+            return conclude(&cluster, &mut operator, &mut watchers).await;
+        };
+        // The duration of a move is not known in advance.
+        progress.finish_and_clear();
+        let mut moving = Move::begin(plan, &mut cluster, &mut operator, &mut episodes).await?;
+        for number in 0..moving::LEASE_HOLDERS {
+            writers.spawn(moving.hold_leases(client(u64::from(flags.clients) + 3 + number, auth::WRITER)));
+        }
+        moving.run().await?;
         writers.shutdown().await;
-        conclude(&cluster, &mut operator, &mut watchers).await
+        moving.finish(&mut watchers, &mut notes).await
     };
     // Missing watch events can be detected only if the run completes.
     let ended = tokio::select! {
@@ -211,6 +232,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         title: title(flags),
         workloads: workloads.iter().map(name_of).collect(),
         episodes,
+        notes,
         measurements,
         judgement,
         trouble: ended.err().map(|error| format!("{error:#}")),
@@ -234,7 +256,8 @@ fn title(flags: &Flags) -> String {
     let programs: Vec<_> = flags.server.iter().map(|program| program.display().to_string()).collect();
     let via = if flags.via == Via::Members { String::new() } else { format!(", via {}", name_of(&flags.via)) };
     let auth = if flags.auth { ", with authentication" } else { "" };
-    format!("{} members of {}{via}{auth}", flags.nodes, programs.join(", "))
+    let from = flags.from.as_ref().map_or_else(String::new, |etcd| format!("{}, moved to ", etcd.display()));
+    format!("{} members of {from}{}{via}{auth}", flags.nodes, programs.join(", "))
 }
 
 fn all_unless_named<T: ValueEnum + Clone>(named: &[T], is_possible: impl Fn(&T) -> bool) -> Vec<T> {

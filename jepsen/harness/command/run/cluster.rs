@@ -1,5 +1,7 @@
 //! The cluster under test: its members and proxies, and the operations that faults perform on them.
 
+mod moving;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -26,6 +28,8 @@ use crate::run::proxy::Proxy;
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the servers of a new cluster may take to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
+/// How long a membership change is retried. etcd refuses changes for 5 s after a peer has connected.
+const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// The number of gRPC proxies. With two, each one sees writes that did not pass through it.
 const PROXIES: usize = 2;
 
@@ -69,6 +73,8 @@ pub(crate) struct Cluster {
 struct Member {
     process: Process,
     program: PathBuf,
+    /// More flags for this member's program.
+    flags: Vec<String>,
     config: quorate_launcher::Member,
     route: Route,
     /// The time until which the running process may exit because of an earlier fault.
@@ -159,6 +165,7 @@ impl Cluster {
         let member = Member {
             process,
             program,
+            flags: Vec::new(),
             config,
             route,
             may_exit_until: None,
@@ -211,6 +218,7 @@ impl Cluster {
         command.args(self.authority.iter().flat_map(|authority| authority.flags(number)));
         // Every client logs in again after a restart, and the default cost would take most of the CPU time.
         command.args(self.tools.auth.then_some("--bcrypt-cost=4")).args(&self.tools.server_flags);
+        command.args(&member.flags);
         if let Some(library) = &self.tools.faketime {
             // The monotonic clock is not skewed, because a real one never jumps.
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock_file(number));
@@ -389,11 +397,17 @@ impl Cluster {
 
     /// Adds a member that runs `program` on an empty disk, and starts it. Returns its number.
     pub(crate) async fn add(&mut self, program: PathBuf) -> anyhow::Result<usize> {
-        let old = self.numbers();
         let number = self.prepare(program).await?;
+        self.join(number, false).await?;
+        Ok(number)
+    }
+
+    /// Adds a prepared member to the cluster, and starts it.
+    async fn join(&mut self, number: usize, is_learner: bool) -> anyhow::Result<()> {
+        let old = self.others(number);
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![self.members[&number].config.advertised_peer_url.clone()],
-            is_learner: false,
+            is_learner,
         };
         self.change(&old, "/etcdserverpb.Cluster/MemberAdd", &request).await?;
         self.member(number).initial_cluster = self.initial_cluster();
@@ -403,16 +417,24 @@ impl Cluster {
             self.wait_until_serving(other, Duration::from_secs(60)).await?;
         }
         self.spawn(number)?;
-        self.restart_proxies()?;
-        Ok(number)
+        self.restart_proxies()
+    }
+
+    /// Returns the numbers of all members except one.
+    fn others(&self, number: usize) -> Vec<usize> {
+        self.numbers().into_iter().filter(|other| *other != number).collect()
+    }
+
+    /// Keeps clients from choosing a member.
+    fn remove_route(&self, number: usize) {
+        self.routes.lock().expect("no holder panics").retain(|(name, _)| *name != format!("m{number}"));
     }
 
     /// Removes the member with this number and [ID](Cluster::id), and its data.
     pub(crate) async fn remove(&mut self, number: usize, id: u64) -> anyhow::Result<()> {
         let request = pb::MemberRemoveRequest { id };
-        self.routes.lock().expect("no holder panics").retain(|(name, _)| *name != format!("m{number}"));
-        let others: Vec<usize> = self.numbers().into_iter().filter(|other| *other != number).collect();
-        self.change(&others, "/etcdserverpb.Cluster/MemberRemove", &request).await?;
+        self.remove_route(number);
+        self.change(&self.others(number), "/etcdserverpb.Cluster/MemberRemove", &request).await?;
         self.kill(number);
         self.members.remove(&number);
         self.disks.remove(&number);
@@ -427,19 +449,21 @@ impl Cluster {
         path: &'static str,
         request: &Q,
     ) -> anyhow::Result<()> {
-        let mut last = None;
-        for number in members.iter().cycle().take(10 * members.len()) {
+        let (began, mut errors) = (Instant::now(), BTreeMap::new());
+        for number in members.iter().cycle().take_while(|_| began.elapsed() < CHANGE_MAX) {
             let asked = self.connection(*number).ask::<()>(path, request.clone(), 10 * CALL_TIMEOUT).await;
             let Err(error) = asked else { return Ok(()) };
             // An earlier request, whose answer was lost, has taken effect.
             let done = ["etcdserver: Peer URLs already exists", "etcdserver: member not found"];
-            if last.is_some() && error.downcast_ref::<tonic::Status>().is_some_and(|it| done.contains(&it.message())) {
+            if !errors.is_empty()
+                && error.downcast_ref::<tonic::Status>().is_some_and(|it| done.contains(&it.message()))
+            {
                 return Ok(());
             }
-            last = Some(error);
-            tokio::time::sleep(CALL_TIMEOUT).await;
+            errors.insert(number, format!("m{number}: {error:#}"));
+            tokio::time::sleep(CALL_TIMEOUT / 4).await;
         }
-        Err(last.map_or_else(|| anyhow::anyhow!("there is no member to ask"), |error| error.context(path)))
+        bail!("no member accepted {path}: {}", Vec::from_iter(errors.into_values()).join("; "))
     }
 }
 
@@ -450,8 +474,13 @@ async fn write(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
 }
 
 /// Fails unless `server` answers a write and a linearizable read.
-async fn probe(server: &Connection) -> anyhow::Result<()> {
+pub(crate) async fn probe(server: &Connection) -> anyhow::Result<()> {
     write(server, CALL_TIMEOUT).await?;
+    read(server).await
+}
+
+/// Makes a linearizable read.
+async fn read(server: &Connection) -> anyhow::Result<()> {
     let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
     server.ask("/etcdserverpb.KV/Range", read, CALL_TIMEOUT).await
 }

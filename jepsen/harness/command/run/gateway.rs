@@ -53,6 +53,12 @@ impl Gateway {
         if is_success { Ok(from_json(method.output(), &body)) } else { Err(status(&body)) }
     }
 
+    /// Returns the JSON document at `path`, such as `/version`.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value, Status> {
+        let response = self.send(Request::get(format!("http://{}{path}", self.address)), Bytes::new()).await?;
+        parse(&response.into_body().collect().await.map_err(broken)?.to_bytes())
+    }
+
     /// Starts the streaming call whose gRPC path is `path`, with one request.
     pub(crate) async fn stream(&self, path: &str, request: Bytes, token: Option<&str>) -> Result<Replies, Status> {
         let method = method(path);

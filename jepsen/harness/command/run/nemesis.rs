@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::run::client::Client;
 use crate::run::cluster::Cluster;
 use crate::run::network::{Link, Links};
-use crate::run::rot;
+use crate::run::{name_of, rot};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -70,10 +70,12 @@ pub(crate) enum Fault {
     Kill9,
 }
 
-/// A fault that has ended.
+/// A fault, or a step of a move from etcd, that has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Episode {
-    pub(crate) fault: Fault,
+    /// The name of the fault or the step.
+    pub(crate) name: String,
+    pub(crate) is_fault: bool,
     /// A description of the affected members and what happened to them.
     pub(crate) text: String,
     /// When the fault began and ended, measured from the start of the run.
@@ -86,7 +88,7 @@ pub(crate) struct Episode {
 }
 
 /// The run fails if the cluster takes longer than this to recover.
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 impl Fault {
     /// Returns whether the fault needs disks that can fail.
@@ -129,7 +131,7 @@ impl Fault {
             cluster.wait_until_serving(number, RECOVERY_MAX).await?;
         }
         cluster.wait_for_proxies(RECOVERY_MAX).await?;
-        Ok(Episode { fault: self, text, from, to, recovery: ended.elapsed(), failover })
+        Ok(Episode { name: name_of(&self), is_fault: true, text, from, to, recovery: ended.elapsed(), failover })
     }
 
     /// Injects and ends the fault, and returns its description. Sets `failover` if the fault measures one.
@@ -240,7 +242,7 @@ impl Fault {
                 Ok("all members defragmented".to_owned())
             }
             Self::Snapshot => {
-                let bytes = snapshot(cluster, victim).await?;
+                let bytes = snapshot(cluster, victim).await?.len();
                 Ok(format!("snapshot of m{victim}, {bytes} bytes"))
             }
             Self::Clock => {
@@ -351,7 +353,8 @@ async fn victim(cluster: &Cluster, rng: &mut Rng) -> usize {
     if rng.below(3) < 2 { cluster.leader().await.unwrap_or(any) } else { any }
 }
 
-fn cut(cluster: &Cluster, is_cut: impl Fn(usize, usize) -> bool) -> anyhow::Result<()> {
+/// Cuts the links for which `is_cut(from, to)` is true, and heals all others.
+pub(crate) fn cut(cluster: &Cluster, is_cut: impl Fn(usize, usize) -> bool) -> anyhow::Result<()> {
     let members = cluster.numbers();
     let pairs = members.iter().flat_map(|&from| members.iter().map(move |&to| (from, to)));
     let cut = Link { is_cut: true, delay: Duration::ZERO };
@@ -373,14 +376,14 @@ async fn transfer(cluster: &Cluster, rng: &mut Rng) {
     let _ = cluster.connection(leader).ask::<()>(path, request, Duration::from_secs(5)).await;
 }
 
-/// Downloads a snapshot and returns its size in bytes.
-async fn snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<usize> {
+/// Downloads a snapshot from a member.
+pub(crate) async fn snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<Vec<u8>> {
     cluster.id(number).await?; // This renews an expired token.
     let mut parts =
         cluster.connection(number).stream("/etcdserverpb.Maintenance/Snapshot", pb::SnapshotRequest {}).await?;
-    let mut bytes = 0;
+    let mut bytes = Vec::new();
     while let Some(part) = parts.next().await {
-        bytes += wire::message::<pb::SnapshotResponse>(part?).blob.len();
+        bytes.extend_from_slice(&wire::message::<pb::SnapshotResponse>(part?).blob);
     }
     Ok(bytes)
 }

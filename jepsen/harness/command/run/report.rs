@@ -9,7 +9,6 @@ use quorate_jepsen::failover::Failovers;
 use crate::page::chart::{Band, Chart, Scale};
 use crate::page::{self, Clock, escaped};
 use crate::run::measure::{Measurements, Second};
-use crate::run::name_of;
 use crate::run::nemesis::Episode;
 use crate::run::recorder::Judgement;
 
@@ -18,6 +17,8 @@ pub(crate) struct Report {
     pub(crate) title: String,
     pub(crate) workloads: Vec<String>,
     pub(crate) episodes: Vec<Episode>,
+    /// Further facts about the run, one per line. They do not make it fail.
+    pub(crate) notes: Vec<String>,
     pub(crate) measurements: Measurements,
     pub(crate) judgement: Judgement,
     /// Why the run ended early, if a server was the reason.
@@ -43,7 +44,7 @@ impl Episode {
     fn band(&self) -> Band {
         let (from, to, recovered) =
             (self.from.as_secs_f64(), self.to.as_secs_f64(), (self.to + self.recovery).as_secs_f64());
-        Band { name: name_of(&self.fault), text: self.to_string(), from, to, recovered }
+        Band { name: self.name.clone(), text: self.to_string(), from, to, recovered }
     }
 }
 
@@ -78,6 +79,7 @@ impl Report {
     pub(crate) fn page(&self) -> String {
         let findings = self.findings();
         let mut body = format!("<p>{}</p>\n", escaped(&self.summary()));
+        body.extend(self.notes.iter().map(|note| format!("<p>{}</p>\n", escaped(note))));
         body.extend(findings.is_empty().then(|| page::good("No anomaly.")));
         body.extend(findings.iter().map(|text| page::bad(text)));
         let anomaly = self.judgement.anomaly.as_ref();
@@ -104,7 +106,8 @@ impl Report {
 
     fn summary(&self) -> String {
         let Judgement { operations, events, too_old, .. } = self.judgement;
-        let (faults, workloads) = (self.episodes.len(), self.workloads.join(", "));
+        let faults = self.episodes.iter().filter(|episode| episode.is_fault).count();
+        let workloads = self.workloads.join(", ");
         let summary = format!("{operations} operations, {events} watch events, {faults} faults; {workloads}");
         if too_old == 0 { summary } else { format!("{summary}; reads and watchers too old to check: {too_old}") }
     }
@@ -113,9 +116,10 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.title, self.summary())?;
+        self.notes.iter().try_for_each(|note| writeln!(f, "{note}"))?;
         let mut recoveries: BTreeMap<String, (usize, Duration)> = BTreeMap::new();
         for episode in &self.episodes {
-            let row = recoveries.entry(name_of(&episode.fault)).or_default();
+            let row = recoveries.entry(episode.name.clone()).or_default();
             *row = (row.0 + 1, row.1.max(episode.recovery));
         }
         for (fault, (count, slowest)) in recoveries {
