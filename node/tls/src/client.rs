@@ -44,6 +44,8 @@ pub struct Connector {
     socket: Option<PathBuf>,
     /// The name that certificates must have, if it is not the URL's host.
     name: Option<String>,
+    /// Whether the handshake offers HTTP/2.
+    offers_http2: bool,
 }
 
 impl fmt::Debug for Connector {
@@ -56,7 +58,7 @@ impl Connector {
     /// Creates a connector without TLS. It fails for `https` URLs.
     #[must_use]
     pub fn plain() -> Self {
-        Self { tls: None, socket: None, name: None }
+        Self { tls: None, socket: None, name: None, offers_http2: true }
     }
 
     /// Creates a connector that presents the certificate in `files`, if there is one. It verifies servers against the
@@ -76,7 +78,7 @@ impl Connector {
         files.pair()?;
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
         let config = Reloading::new(paths, move |contents| config(&files, trust, &options, contents))?;
-        Ok(Self { tls: Some(config), socket: None, name: None })
+        Ok(Self { tls: Some(config), socket: None, name: None, offers_http2: true })
     }
 
     /// Connects to the unix socket at `path`. The host in a URL is then only the name that its certificate must have.
@@ -89,6 +91,12 @@ impl Connector {
     #[must_use]
     pub fn expecting(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
+    }
+
+    /// Offers no application protocol (ALPN) in the handshake, for connections that use HTTP/1.1.
+    #[must_use]
+    pub fn for_http1(self) -> Self {
+        Self { offers_http2: false, ..self }
     }
 
     /// Connects to `uri` and returns the Unix time at which the server's certificate expires, or `None` without TLS.
@@ -135,7 +143,11 @@ impl Connector {
         let tls = self.tls.ok_or_else(|| refuse("TLS is not configured, but the URL requires it"))?;
         let name = ServerName::try_from(self.name.unwrap_or(host))
             .map_err(|_| refuse("the host is not a valid TLS server name"))?;
-        let connector = TlsConnector::from(tls.current().await);
+        let mut config = tls.current().await;
+        if !self.offers_http2 {
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+        }
+        let connector = TlsConnector::from(config);
         let (connected, _) = observe(connector.connect(name, stream)).await;
         match connected {
             Ok(stream) => Ok(Opened::Tls(Box::new(stream))),
