@@ -29,18 +29,33 @@ pub struct AuthenticateCall {
     /// The auth revision at which the password's hash was looked up.
     revision: AuthRevision,
     attempts: usize,
+    /// Whether a learner serves this call.
+    is_for_learners: bool,
 }
 
 impl AuthenticateCall {
     /// Starts a call for `request`.
     #[must_use]
     pub fn new(request: pb::AuthenticateRequest) -> Self {
-        Self { request, secret: None, token: String::new(), revision: AuthRevision(0), attempts: 0 }
+        Self {
+            request,
+            secret: None,
+            token: String::new(),
+            revision: AuthRevision(0),
+            attempts: 0,
+            is_for_learners: false,
+        }
+    }
+
+    /// Lets a learner serve the call if `learner_serves_all` is set.
+    #[must_use]
+    pub fn with_learner_serving_all(self, learner_serves_all: bool) -> Self {
+        Self { is_for_learners: learner_serves_all, ..self }
     }
 
     /// Looks up the hash of the password in a state that a read index has confirmed.
     fn look_up_hash(&mut self, state: &ServerState<'_>) -> Result<Step, Error> {
-        admit(false, state)?;
+        admit(self.is_for_learners, state)?;
         let auth = state.view.auth();
         if !auth.is_enabled() {
             return Err(Error::AuthNotEnabled);
@@ -99,7 +114,7 @@ impl Call for AuthenticateCall {
                 Ok(Step::Reply)
             }
             Event::Received | Event::Hashed(_) | Event::Done => {
-                admit(false, state)?;
+                admit(self.is_for_learners, state)?;
                 Ok(Step::Request(Request::ReadIndex))
             }
         }

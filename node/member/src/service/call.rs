@@ -139,6 +139,8 @@ pub struct MethodCall<M: Method> {
     request: M,
     /// The caller sent neither a token nor a certificate.
     is_anonymous: bool,
+    /// Whether a learner serves this request.
+    is_for_learners: bool,
     /// The rest of the call, once the request is checked.
     checked: Option<Checked<M>>,
 }
@@ -155,11 +157,18 @@ impl<M: Method> MethodCall<M> {
     /// Starts a call for `request`. `is_anonymous` means that the caller sent neither a token nor a certificate.
     #[must_use]
     pub fn new(request: M, is_anonymous: bool) -> Self {
-        Self { request, is_anonymous, checked: None }
+        Self { is_for_learners: request.is_for_learners(), request, is_anonymous, checked: None }
+    }
+
+    /// Lets a learner serve the call, whatever its method, if `learner_serves_all` is set.
+    #[must_use]
+    pub fn with_learner_serving_all(self, learner_serves_all: bool) -> Self {
+        Self { is_for_learners: self.is_for_learners || learner_serves_all, ..self }
     }
 
     /// Checks the request, and then the caller.
     fn check(&mut self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<Step, Status> {
+        self.admit(state)?;
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
             Err(status) => {
@@ -176,6 +185,15 @@ impl<M: Method> MethodCall<M> {
         let authorizer = Authorizer { access: access::<M>(&checked.context), view: state.view, author };
         let next = checked.authorization.start(&authorizer);
         Ok(checked.follow(next))
+    }
+
+    fn admit(&self, state: &ServerState<'_>) -> Result<(), Error> {
+        if M::IS_SERVED_BY_ANY_MEMBER { Ok(()) } else { admit(self.is_for_learners, state) }
+    }
+
+    /// Whether the request is beyond the quota, as far as this member knows.
+    fn is_beyond_quota(&self, state: &ServerState<'_>) -> bool {
+        state.is_beyond_quota(self.request.cost()) && self.admit(state).is_ok()
     }
 
     fn context(&self) -> Option<&M::Context> {
@@ -195,7 +213,7 @@ impl<M: Method> Call for MethodCall<M> {
         let Some(checked) = &mut self.checked else {
             // This member may be behind, and history may have been compacted since. Without a read index, a member that
             // has just started would raise an alarm that stops all writes.
-            let needs_confirmation = matches!(event, Event::Received) && is_beyond_quota(&self.request, state);
+            let needs_confirmation = matches!(event, Event::Received) && self.is_beyond_quota(state);
             if needs_confirmation {
                 return Ok(Step::Request(Request::ReadIndex));
             }
@@ -292,11 +310,6 @@ fn access<M: Method>(context: &Result<M::Context, Status>) -> Access<'_> {
     context.as_ref().map_or(Access::State(Need::Nothing), M::access)
 }
 
-/// Whether the request is beyond the quota, as far as this member knows.
-fn is_beyond_quota<M: Method>(request: &M, state: &ServerState<'_>) -> bool {
-    state.is_beyond_quota(request.cost()) && admit_call(request, state).is_ok()
-}
-
 /// Checks the request. Returns the request for consensus and the context for the reply.
 ///
 /// A request that exceeds the quota is rejected after the NOSPACE alarm has been raised. (etcd: quotaKVServer)
@@ -305,7 +318,6 @@ fn check_request<M: Method>(
     request: M,
     state: &ServerState<'_>,
 ) -> Result<(Option<Request>, Result<M::Context, Status>), Status> {
-    admit_call(&request, state)?;
     if !state.is_beyond_quota(request.cost()) {
         let (consensus_request, context) = request.prepare(state)?;
         return Ok((consensus_request, Ok(context)));
@@ -314,8 +326,4 @@ fn check_request<M: Method>(
     let is_raised = state.view.alarms().any(|other| other == alarm);
     let raise = (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm)));
     Ok((raise, Err(Error::NoSpace.into())))
-}
-
-fn admit_call<M: Method>(request: &M, state: &ServerState<'_>) -> Result<(), Error> {
-    if M::IS_SERVED_BY_ANY_MEMBER { Ok(()) } else { admit(request.is_for_learners(), state) }
 }
