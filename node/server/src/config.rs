@@ -36,6 +36,7 @@ pub use self::tls::Tls;
 use crate::auth::JwtOptions;
 use crate::http::HttpOptions;
 use crate::listener::Tuning;
+pub use crate::migration::MigrationFlags;
 use crate::peer::discovery::Discovery;
 use crate::telemetry::logging::{LogFormat, LogOutput};
 use crate::telemetry::metrics::Detail;

@@ -48,6 +48,7 @@ pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
 use crate::auth::Authenticator;
 use crate::listener::not_found;
+use crate::migration::Migration;
 use crate::runtime::Member;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
@@ -69,6 +70,7 @@ pub struct Server<S> {
     /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
+    pub(crate) migration: Arc<Migration>,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }
@@ -178,9 +180,11 @@ pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap
 /// Returns a router for all gRPC methods.
 pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router {
     let mut router = method_routes(Router::new(), &server);
-    router = unary::route_to(router, &server, const { method_index(AUTHENTICATE) }, |request, _| {
-        Ok((Box::new(AuthenticateCall::new(decode(request)?)), Subject::default()))
-    });
+    router =
+        unary::route_to(router, &server, const { method_index(AUTHENTICATE) }, |request, _, learner_serves_all| {
+            let call = AuthenticateCall::new(decode(request)?).with_learner_serving_all(learner_serves_all);
+            Ok((Box::new(call), Subject::default()))
+        });
     let others = admission::admitted(other_routes(&server), &server);
     router = router.merge(stream_metrics::measured(others, &server.metrics));
     let router = reflection::routes(router).fallback(unknown);

@@ -1,5 +1,5 @@
-//! The plain HTTP endpoints that share the client port with gRPC: `/health`, `/livez`, `/readyz`, `/version` and
-//! `/metrics`.
+//! The plain HTTP endpoints that share the client port with gRPC: `/health`, `/livez`, `/readyz`, `/version`,
+//! `/migration` and `/metrics`.
 
 mod browser;
 mod debug;
@@ -7,7 +7,7 @@ mod drain;
 mod metrics;
 mod profile;
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
 use axum::Router;
@@ -20,6 +20,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::replica::Request::ReadIndex;
 use quorate_core::rows::Rows;
+use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::maintenance::own_alarms;
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
@@ -32,6 +33,7 @@ use crate::grpc::{self, Caller, Server};
 use crate::json_gateway;
 use crate::listener::fallback::{get, plain_text};
 use crate::listener::{CommonName, PLAIN, Routes, not_found};
+use crate::migration::Migration;
 
 /// The version of Quorate itself.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -68,7 +70,11 @@ pub fn plain_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, op
 }
 
 fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
-    let mut router = metrics_router(server).route("/version", get(version));
+    let migration = Arc::clone(&server.migration);
+    let mut router = metrics_router(server).route("/version", get(move || version_for_clients(migration)));
+    let it = Arc::clone(server);
+    let progress = move || async move { json(it.migration.to_json(it.member.published().view.members()).to_string()) };
+    router = router.route("/migration", get(progress));
     router = router.merge(debug::routes(server, options.debug_pages));
     if options.has_gateway {
         let gateway = json_gateway::routes(
@@ -133,9 +139,33 @@ async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
 
 /// Serves `/version`: the etcd version that this server is compatible with, and Quorate's own version.
 pub async fn version() -> Response {
-    let body = format!(
-        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}","quorate":"{QUORATE_VERSION}"}}"#
-    );
+    version_page(ETCD_VERSION, CLUSTER_VERSION)
+}
+
+/// Serves `/version` on the client port. It has etcd's versions while the member follows etcd.
+async fn version_for_clients(migration: Arc<Migration>) -> Response {
+    match migration.versions_for_clients() {
+        Some((server, cluster)) => version_page(server, cluster),
+        None => version().await,
+    }
+}
+
+/// Serves `/version` on the peer port. etcd's leader raises the cluster's version to the lowest server version, so a
+/// member that follows etcd reports the cluster's version as its own.
+pub(crate) fn version_for_peers(migration: &Migration) -> Response {
+    json(match migration.follows_etcd() {
+        true => version_while_following(migration.cluster_version(), QUORATE_VERSION),
+        false => version_without_etcd(ETCD_VERSION, CLUSTER_VERSION, QUORATE_VERSION),
+    })
+}
+
+fn version_page(server: impl Display, cluster: impl Display) -> Response {
+    json(format!(
+        r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{cluster}","quorate":"{QUORATE_VERSION}"}}"#
+    ))
+}
+
+fn json(body: String) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 

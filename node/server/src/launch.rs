@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
@@ -33,18 +34,22 @@ use crate::auth::{Authenticator, Jwt, Tokens};
 use crate::config::{AuthToken, ClusterState, Config, Extras, Tls};
 use crate::grpc::{self, Resources, Server, SlowRequests};
 use crate::listener::{self, Listener, Security, Tuning};
+use crate::migration::{Migration, Stage};
+use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
-use crate::runtime::{Member, Parts};
+use crate::runtime::{Following, Member, Parts};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
 use crate::{console, http, task};
 
 mod configure;
+mod from_etcd;
 mod leaderless;
 mod observer;
 mod recover;
 mod route;
 
+pub(crate) use from_etcd::JOIN_REFUSED;
 use observer::Reporter;
 use recover::recover;
 
@@ -147,6 +152,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     };
     let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
     let connector = config.peer_tls.connector(peer_urls)?;
+    // This precedes the listeners, so that members which start together do not wait for each other's answers.
+    from_etcd::await_takeover(config, extras.migration, &connector).await?;
     let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
     let client_listeners = listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?;
     let http_listeners = listen(&config.listen_client_http_urls, &config.client_tls, config.reuses_ports).await?;
@@ -155,6 +162,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let ttl_min = quorate_core::replica::ttl_min(config.election_timeout);
     let flags = takeover::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
     takeover::take_over_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
+    let joining = from_etcd::find_record(config, &connector).await?;
     let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
     if let Some(wal_dir) = &config.wal_dir {
         data_dir.keep_log_in(wal_dir)?;
@@ -163,6 +171,10 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     if data_dir.is_removed() {
         return Err(LaunchError::Removed);
     }
+    let etcd_peers = match joining {
+        Some(joining) if joining.create_log(&data_dir)? => joining.joined.others,
+        _ => Vec::new(),
+    };
     let configured = config;
     let restored = match data_dir.restored_cluster()? {
         // A member that has lost its log must not found the restored cluster again.
@@ -181,7 +193,9 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         }
         recovered => recovered?,
     };
-    let Started { wal, applier, replica, .. } = started;
+    let Started { wal, applier, mut replica, .. } = started;
+    let (stage, adapter) = from_etcd::follow(config, extras.migration, &mut replica, applier.published().hash);
+    let (following, outputs) = adapter.map(Following::new).unzip();
     let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
     if restored.is_some() && applier.members().get(member).is_some() {
         data_dir.forget_restored_cluster()?;
@@ -192,7 +206,10 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let identity = peer::Identity { cluster, member, incarnation };
     let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, &metrics);
     let opened_streams = directory.opened_streams();
-    others.iter().for_each(|(id, urls)| directory.connect(*id, urls));
+    if stage == Stage::Following {
+        directory.dial_only_quorate();
+    }
+    others.iter().chain(&etcd_peers).for_each(|(id, urls)| directory.connect(*id, urls));
     if !config.forces_new_cluster {
         directory.update(&applier.members()); // Otherwise the others are about to be removed.
     }
@@ -207,12 +224,15 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let observer = Arc::new(observer);
     let resources = Resources::new(extras.budget.bytes());
     let applier = resources.limit(applier, config.limits.message_bytes_max());
-    let member = Member::start(Parts { replica, wal, applier, peers: directory.network(), observer, epoch });
+    let migration = Arc::new(Migration::new(member, extras.migration, stage));
+    let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
+    let member = Member::start_following(parts, following);
 
     let (settings, slow) = (settings(config), SlowRequests::new(config.slow));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,
+        migration,
         member: member.clone(),
         settings,
         metrics,
@@ -239,10 +259,18 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         );
     }
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
+    let (mut peer_routes, transport) =
+        (peer::router(&server, &directory), Transport::new(&server, &directory, &config.data_dir));
+    if stage != Stage::Native {
+        peer_routes = peer_routes.merge(transport.routes());
+    }
+    if let Some(outputs) = outputs {
+        // A task in `servers` that ends counts as a failed listener.
+        servers.spawn(transport.run(outputs).then(|()| std::future::pending()));
+    }
     for (listener, security) in peer_listeners {
         info!(address = listener.address(), "serving peer traffic");
-        let routes = peer::router(&server, &directory);
-        servers.spawn(listener::serve_peers(listener, security, routes));
+        servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
     }
     let with_console = |routes| match extras.has_console {
         true => console::member_routes(routes, &server, &config.plain.browser_access),

@@ -8,11 +8,14 @@
 //! Frames flow only from the dialling side. The accepting side replies with a single hello, and closes its response
 //! when the stream is dead. Frames are queued only while a stream is open, so a new stream never starts with stale
 //! frames.
+//!
+//! While a cluster moves from etcd, `etcd.rs` connects this member to the members that still run etcd.
 
 mod accept;
 mod dial;
 mod directory;
 pub mod discovery;
+pub(crate) mod etcd;
 pub mod exclusion;
 pub mod join;
 mod probe;
@@ -152,6 +155,11 @@ impl Lane {
         }
         queue.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         queue.batches.send(batch).is_ok()
+    }
+
+    /// Returns whether a stream is reading the queue.
+    fn is_open(&self) -> bool {
+        self.queue.lock().expect("no holder panics").as_ref().is_some_and(|queue| !queue.batches.is_closed())
     }
 
     /// Opens a queue for a new stream.

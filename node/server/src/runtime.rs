@@ -31,6 +31,7 @@ use quorate_core::format::codec;
 use quorate_core::replica::{self, Replica, Request, Response};
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
+use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::disk::Disk;
@@ -46,6 +47,7 @@ use crate::listener::{after_neighbours, has_neighbours};
 mod apply_worker;
 mod combiner;
 mod driver_worker;
+mod following;
 mod log_worker;
 mod queue;
 mod worker;
@@ -54,6 +56,7 @@ mod worker_thread;
 use apply_worker::{ApplyWorker, ReadSide};
 use combiner::Combiner;
 use driver_worker::{DriverWorker, StatusSenders};
+pub(crate) use following::Following;
 use log_worker::LogWorker;
 use queue::Queue;
 use worker::{DriverItem, LogItem, Wakeups, Worker as _};
@@ -170,6 +173,17 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         P: Peers,
         O: Observer,
     {
+        Self::start_following(parts, None)
+    }
+
+    /// Starts the threads of a member that may follow etcd.
+    pub(crate) fn start_following<D, B, P, O>(parts: Parts<D, B, P, O>, following: Option<Following>) -> Self
+    where
+        D: Disk + Send + 'static,
+        B: Backends<Backend: Backend<Snapshot = S> + Send, Filling: Send> + Send + 'static,
+        P: Peers,
+        O: Observer,
+    {
         let Parts { replica, wal, applier, peers, observer, epoch } = parts;
         let (status_changed, status) = tokio::sync::watch::channel(replica.status().clone());
         let observer: Arc<dyn Observer> = observer;
@@ -179,7 +193,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         let (excluded, is_excluded) = tokio::sync::watch::channel(false);
         let driver = Driver::new(replica);
         let (gate_changed, gate) = tokio::sync::watch::channel(driver.gate());
-        let driver = DriverWorker::new(
+        let mut driver = DriverWorker::new(
             driver,
             epoch,
             Box::new(peers),
@@ -188,6 +202,9 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             to_applier.clone(),
             StatusSenders { raft: status_changed, is_diverged: diverged, is_excluded: excluded, gate: gate_changed },
         );
+        if let Some(following) = following {
+            driver.follow(following);
+        }
         let apply_worker = ApplyWorker {
             applier,
             read_side: Arc::clone(&read_side),
@@ -275,6 +292,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     pub fn receive(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) {
         let items = frames.into_iter().map(|frame| DriverItem::Event(Event::Frame(from, frame)));
         self.shared.driver.send(items);
+    }
+
+    /// Passes `inputs` to the adapter. They are dropped unless the member follows etcd.
+    pub(crate) fn receive_from_etcd(&self, inputs: impl IntoIterator<Item = adapter::Input>) {
+        self.shared.driver.send(inputs.into_iter().map(|input| DriverItem::Etcd(Box::new(input))));
     }
 
     /// Returns the latest state published to readers.

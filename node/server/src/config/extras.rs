@@ -5,6 +5,7 @@ use quorate_etcd::config_error::ConfigError;
 
 use super::MemoryBudget;
 use super::flags::Flags;
+use crate::migration::MigrationFlags;
 
 /// The settings of a member in addition to its [`Config`](super::Config).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,8 @@ pub struct Extras {
     pub has_console: bool,
     /// Whether the user has chosen the format of the log. (`--log-format`)
     pub has_log_format: bool,
+    /// The flags for a move from a running etcd.
+    pub migration: MigrationFlags,
 }
 
 impl Extras {
@@ -27,6 +30,10 @@ impl Extras {
             ));
         }
         let has_log_format = flags.is_set("log-format") && !flags.text("log-format").is_empty();
-        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console, has_log_format })
+        let migration = MigrationFlags {
+            forbids_unplanned_switch: flags.bool("forbid-unplanned-switch"),
+            learner_serves_all: flags.bool("learner-serves-all"),
+        };
+        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console, has_log_format, migration })
     }
 }

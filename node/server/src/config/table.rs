@@ -79,6 +79,15 @@ pub(crate) const GROUPS: &[Group] = &[
         served("max-learners", Int, "1",
             "The maximum number of learners in the cluster."),
     ]),
+    group("Moving from etcd", "See docs/guides/migration.md for the steps. etcd does not have these flags.", &[
+        served("forbid-unplanned-switch", Bool, "false",
+            "While the cluster moves from etcd, wait for etcd instead of electing a Quorate leader, unless the last \
+             etcd hands over its leadership or all voters run Quorate. Also exit instead of waiting if the running \
+             etcd cluster cannot be joined."),
+        served("learner-serves-all", Bool, "false",
+            "Serve all calls while this member is a learner, so that some clients can try it. Otherwise a learner \
+             serves only serializable reads, status requests and snapshots."),
+    ]),
     group("Raft", "", &[
         served("heartbeat-interval", Uint, "100",
             "The time between the leader's heartbeats, in milliseconds."),

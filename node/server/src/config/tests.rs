@@ -354,6 +354,18 @@ fn the_memory_budget_has_a_default_and_a_minimum() {
 }
 
 #[test]
+fn the_flags_for_a_move_from_etcd_are_off_unless_a_flag_or_a_variable_sets_them() {
+    let flags = |args: &[String], env: &[&str]| {
+        let env = env.iter().map(|name| ((*name).to_owned(), "true".to_owned())).collect();
+        let flags = Invocation::parse_with(args, &env, |_, _| false, || None).unwrap().1.migration;
+        (flags.forbids_unplanned_switch, flags.learner_serves_all)
+    };
+    assert_eq!(flags(&[], &[]), (false, false));
+    assert_eq!(flags(&["--forbid-unplanned-switch".to_owned()], &[]), (true, false));
+    assert_eq!(flags(&[], &["ETCD_LEARNER_SERVES_ALL"]), (false, true));
+}
+
+#[test]
 fn the_console_is_off_by_default_and_needs_the_gateway() {
     let has_console = |args: &[String]| {
         Invocation::parse_with(args, &Default::default(), |_, _| false, || None).unwrap().1.has_console

@@ -36,6 +36,6 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
-        service::admit(path == stream::SNAPSHOT, &self.snapshot().state())
+        service::admit(path == stream::SNAPSHOT || self.migration.flags.learner_serves_all, &self.snapshot().state())
     }
 }

@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::rows::Rows;
 use quorate_member::budget::{Admission, Builder, Built, Charge, Client, Cost, Place, Progress, Refused, Unpaid};
@@ -56,7 +57,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Returns the status that etcd would return.
     pub async fn call<M: Method>(&self, caller: &Caller, request: M) -> Result<M::Reply, Status> {
         let (method, subject, bytes) = (const { method_index(M::PATH) }, request.subject(), request.encoded_len());
-        let call = Box::new(MethodCall::new(request, caller.is_anonymous()));
+        let call = MethodCall::new(request, caller.is_anonymous());
+        let call = Box::new(call.with_learner_serving_all(self.migration.flags.learner_serves_all));
         let incoming = Incoming { method, subject, call, bytes, charge: None };
         let Answer::Message(reply) = self.answer(caller, incoming, None).await? else { unreachable!("no format") };
         let reply: Box<dyn Any> = reply;
@@ -223,10 +225,15 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         format: Option<&Format>,
     ) -> Result<Attempted, Status> {
         let snapshot = self.snapshot();
-        let progress =
+        let mut progress =
             self.builder(caller, format.unwrap_or(&Format::Plain)).build(place, charge, call, |call, allowance| {
                 call.try_reply(&snapshot.state(), &|| self.author(caller, &snapshot), allowance)
             })?;
+        if let Progress::Built(built) = &mut progress
+            && let Some(status) = (&mut *built.reply as &mut dyn Any).downcast_mut()
+        {
+            self.migration.present_versions(status);
+        }
         let is_cheap = |bytes| format.is_none_or(|format| format.cost(bytes).is_none());
         match progress {
             Progress::Built(built) if place == Place::Blocking || is_cheap(built.bytes) => {
@@ -262,7 +269,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let _charge = charge;
             member.request(request).await
         });
-        let answer = answer.await.map_err(Status::from);
+        let answer = answer.await.map_err(|error| match error {
+            Error::FeatureLevelTooLow if self.migration.follows_etcd() => {
+                Status::new(Code::FailedPrecondition, self.migration.referral(self.member.published().view.members()))
+            }
+            error => error.into(),
+        });
         if has_failed(&answer) {
             self.metrics.proposals_failed.inc();
         }

@@ -24,15 +24,16 @@ use crate::listener::deadline::Deadline;
 use crate::telemetry::metrics::MethodMetrics;
 use crate::telemetry::metrics::refusals::Limit;
 
-/// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous.
-type Decode = fn(Bytes, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
+/// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous,
+/// and the third is whether a learner serves all calls.
+type Decode = fn(Bytes, bool, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
 
 /// Adds the route of `M`.
 pub(super) fn route<M: Method, S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
-    let decode: Decode = |request, is_anonymous| {
+    let decode: Decode = |request, is_anonymous, learner_serves_all| {
         let request: M = decode(request)?;
         let subject = request.subject();
-        Ok((Box::new(MethodCall::new(request, is_anonymous)), subject))
+        Ok((Box::new(MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all)), subject))
     };
     route_to(router, server, const { method_index(M::PATH) }, decode)
 }
@@ -108,9 +109,11 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         let bytes = request.len();
         metrics.received(bytes);
         admitted?;
+        let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
+        let decode = move || decode(request, is_anonymous, learner_serves_all);
         let (call, subject) = match server.is_heavy(method, bytes) {
-            true => server.offload(&caller, Cost::Short, move |_, caller| decode(request, caller.is_anonymous())).await,
-            false => decode(request, caller.is_anonymous()),
+            true => server.offload(&caller, Cost::Short, move |_, _| decode()).await,
+            false => decode(),
         }?;
         let answer = server.answer(&caller, Incoming { method, subject, call, bytes, charge }, Some(format)).await?;
         let Answer::Encoded(encoded) = answer else { unreachable!("there is a format") };

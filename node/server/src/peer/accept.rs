@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::header;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
-use quorate_core::request::Member;
+use quorate_core::replica::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 use quorate_member::service::cluster;
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::{Directory, HelloError, MESSAGE_BYTES_MAX, Refusal};
+use super::{Directory, HelloError, MESSAGE_BYTES_MAX, Refusal, etcd};
 use crate::grpc::Server;
 use crate::http;
 use crate::listener::ConnectionInfo;
@@ -30,38 +30,35 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, director
     let service = PeerServer::new(streams)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let server = Arc::clone(server);
+    let (server, migration) = (Arc::clone(server), Arc::clone(&server.migration));
     Router::new()
         .route_service("/quorate.peer.v1.Peer/Exchange", service.clone())
         .route_service("/quorate.peer.v1.Peer/Snapshot", service.clone())
         .route_service("/quorate.peer.v1.Peer/Members", service)
-        .route("/version", get(http::version))
-        .route("/members", get(move || async move { members(&server) }))
+        .route("/version", get(move || async move { http::version_for_peers(&migration) }))
+        .route("/members", get(move |headers: HeaderMap| async move { members(&server, &headers).await }))
         .fallback(fallback::not_found)
 }
 
-fn members<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> axum::response::Response {
+/// Returns whether a member that follows etcd may report its records. A joining etcd gives up if the first answer is
+/// outdated, but asks the next member after an error. A joining Quorate member asks all members.
+async fn has_recent_records<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> bool {
+    if headers.contains_key(etcd::QUORATE) {
+        return server.member.published().view.members().iter().next().is_some();
+    }
+    let read = tokio::time::timeout(server.settings.election_timeout, server.member.request(ReadIndex));
+    matches!(read.await, Ok(Ok(_)))
+}
+
+async fn members<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> axum::response::Response {
+    if server.migration.follows_etcd() && !has_recent_records(server, headers).await {
+        return fallback::plain_text(StatusCode::SERVICE_UNAVAILABLE, "this member has not caught up with etcd\n");
+    }
     let snapshot = server.snapshot();
     let members = cluster::members(&snapshot.state());
-    let json = |texts: Vec<String>| serde_json::Value::from(texts).to_string();
-    let fields = |member: Member| {
-        // In etcd's order.
-        let mut fields = format!("\"id\":{},\"peerURLs\":{}", member.id.0, json(member.peer_urls));
-        if !member.name.is_empty() {
-            fields += &format!(",\"name\":{}", serde_json::Value::from(member.name));
-        }
-        if !member.client_urls.is_empty() {
-            fields += &format!(",\"clientURLs\":{}", json(member.client_urls));
-        }
-        if member.is_learner {
-            fields += ",\"isLearner\":true";
-        }
-        format!("{{{fields}}}")
-    };
-    let members: Vec<String> = members.into_iter().map(fields).collect();
     let cluster = format!("{:x}", server.settings.responder.cluster.0);
     let headers = [(header::CONTENT_TYPE.as_str(), "application/json"), ("x-etcd-cluster-id", cluster.as_str())];
-    (headers, format!("[{}]\n", members.join(","))).into_response()
+    (headers, quorate_etcd::peer::http::members(&members)).into_response()
 }
 
 struct Streams<S> {
@@ -87,14 +84,7 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
     async fn members(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::MembersResponse>, Status> {
         let snapshot = self.server.snapshot();
         let members = snapshot.state().view.members();
-        let member = |member: &Member| pb::Member {
-            id: member.id.0,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            client_urls: member.client_urls.clone(),
-            is_learner: member.is_learner,
-        };
-        let members: Vec<pb::Member> = members.iter().map(member).collect();
+        let members: Vec<pb::Member> = members.iter().map(super::join::record).collect();
         if members.is_empty() {
             return Err(Status::unavailable("this member does not know the cluster's membership yet"));
         }

@@ -56,6 +56,7 @@ impl Dial {
         // Reasons that were logged since the last stream.
         let mut logged = BTreeSet::new();
         for url in urls.iter().cycle() {
+            self.directory.wait_until_dialled(self.to).await;
             let end = self.connect(url, &mut pause, &mut logged).await;
             if self.kind == Kind::Urgent && logged.insert(end.clone()) {
                 warn!(
@@ -168,13 +169,7 @@ async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(at
 
 pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Channel, tonic::transport::Error> {
     const WINDOW_BYTES: u32 = 16 << 20;
-    let (url, connector) = match url.address() {
-        Address::Tcp { .. } => (url.to_string(), connector.clone()),
-        Address::Unix(path) => {
-            let scheme = if url.is_secure() { "https" } else { "http" };
-            (format!("{scheme}://localhost"), connector.clone().to_socket(path))
-        }
-    };
+    let (url, connector) = target(url, connector);
     Endpoint::from_shared(url)?
         .connect_timeout(PING_TIMEOUT)
         .http2_keep_alive_interval(PING_INTERVAL)
@@ -184,6 +179,17 @@ pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Cha
         .initial_connection_window_size(WINDOW_BYTES)
         .connect_with_connector(connector)
         .await
+}
+
+/// Returns the URI and the connector that together reach `url`, which may be that of a Unix socket.
+pub(super) fn target(url: &Url, connector: &Connector) -> (String, Connector) {
+    match url.address() {
+        Address::Tcp { .. } => (url.to_string(), connector.clone()),
+        Address::Unix(path) => {
+            let scheme = if url.is_secure() { "https" } else { "http" };
+            (format!("{scheme}://localhost"), connector.clone().to_socket(path))
+        }
+    }
 }
 
 /// Formats an error with all its causes, because tonic's own message is only "transport error".

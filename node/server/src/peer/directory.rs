@@ -37,6 +37,8 @@ pub struct Directory {
     is_removed: watch::Sender<bool>,
     /// Announces the peers to which a stream has been opened.
     opened: broadcast::Sender<NodeId>,
+    /// While this member follows etcd, the peers that run Quorate. Only those are dialled.
+    quorate_peers: watch::Sender<Option<BTreeSet<NodeId>>>,
 }
 
 #[derive(Default)]
@@ -78,6 +80,7 @@ impl Directory {
             state: Mutex::new(State { urls, ..State::default() }),
             is_removed: watch::Sender::new(false),
             opened: broadcast::Sender::new(OPENED_MAX),
+            quorate_peers: watch::Sender::new(None),
         })
     }
 
@@ -118,6 +121,41 @@ impl Directory {
             dials,
         };
         state.peers.insert(id, peer);
+    }
+
+    /// Dials a peer only once it is known to run Quorate, until [`Directory::dial_all`].
+    pub(crate) fn dial_only_quorate(&self) {
+        self.quorate_peers.send_replace(Some(BTreeSet::new()));
+    }
+
+    /// Dials all peers, whatever program they were last seen with.
+    pub(super) fn dial_all(&self) {
+        self.quorate_peers.send_replace(None);
+    }
+
+    /// Records whether `id` runs Quorate or etcd.
+    pub(super) fn note_program(&self, id: NodeId, is_quorate: bool) {
+        self.quorate_peers.send_if_modified(|peers| {
+            peers.as_mut().is_some_and(|peers| if is_quorate { peers.insert(id) } else { peers.remove(&id) })
+        });
+    }
+
+    /// Returns whether `id` is known or assumed to run Quorate.
+    pub(super) fn runs_quorate(&self, id: NodeId) -> bool {
+        self.quorate_peers.borrow().as_ref().is_none_or(|peers| peers.contains(&id))
+    }
+
+    /// Returns once `id` [runs Quorate](Directory::runs_quorate).
+    pub(super) async fn wait_until_dialled(&self, id: NodeId) {
+        let mut changes = self.quorate_peers.subscribe();
+        while !self.runs_quorate(id) {
+            let _ = changes.changed().await; // The sender lives as long as `self`.
+        }
+    }
+
+    /// Returns the peer URLs of `id`.
+    pub(super) fn urls_of(&self, id: NodeId) -> Vec<Url> {
+        self.state().peers.get(&id).map(|peer| peer.urls.clone()).unwrap_or_default()
     }
 
     /// Returns the peer URLs of all other members.
@@ -201,9 +239,15 @@ impl Directory {
         if self.is_removed(from) {
             return Err(Refusal::Removed);
         }
-        self.state().announced.insert(from, urls.to_vec());
-        self.dial(from);
+        self.note_program(from, true);
+        self.announce(from, urls.to_vec());
         Ok(self.metrics.peer_received_bytes.with_label_values(&[&format!("{:x}", from.0)]))
+    }
+
+    /// Records the peer URLs that `id` has announced, and uses them in addition to those in the membership.
+    pub(super) fn announce(self: &Arc<Self>, id: NodeId, urls: Vec<String>) {
+        self.state().announced.insert(id, urls);
+        self.dial(id);
     }
 
     /// Returns whether `id` was removed from the cluster.
@@ -322,7 +366,7 @@ impl crate::runtime::Peers for Network {
             let lane = if bulk { &peer.bulk } else { &peer.urgent };
             if lane.send(batch, bytes) {
                 peer.sent_bytes.inc_by(bytes as u64);
-            } else {
+            } else if self.0.runs_quorate(to) {
                 peer.dropped.inc_by(count);
             }
         }

@@ -2,6 +2,7 @@
 
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
+use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::{InitialMember, are_equal_once_resolved};
 use quorate_member::url::Url;
@@ -155,6 +156,27 @@ async fn ask(
     let channel = open_channel(url, connector).await.map_err(JoinError::Connect)?;
     let answer = PeerClient::new(channel).members(pb::MembersRequest { incarnation }).await;
     answer.map(tonic::Response::into_inner).map_err(JoinError::Call)
+}
+
+/// Finds this member among the `members` that an etcd reports, as [`join`] does.
+///
+/// # Errors
+/// Returns etcd's error message if they do not match `initial`.
+pub(crate) fn match_records(
+    cluster: ClusterId,
+    members: &[Member],
+    initial: &[InitialMember],
+    name: &str,
+) -> Result<Joined, String> {
+    let members = members.iter().map(record).collect();
+    let cluster = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
+    match_up(&cluster, initial, name).map_err(|error| error.to_string())
+}
+
+/// Converts a member record to its message.
+pub(super) fn record(member: &Member) -> pb::Member {
+    let Member { id, name, peer_urls, client_urls, is_learner } = member.clone();
+    pb::Member { id: id.0, name, peer_urls, client_urls, is_learner }
 }
 
 /// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.

@@ -8,7 +8,7 @@ use quorate_storage::datadir::DataDirError;
 use tracing::error;
 
 use crate::config::{ClusterState, Config};
-use crate::launch::LaunchError;
+use crate::launch::{JOIN_REFUSED, LaunchError};
 use crate::telemetry::logging::LogOutput;
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
 
@@ -55,6 +55,7 @@ impl Failure {
             LaunchError::Join(_) if config.discovery.is_some() && config.state == ClusterState::New => {
                 ("discovery failed", None)
             }
+            LaunchError::Join(text) if text.starts_with(JOIN_REFUSED) => ("cannot join the cluster", None),
             LaunchError::Join(_) => {
                 let advice = "A member without data can join only a running cluster to which it was added. Run \
                               `quoratectl member add`, and use the --initial-cluster that it prints. To create a new \

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::queue::Queue;
 use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
-use super::{Observer, Peers, deadline, since};
+use super::{Following, Observer, Peers, deadline, since};
 
 /// The channels on which the member publishes its status.
 pub(super) struct StatusSenders {
@@ -29,6 +29,10 @@ pub(super) struct StatusSenders {
 
 pub(super) struct DriverWorker {
     pub(super) driver: Driver,
+    /// Set while the member follows etcd.
+    following: Option<Box<Following>>,
+    /// Whether the member has followed etcd since it started. The adapter's fence can outlast the switch.
+    may_be_fenced: bool,
     epoch: std::time::Instant,
     peers: Box<dyn Peers>,
     observer: Arc<dyn Observer>,
@@ -61,6 +65,12 @@ impl Worker for DriverWorker {
         for item in items.drain(..) {
             let event = match item {
                 DriverItem::Event(event) => event,
+                DriverItem::Etcd(input) => {
+                    if let Some(following) = &mut self.following {
+                        following.inputs.push(*input);
+                    }
+                    continue;
+                }
                 DriverItem::Request(request, answer) => {
                     self.last_request = self.last_request.next();
                     self.answers.insert(self.last_request, answer);
@@ -79,9 +89,23 @@ impl Worker for DriverWorker {
             self.observer.delayed(Duration::from_nanos(now.0 - self.due.0));
         }
         let gate = self.driver.gate();
-        self.driver.turn(now, &mut self.events, &mut self.effects);
-        self.due = self.driver.deadline();
+        match &mut self.following {
+            None => {
+                self.driver.turn(now, &mut self.events, &mut self.effects);
+                self.due = self.driver.deadline();
+            }
+            Some(following) => {
+                following.turn(now, &mut self.driver, &mut self.events, &mut self.effects);
+                self.due = self.driver.deadline().min(following.adapter.deadline());
+                self.following.take_if(|following| following.adapter.status().is_switched);
+            }
+        }
         self.carry_out(wakeups);
+        if self.may_be_fenced {
+            // The fence has no effect of its own.
+            let is_diverged = self.driver.replica().is_diverged() || *self.status.is_excluded.borrow();
+            self.status.is_diverged.send_if_modified(|old| std::mem::replace(old, is_diverged) != is_diverged);
+        }
         if self.driver.gate() != gate {
             self.status.gate.send_replace(self.driver.gate());
         }
@@ -111,6 +135,8 @@ impl DriverWorker {
         Self {
             due: driver.deadline(),
             driver,
+            following: None,
+            may_be_fenced: false,
             epoch,
             peers,
             observer,
@@ -125,6 +151,12 @@ impl DriverWorker {
             rollback: None,
             is_stopped: false,
         }
+    }
+
+    /// Lets `following` run the turns until the switch. Must be called before the first turn.
+    pub(super) fn follow(&mut self, following: Following) {
+        self.due = self.due.min(following.adapter.deadline());
+        (self.following, self.may_be_fenced) = (Some(Box::new(following)), true);
     }
 
     fn carry_out(&mut self, wakeups: &mut Wakeups) {

@@ -6,6 +6,7 @@ use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
+use quorate_etcd::adapter;
 use quorate_member::applier;
 use quorate_member::driver::Event;
 use tokio::sync::oneshot;
@@ -46,6 +47,8 @@ pub(super) enum DriverItem {
     Event(Event),
     /// A client's request, and the channel for its response.
     Request(Request, Answer),
+    /// An input for the adapter. It is boxed to keep the other items small.
+    Etcd(Box<adapter::Input>),
 }
 
 /// An item for the log: records to store, and the last write among them.

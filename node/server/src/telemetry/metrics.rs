@@ -250,6 +250,14 @@ metrics! {
     request_bytes: gauge("quorate_request_bytes"),
     /// Number of calls that wait for memory, for their turn to propose, or for a thread.
     waiting_calls: gauges("quorate_waiting_calls", &["queue"]),
+    /// Whether this member follows a running etcd cluster (1) or not (0).
+    following_etcd: gauge("quorate_migration_following_etcd"),
+    /// Whether this member's state was equal to etcd's in the last comparison (1) or not (0), or -1 without a result.
+    state_matches: gauge("quorate_migration_state_matches"),
+    /// Revision up to which the last comparison found this member's state equal to etcd's, or 0.
+    compared_revision: gauge("quorate_migration_compared_revision"),
+    /// Whether this member has stopped following etcd because of data that it cannot use (1) or not (0).
+    migration_halted: gauge("quorate_migration_halted"),
     /// Number of /metrics scrapes.
     scrapes: counters("promhttp_metric_handler_requests_total", &["code"]),
 }

@@ -1,0 +1,211 @@
+//! The steps of a start that concern a running etcd cluster: checking it before a takeover, joining it without data,
+//! and creating the adapter that follows it.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorate_core::entry::{HardState, Identity, Recovered, RecoveryState};
+use quorate_core::replica::Replica;
+use quorate_core::request::Member;
+use quorate_core::store::Members;
+use quorate_core::{Generation, LogIndex, Term};
+use quorate_etcd::adapter::{self, Adapter};
+use quorate_etcd::etcd_dir::{Unsupported, incarnation};
+use quorate_etcd::peer::{Obstacle, Survey};
+use quorate_member::boot::{BootError, create_log_of};
+use quorate_member::url::Url;
+use quorate_member::wal::{self, WalError};
+use quorate_storage::datadir::DataDir;
+use quorate_storage::takeover::{self, TakeoverError};
+use quorate_system::service_manager::{self, State};
+use quorate_tls::Connector;
+use tracing::{info, warn};
+
+use super::LaunchError;
+use crate::config::{ClusterState, Config};
+use crate::migration::{MigrationFlags, Stage};
+use crate::peer::etcd::survey::{Surveyor, Witness, has_url};
+use crate::peer::join::{self, Joined};
+
+/// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
+pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster";
+
+/// Returns once etcd's data directory may be taken over. It may not while a cluster that Quorate cannot follow safely
+/// has a running majority of etcd members.
+///
+/// # Errors
+/// With `--forbid-unplanned-switch`, fails instead of waiting.
+pub(super) async fn await_takeover(
+    config: &Config,
+    flags: MigrationFlags,
+    connector: &Connector,
+) -> Result<(), TakeoverError> {
+    const PAUSE: Duration = Duration::from_millis(250);
+    const LINE_INTERVAL: Duration = Duration::from_secs(10);
+    if !takeover::is_etcd(&config.data_dir) {
+        return Ok(());
+    }
+    let mut urls = other_urls(config);
+    urls.extend(takeover::peer_urls(&config.data_dir).iter().flat_map(peer_urls));
+    urls.retain(|url| !config.advertise_peer_urls.contains(url));
+    let (surveyor, mut logged) = (Surveyor::new(connector), None::<Instant>);
+    while let Some(obstacles) = takeover_obstacles(config, &surveyor, &mut urls).await {
+        if flags.forbids_unplanned_switch {
+            return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
+        }
+        if logged.is_none_or(|at| at.elapsed() >= LINE_INTERVAL) {
+            logged = Some(Instant::now());
+            let _ = service_manager::notify(State::Starting); // At worst the next start waits again.
+            warn!(
+                reason = obstacles,
+                "cannot join the running etcd cluster, so the data directory is unchanged. Start etcd on it again, or \
+                 stop the other etcd members to move with an outage; this member waits until they have no majority"
+            );
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Returns the obstacles if a majority of this member's cluster runs etcd. Adds the members that it finds to `urls`.
+async fn takeover_obstacles(config: &Config, surveyor: &Surveyor, urls: &mut BTreeSet<Url>) -> Option<String> {
+    let is_own = |member: &Member| {
+        member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
+    };
+    loop {
+        let mut etcds = surveyor.witnesses(urls).await;
+        etcds.retain(|witness| witness.is_etcd() && witness.members.iter().any(is_own));
+        let members = &etcds.first()?.members;
+        let others = members.iter().filter(|member| !is_own(member));
+        let known = urls.len();
+        urls.extend(others.clone().flat_map(peer_urls));
+        if urls.len() > known {
+            continue;
+        }
+        let running = others.filter(|it| !it.is_learner && etcds.iter().any(|etcd| has_url(it, &etcd.url))).count();
+        if 2 * running <= members.iter().filter(|member| !member.is_learner).count() {
+            return None;
+        }
+        let is_learner = members.iter().any(|member| is_own(member) && member.is_learner);
+        return describe(obstacles(&surveyor.survey(&etcds, members).await, is_learner));
+    }
+}
+
+/// A member without data that has found its record in an etcd cluster.
+pub(super) struct Joining {
+    pub(super) joined: Joined,
+    members: Members,
+}
+
+/// Looks for this member's record if it joins without data, and the cluster has not switched to Quorate. Returns `None`
+/// if the member has to start in another way.
+///
+/// # Errors
+/// The cluster's members do not match the flags, Quorate cannot follow the cluster, or the member has run before.
+pub(super) async fn find_record(config: &Config, connector: &Connector) -> Result<Option<Joining>, LaunchError> {
+    if config.state != ClusterState::Existing || config.is_initialized() {
+        return Ok(None);
+    }
+    let surveyor = Surveyor::new(connector);
+    let witnesses = surveyor.witnesses(&other_urls(config)).await;
+    let has_etcd = witnesses.iter().any(Witness::is_etcd);
+    let (mut found, mut refusal) = (None, None);
+    // A witness may lag. It then lacks the record, or still has the one of a removed member with the same URLs.
+    for witness in &witnesses {
+        match join::match_records(witness.cluster, &witness.members, &config.initial_cluster, &config.name) {
+            Ok(joined) => {
+                let mut records = witnesses.iter().flat_map(|witness| &witness.members);
+                if !records.any(|record| record.id == joined.member && !record.name.is_empty()) {
+                    found = Some((joined, &witness.members));
+                    break;
+                }
+                refusal = Some(format!(
+                    "{JOIN_REFUSED}: member {:x} has run before, and would have forgotten its votes and its log. Remove \
+                     it with `etcdctl member remove`, and add it again",
+                    joined.member.0
+                ));
+            }
+            Err(mismatch) => refusal = refusal.or(Some(mismatch)),
+        }
+    }
+    let Some((joined, members)) = found else {
+        // Without an etcd, the Quorate members are about to switch, and can then rebuild this member.
+        return refusal.filter(|_| has_etcd).map_or(Ok(None), |refusal| Err(LaunchError::Join(refusal)));
+    };
+    let mut obstacles = obstacles(&surveyor.survey(&witnesses, members).await, !joined.voters.contains(&joined.member));
+    obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::TooFewVoters(_))); // No voter is stopped for a join.
+    match describe(obstacles) {
+        Some(obstacles) => Err(LaunchError::Join(format!("{JOIN_REFUSED}: {obstacles}"))),
+        None => Ok(Some(Joining { joined, members: Members::new(members.clone(), []) })),
+    }
+}
+
+impl Joining {
+    /// Creates the empty log with which the member follows etcd. Returns false and does nothing if the directory has the
+    /// data of an earlier member, which the ordinary start must decide on.
+    pub(super) fn create_log(&self, data_dir: &DataDir) -> Result<bool, LaunchError> {
+        if wal::exists(&mut data_dir.wal()?)? || !data_dir.inventory()?.generations.is_empty() {
+            return Ok(false);
+        }
+        let Joined { cluster, member, .. } = self.joined;
+        info!(
+            member_id = format!("{:x}", member.0),
+            cluster_id = format!("{:x}", cluster.0),
+            "joining an etcd cluster"
+        );
+        let own = incarnation(cluster, member);
+        let log = Recovered {
+            identity: Identity { cluster, member, incarnation: own, recovery_state: RecoveryState::Normal },
+            hard_state: HardState::default(),
+            start_index: LogIndex(0),
+            start_term: Term(0),
+            config: self.members.configuration_in_etcd(cluster, incarnation),
+            entries: Vec::new(),
+            generation: Generation::first(own),
+        };
+        match create_log_of(data_dir.wal()?, wal::Options::default(), &log) {
+            Ok(()) => Ok(true),
+            Err(WalError::Io(error)) => Err(BootError::Io(error).into()),
+            Err(WalError::Damage(damage)) => Err(BootError::Damage(damage).into()),
+        }
+    }
+}
+
+/// Makes `replica` follow etcd if it has not seen the switch. `state_hash` is the hash of its applied state.
+pub(super) fn follow(
+    config: &Config,
+    flags: MigrationFlags,
+    replica: &mut Replica,
+    state_hash: u64,
+) -> (Stage, Option<Adapter>) {
+    // `etcdctl member add` does not print --max-learners, but etcd's limit is at least the number of its learners.
+    let learners = u32::try_from(replica.status().config.learners.len()).unwrap_or(u32::MAX);
+    let config = adapter::Config {
+        forbids_unplanned_switch: flags.forbids_unplanned_switch,
+        learners_max: config.learners_max.max(learners),
+    };
+    match Adapter::new(config, replica, state_hash, quorate_core::Instant::default()) {
+        Some(adapter) => (Stage::Following, Some(adapter)),
+        None if adapter::has_moved_from_etcd(replica) => (Stage::Switched, None),
+        None => (Stage::Native, None),
+    }
+}
+
+/// Returns the peer URLs of the other members in `--initial-cluster`.
+fn other_urls(config: &Config) -> BTreeSet<Url> {
+    let others = config.initial_cluster.iter().filter(|member| member.name != config.name);
+    others.flat_map(|member| member.peer_urls.clone()).collect()
+}
+
+fn peer_urls(member: &Member) -> impl Iterator<Item = Url> {
+    member.peer_urls.iter().filter_map(|url| url.parse().ok())
+}
+
+fn obstacles(survey: &Survey, is_learner: bool) -> Vec<Obstacle> {
+    if is_learner { survey.obstacles_for_learner() } else { survey.obstacles_for_voter() }
+}
+
+/// Returns the text of `obstacles`, or `None` if there are none.
+fn describe(obstacles: Vec<Obstacle>) -> Option<String> {
+    (!obstacles.is_empty()).then(|| obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>().join(". "))
+}

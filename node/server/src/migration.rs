@@ -1,0 +1,194 @@
+//! The progress of this member's move from etcd, as the handlers, the metrics and the log show it. The decisions are
+//! made in [`quorate_etcd::adapter`].
+
+use std::collections::BTreeSet;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_core::NodeId;
+use quorate_core::store::Members;
+use quorate_etcd::adapter::{Status, Verdict};
+use quorate_etcd::peer::{Program, Version};
+use serde_json::{Map, Value, json};
+use tokio::sync::watch;
+use tracing::{error, info};
+
+use crate::telemetry::metrics::Metrics;
+
+/// The flags for a move from etcd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MigrationFlags {
+    /// Whether the member waits for etcd instead of electing a Quorate leader. (`--forbid-unplanned-switch`)
+    pub forbids_unplanned_switch: bool,
+    /// Whether a learner serves all calls. (`--learner-serves-all`)
+    pub learner_serves_all: bool,
+}
+
+/// Where a member stands in a move from etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The member follows etcd's log.
+    Following,
+    /// The member's log was begun by etcd, and a Quorate leader has committed an entry since.
+    Switched,
+    /// The member's log was not begun by etcd.
+    Native,
+}
+
+/// The state of the move, shared by the transport and the handlers.
+#[derive(Debug)]
+pub(crate) struct Migration {
+    member: NodeId,
+    pub(crate) flags: MigrationFlags,
+    /// The adapter's latest status, or `None` in [`Stage::Native`].
+    status: Option<watch::Sender<Status>>,
+}
+
+impl Migration {
+    /// Creates the state of a member that starts in `stage`.
+    pub(crate) fn new(member: NodeId, flags: MigrationFlags, stage: Stage) -> Self {
+        if stage == Stage::Following {
+            let MigrationFlags { forbids_unplanned_switch, .. } = flags;
+            info!(forbids_unplanned_switch, "following etcd's log until a Quorate member becomes the leader");
+        }
+        let status = Status { is_switched: stage == Stage::Switched, ..Status::default() };
+        Self { member, flags, status: (stage != Stage::Native).then(|| watch::Sender::new(status)) }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        match &self.status {
+            None => Stage::Native,
+            Some(status) if status.borrow().is_switched => Stage::Switched,
+            Some(_) => Stage::Following,
+        }
+    }
+
+    pub(crate) fn follows_etcd(&self) -> bool {
+        self.stage() == Stage::Following
+    }
+
+    /// Returns a copy of the adapter's latest status.
+    pub(crate) fn status(&self) -> Status {
+        self.status.as_ref().map(|status| status.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Returns the version of etcd's cluster while this member follows it, once an etcd has reported it.
+    pub(crate) fn cluster_version(&self) -> Option<Version> {
+        let status = self.status.as_ref()?.borrow();
+        status.cluster_version.filter(|_| !status.is_switched)
+    }
+
+    /// Returns once the status satisfies `condition`. Never returns in [`Stage::Native`].
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&Status) -> bool) {
+        match &self.status {
+            Some(status) => drop(status.subscribe().wait_for(condition).await),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Publishes and logs a new status of the adapter. Returns the previous status.
+    pub(crate) fn update(&self, status: &Status) -> Status {
+        let previous = self.status.as_ref().map(|sender| sender.send_replace(status.clone())).unwrap_or_default();
+        match (&previous.verdict, &status.verdict) {
+            (Verdict::Equal(_), Verdict::Equal(_)) | (Verdict::Unknown, Verdict::Unknown) => {}
+            (Verdict::Different(_), Verdict::Different(_)) => {}
+            (_, Verdict::Equal(revision)) => info!(revision = revision.0, "this member's state is equal to etcd's"),
+            (_, Verdict::Different(detail)) => {
+                error!(detail, "this member's state differs from etcd's, so it serves no clients");
+            }
+            (_, Verdict::Unknown) => {
+                info!("a snapshot has replaced this member's state; comparing it with etcd's again")
+            }
+        }
+        if let Some(reason) = status.halted.as_ref().filter(|_| previous.halted.is_none()) {
+            error!(reason, "this member has stopped following etcd, and serves no clients");
+        }
+        if status.is_switched && !previous.is_switched {
+            info!("the cluster has switched from etcd to Quorate; etcd members can no longer take part in it");
+        }
+        previous
+    }
+
+    /// Returns the server version and the cluster version that clients see while this member follows etcd.
+    ///
+    /// The server version is that of the oldest etcd. Kubernetes infers features from one endpoint's version, and then
+    /// uses them on all endpoints. The cluster version would not do, because some features began in a patch release.
+    pub(crate) fn versions_for_clients(&self) -> Option<(Version, Version)> {
+        let cluster = self.cluster_version()?;
+        Some((self.status().programs.values().filter_map(etcd_version).min()?, cluster))
+    }
+
+    /// Replaces the versions in `reply` by [`Migration::versions_for_clients`], if there are any.
+    pub(crate) fn present_versions(&self, reply: &mut pb::StatusResponse) {
+        if let Some((server, cluster)) = self.versions_for_clients() {
+            (reply.version, reply.storage_version) = (server.to_string(), cluster.to_string());
+        }
+    }
+
+    /// Returns the error text for a request that only an etcd member can handle before the switch.
+    pub(crate) fn referral(&self, members: &Members) -> String {
+        let programs = self.status().programs;
+        let etcds = members.iter().filter(|it| !it.is_learner && programs.get(&it.id).and_then(etcd_version).is_some());
+        let mut examples = etcds.filter_map(|it| Some(format!(", such as {} at {}", it.name, it.client_urls.first()?)));
+        format!(
+            "etcdserver: this member runs Quorate, and cannot handle this request while the cluster is moving from etcd; \
+             send it to an etcd member{}",
+            examples.next().unwrap_or_default()
+        )
+    }
+
+    /// Sets the gauges of the move.
+    pub(crate) fn report(&self, metrics: &Metrics) {
+        let status = self.status();
+        metrics.following_etcd.set(self.follows_etcd().into());
+        metrics.migration_halted.set(status.halted.is_some().into());
+        let (matches, revision) = match status.verdict {
+            Verdict::Unknown => (-1, 0),
+            Verdict::Equal(revision) => (1, revision.0),
+            Verdict::Different(_) => (0, 0),
+        };
+        metrics.state_matches.set(matches);
+        metrics.compared_revision.set(revision);
+    }
+
+    /// Returns the body of `GET /migration`. `members` are the applied member records.
+    pub(crate) fn to_json(&self, members: &Members) -> Value {
+        let Status { programs, verdict, halted, .. } = self.status();
+        let phase = match self.stage() {
+            Stage::Following => "following",
+            Stage::Switched => "switched",
+            Stage::Native => "native",
+        };
+        let (result, revision, detail) = match verdict {
+            Verdict::Unknown => ("unknown", None, None),
+            Verdict::Equal(revision) => ("equal", Some(revision.0), None),
+            Verdict::Different(detail) => ("different", None, Some(detail)),
+        };
+        // The programs are not updated after the switch, so they would soon be wrong.
+        let mut ids: BTreeSet<NodeId> = programs.keys().copied().chain(members.iter().map(|it| it.id)).collect();
+        ids.retain(|id| *id != self.member && self.follows_etcd());
+        let peers = ids.into_iter().map(|id| {
+            let version = programs.get(&id).and_then(etcd_version).map(|version| version.to_string());
+            let program = programs.get(&id).map(|_| if version.is_some() { "etcd" } else { "quorate" });
+            let client_urls = members.get(id).map(|member| member.client_urls.clone()).unwrap_or_default();
+            (format!("{:x}", id.0), json!({ "program": program, "version": version, "client_urls": client_urls }))
+        });
+        json!({
+            "phase": phase,
+            "member": format!("{:x}", self.member.0),
+            "cluster_version": self.cluster_version().map(|version| version.to_string()),
+            "forbids_unplanned_switch": self.flags.forbids_unplanned_switch,
+            "comparison": { "result": result, "revision": revision, "detail": detail },
+            "halted": halted,
+            "peers": peers.collect::<Map<_, _>>(),
+        })
+    }
+}
+
+/// Returns the version of `program` if it is etcd.
+pub(crate) fn etcd_version(program: &Program) -> Option<Version> {
+    match program {
+        Program::Etcd { server, .. } => Some(*server),
+        Program::Quorate { .. } => None,
+    }
+}

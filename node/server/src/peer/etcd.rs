@@ -1,0 +1,124 @@
+//! The transport to etcd members while the cluster moves from etcd. It carries out the outputs of
+//! [`quorate_etcd::adapter`], which makes all decisions. (etcd: rafthttp)
+//!
+//! In etcd's protocol the *receiver* dials, and messages flow in the endless body of the response. A member without
+//! such a stream gets each message in a POST request instead.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `client.rs` | HTTP/1.1 requests to peer URLs |
+//! | `link.rs` | the stream from one etcd, and the messages and questions to it |
+//! | `routes.rs` | etcd's paths on this member's peer port |
+//! | `snapshot.rs` | receiving a snapshot |
+//! | `survey.rs` | inspecting a running cluster before this member starts |
+
+mod client;
+mod link;
+mod routes;
+mod snapshot;
+pub(crate) mod survey;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use quorate_core::NodeId;
+use quorate_core::rows::Rows;
+use quorate_etcd::adapter::{Input, Output, Status};
+use quorate_etcd::peer::Program;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::{AbortHandle, JoinSet};
+
+use self::client::Client;
+pub(super) use self::client::QUORATE;
+use self::link::Link;
+use self::snapshot::Snapshots;
+use super::Directory;
+use crate::grpc::Server;
+use crate::migration::etcd_version;
+
+/// The most requests about leases that are in flight. Each needs a connection of its own.
+const LEASE_REQUESTS_MAX: usize = 64;
+
+/// The connections between this member and the etcd members.
+pub(crate) struct Transport<S> {
+    server: Arc<Server<S>>,
+    directory: Arc<Directory>,
+    client: Client,
+    links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
+    lease_requests: Semaphore,
+    snapshots: Snapshots,
+}
+
+impl<S: Rows + Send + Sync + 'static> Transport<S> {
+    /// Creates the transport of a member with the data directory `data_dir`, which must be locked.
+    pub(crate) fn new(server: &Arc<Server<S>>, directory: &Arc<Directory>, data_dir: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            server: Arc::clone(server),
+            directory: Arc::clone(directory),
+            client: Client::new(directory.connector()),
+            links: Mutex::default(),
+            lease_requests: Semaphore::new(LEASE_REQUESTS_MAX),
+            snapshots: Snapshots::new(data_dir),
+        })
+    }
+
+    /// Carries out the adapter's outputs. Returns after the switch, and closes all connections to etcd.
+    pub(crate) async fn run(self: Arc<Self>, mut outputs: mpsc::UnboundedReceiver<Vec<Output>>) {
+        let (mut tasks, mut etcds) = (JoinSet::new(), BTreeMap::new());
+        while let Some(outputs) = outputs.recv().await {
+            while tasks.try_join_next().is_some() {}
+            for output in outputs {
+                match output {
+                    Output::Send(message) => self.send(&message),
+                    Output::Ask { to, question } => drop(tasks.spawn(Arc::clone(&self).ask(to, question))),
+                    Output::Hash => {
+                        let transport = Arc::clone(&self);
+                        tasks.spawn_blocking(move || transport.hash());
+                    }
+                    Output::SnapshotAck { snapshot, sequence, installed } => {
+                        self.snapshots.acknowledge(snapshot, sequence, installed.is_some());
+                    }
+                    Output::Changed(status) => self.changed(&status, &mut etcds, &mut tasks),
+                }
+            }
+        }
+    }
+
+    /// Publishes `status`, and dials each member in the protocol of its program. `etcds` has the task for each etcd.
+    fn changed(self: &Arc<Self>, status: &Status, etcds: &mut BTreeMap<NodeId, AbortHandle>, tasks: &mut JoinSet<()>) {
+        let previous = self.server.migration.update(status);
+        if status.is_switched {
+            for (id, task) in std::mem::take(etcds) {
+                task.abort();
+                if !self.directory.runs_quorate(id) {
+                    self.directory.note_disconnected(id);
+                }
+            }
+            return self.directory.dial_all();
+        }
+        // The directory may already know from a peer's own stream that it runs Quorate, so pass on only changes.
+        for (id, program) in status.programs.iter().filter(|(id, it)| previous.programs.get(id) != Some(it)) {
+            self.directory.note_program(*id, matches!(program, Program::Quorate { .. }));
+        }
+        let is_etcd = |id: &NodeId| status.programs.get(id).and_then(etcd_version).is_some();
+        etcds.iter().filter(|(id, _)| !is_etcd(id)).for_each(|(_, task)| task.abort());
+        etcds.retain(|id, _| is_etcd(id));
+        if status.cluster_version.is_some() {
+            for &id in status.programs.keys().filter(|id| is_etcd(id)) {
+                etcds.entry(id).or_insert_with(|| tasks.spawn(Arc::clone(self).connect(id)));
+            }
+        }
+    }
+
+    /// Hashes the published state. This reads all of its history.
+    fn hash(&self) {
+        let published = self.server.member.published();
+        let hash = published.view.hash_kv(&published.rows, None).expect("the current revision is never compacted");
+        self.server.member.receive_from_etcd([Input::Hashed(hash)]);
+    }
+
+    fn link(&self, id: NodeId) -> Arc<Link> {
+        Arc::clone(self.links.lock().expect("no holder panics").entry(id).or_default())
+    }
+}

@@ -1,0 +1,195 @@
+//! Receives a snapshot from an etcd leader: spools its database to a file, converts it, and passes it to the adapter.
+//!
+//! The response is sent only once the snapshot is installed, because the leader keeps its log while it waits.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use bytes::Bytes;
+use quorate_core::replica::{SnapshotChunk, SnapshotId};
+use quorate_core::rows::Rows;
+use quorate_core::{Incarnation, NodeId};
+use quorate_etcd::adapter::Input;
+use quorate_etcd::peer::{Message, frames};
+use quorate_storage::etcd_snapshot::{ConvertError, convert};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tracing::{info, warn};
+
+use super::Transport;
+use super::link::next_bytes;
+
+/// The spool file, relative to the data directory.
+const SPOOL: &str = "member/etcd-snapshot.part";
+/// The number of pieces of the body that may wait to be written to the spool file.
+const PIECES_MAX: usize = 16;
+/// The time after which a chunk without an acknowledgement is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// The time after which a chunk is given up. The last one is acknowledged only once the whole state is loaded.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The state that all transfers share.
+pub(super) struct Snapshots {
+    spool: PathBuf,
+    /// Allows one transfer at a time.
+    turn: Arc<Semaphore>,
+    /// The number of transfers that have begun.
+    begun: AtomicU64,
+    /// The latest acknowledgement: the snapshot, the chunk, and whether the snapshot is installed.
+    acknowledged: watch::Sender<Option<(SnapshotId, u64, bool)>>,
+}
+
+impl Snapshots {
+    /// Also removes the spool file that a crash may have left in `data_dir`.
+    pub(super) fn new(data_dir: &Path) -> Self {
+        let spool = data_dir.join(SPOOL);
+        let _ = fs::remove_file(&spool); // There usually is none.
+        Self {
+            spool,
+            turn: Arc::new(Semaphore::new(1)),
+            begun: AtomicU64::new(0),
+            acknowledged: watch::Sender::new(None),
+        }
+    }
+
+    /// Handles [`quorate_etcd::adapter::Output::SnapshotAck`].
+    pub(super) fn acknowledge(&self, snapshot: SnapshotId, sequence: u64, is_installed: bool) {
+        self.acknowledged.send_replace(Some((snapshot, sequence, is_installed)));
+    }
+}
+
+/// The spool file of one transfer. Dropping it removes the file, and allows the next transfer.
+struct Spool {
+    path: PathBuf,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl Spool {
+    /// Writes `pieces` to the file. It is not synced, because a restart discards it.
+    fn write(&self, mut pieces: mpsc::Receiver<Bytes>) -> io::Result<()> {
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&self.path)?;
+        std::iter::from_fn(|| pieces.blocking_recv()).try_for_each(|piece| file.write_all(&piece))
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path); // The next transfer or start tries again.
+    }
+}
+
+impl<S: Rows + Send + Sync + 'static> Transport<S> {
+    /// Receives and installs the snapshot in `body`. The error is the reason why it was not installed.
+    pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), String> {
+        let (peer, began) = (format!("{:x}", from.0), Instant::now());
+        info!(peer, "receiving a snapshot from etcd");
+        let result = async {
+            self.check_following()?;
+            let turn = Arc::clone(&self.snapshots.turn).try_acquire_owned();
+            let turn = turn.map_err(|_| "another snapshot is being received")?;
+            let (message, spool) =
+                self.spool(from, body, Spool { path: self.snapshots.spool.clone(), _turn: turn }).await?;
+            self.install(message, spool).await
+        };
+        let result = result.await;
+        match &result {
+            Ok(()) => info!(peer, took = format!("{:.1?}", began.elapsed()), "installed the snapshot from etcd"),
+            Err(reason) => warn!(peer, reason, "did not install the snapshot from etcd"),
+        }
+        result
+    }
+
+    /// Reads the message at the start of `body`, and writes the rest to `spool`.
+    async fn spool(&self, from: NodeId, mut body: Body, spool: Spool) -> Result<(Message, Spool), String> {
+        let mut decoder = frames::Decoder::default();
+        let (message, first) = loop {
+            decoder.push(&next_bytes(&mut body).await?.ok_or("the body ends within its message")?);
+            if let Some(head) = decoder.snapshot_head().map_err(|error| error.to_string())? {
+                break head;
+            }
+        };
+        if (message.from, message.to) != (from.0, self.directory.identity().member.0) {
+            return Err(format!("its message is from member {:x} to member {:x}", message.from, message.to));
+        }
+        let received = self.server.metrics.peer_received_bytes.with_label_values(&[format!("{:x}", from.0)]);
+        let (pieces, to_write) = mpsc::channel(PIECES_MAX);
+        let writing = tokio::task::spawn_blocking(move || spool.write(to_write).map(|()| spool));
+        let mut next = Some(first);
+        while let Some(piece) = next {
+            received.inc_by(piece.len() as u64);
+            next = match pieces.send(piece).await {
+                Ok(()) => next_bytes(&mut body).await?,
+                Err(_) => None, // Writing has failed.
+            };
+        }
+        drop(pieces);
+        let written = writing.await.map_err(|error| error.to_string())?;
+        Ok((message, written.map_err(|error| format!("cannot write {}: {error}", self.snapshots.spool.display()))?))
+    }
+
+    /// Converts the database in `spool` on a blocking thread, and passes its chunks to the adapter.
+    async fn install(&self, message: Message, spool: Spool) -> Result<(), String> {
+        let number = self.snapshots.begun.fetch_add(1, Ordering::Relaxed);
+        let snapshot = SnapshotId { member: NodeId(message.from), boot_id: Incarnation(0), number };
+        let cluster = self.directory.identity().cluster;
+        let (converted, mut chunks) = mpsc::channel(1);
+        let converting = tokio::task::spawn_blocking(move || {
+            let spool = spool; // Move all of it, so that the file exists until the conversion ends.
+            convert(&spool.path, &message, cluster, snapshot, |chunk| {
+                converted.blocking_send(chunk).map_err(|_| "the transfer has ended")
+            })
+        });
+        while let Some(chunk) = chunks.recv().await {
+            if self.deliver(chunk).await? {
+                return Ok(());
+            }
+        }
+        Err(match converting.await {
+            Ok(Err(ConvertError::Unsupported(reason))) => {
+                self.server.member.receive_from_etcd([Input::Unsupported(reason.to_string())]);
+                reason.to_string()
+            }
+            Ok(Err(error)) => error.to_string(),
+            Ok(Ok(())) | Err(_) => "the conversion ended before its last chunk".to_owned(),
+        })
+    }
+
+    /// Repeats `chunk` until it is stored or, if it is the last one, until the snapshot is installed. Returns whether the
+    /// member now has the snapshot's state, which it may also have reached through the log.
+    async fn deliver(&self, chunk: SnapshotChunk) -> Result<bool, String> {
+        let (mut acknowledged, began) = (self.snapshots.acknowledged.subscribe(), Instant::now());
+        let outcome = |acknowledged: &Option<(SnapshotId, u64, bool)>| match *acknowledged {
+            Some((snapshot, ..)) if snapshot != chunk.snapshot => None,
+            Some((_, _, true)) => Some(Ok(true)),
+            Some((_, u64::MAX, _)) => Some(Err("the member has abandoned the transfer".to_owned())),
+            Some((_, sequence, _)) if sequence == chunk.sequence && !chunk.last => Some(Ok(false)),
+            _ => None,
+        };
+        while began.elapsed() < CHUNK_TIMEOUT {
+            self.check_following()?;
+            if self.server.member.status().raft.term > chunk.term {
+                return Err("its sender's term has ended".to_owned());
+            }
+            self.server.member.receive_from_etcd([Input::Snapshot(chunk.clone())]);
+            let _ = tokio::time::timeout(REPEAT_INTERVAL, acknowledged.wait_for(|it| outcome(it).is_some())).await;
+            if let Some(outcome) = outcome(&acknowledged.borrow()) {
+                return outcome;
+            }
+        }
+        Err(format!("chunk {} was not stored within {CHUNK_TIMEOUT:?}", chunk.sequence))
+    }
+
+    /// Fails if the adapter ignores snapshots.
+    fn check_following(&self) -> Result<(), String> {
+        let status = self.server.migration.status();
+        match status.is_switched || status.halted.is_some() {
+            true => Err("this member no longer follows etcd".to_owned()),
+            false => Ok(()),
+        }
+    }
+}
