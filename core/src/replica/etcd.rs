@@ -116,13 +116,15 @@ impl Replica {
         if self.following.is_none() {
             return;
         }
+        if has_new_members && (state_hash == 0 || self.raft.has_etcds_config()) {
+            // The second case needs a leader of a build from before this feature, whose first entry is empty.
+            self.adopt_records();
+        }
         if state_hash != 0 {
             self.following = None;
             self.raft.follow_etcd(None);
             self.proposals.resubmit_own(self.status.leader);
             self.publication.leader_changed();
-        } else if has_new_members {
-            self.adopt_records();
         }
     }
 
@@ -133,16 +135,20 @@ impl Replica {
         if let Some(following) = &self.following {
             self.proposals.forget_through(following.forwarded);
         }
-        self.followed_entries_applied(state_hash, true);
+        // A snapshot from after the switch has brought its own configuration, which its records need not match.
+        self.followed_entries_applied(state_hash, state_hash == 0);
     }
 
-    /// Returns whether the log shows that the switch is committed. No entry of etcd follows one of Quorate, and a
-    /// Quorate leader accepts commands only after the switch.
+    /// Returns whether the log shows that the switch is committed. No entry of etcd follows one of Quorate.
+    ///
+    /// A member without its state will apply nothing, so it also takes a command of Quorate for proof. Only the leaders
+    /// of builds from before this feature accept a command before the switch.
     fn is_switch_in_log(&self) -> bool {
         let status = self.raft.status();
         let is_etcds = |entry| envelope(entry).map(|envelope| envelope.origin.is_in_etcd());
         self.raft.entry(status.commit).is_some_and(|entry| is_etcds(entry) != Some(true))
-            || self.raft.entry(status.last).is_some_and(|entry| is_etcds(entry) == Some(false))
+            || (self.is_state_lost()
+                && self.raft.entry(status.last).is_some_and(|entry| is_etcds(entry) == Some(false)))
     }
 
     /// Makes Raft use the configuration that the applied member records describe.

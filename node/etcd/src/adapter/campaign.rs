@@ -29,14 +29,22 @@ pub(super) struct Campaign {
     leader_heard: Option<Instant>,
     /// The time of the last vote request from an etcd while there was no leader.
     candidate_heard: Instant,
-    /// The term of the etcd leader that has handed over to this member, until a later one appears.
-    handed_over: Option<Term>,
+    /// The handover that this member has accepted, until an etcd turns out to lead all the same.
+    handover: Option<Handover>,
     /// The time of the last redirected handover.
     redirected: Option<Instant>,
     /// The time of the next pre-vote, if this member may campaign.
     attempt: Option<Instant>,
     /// The time from which this member may campaign, if that is still to come.
     allowed_from: Option<Instant>,
+}
+
+/// An etcd leader's request to take over.
+#[derive(Clone, Copy, Debug)]
+struct Handover {
+    term: Term,
+    /// The time at which the leader gives up its transfer, and accepts proposals again.
+    until: Instant,
 }
 
 impl Campaign {
@@ -48,7 +56,7 @@ impl Campaign {
             started: now,
             leader_heard: None,
             candidate_heard: now,
-            handed_over: None,
+            handover: None,
             redirected: None,
             attempt: None,
             allowed_from: None,
@@ -67,7 +75,7 @@ impl Campaign {
     /// Notes a message from the etcd that leads the current `term`.
     pub(super) fn etcd_leads(&mut self, term: Term, now: Instant) {
         self.leader_heard = Some(now);
-        self.handed_over.take_if(|handed_over| *handed_over < term);
+        self.handover.take_if(|handover| handover.term < term || now >= handover.until);
     }
 
     /// Notes a vote request from an etcd.
@@ -98,6 +106,12 @@ impl Adapter {
         alive.partition(|id| self.peers.is_etcd(*id))
     }
 
+    /// Returns whether all other voters except `leader` are known to have started Quorate. They may be down now.
+    fn is_etcd_gone(&self, leader: Option<NodeId>, turn: &Turn<'_>) -> bool {
+        let mut voters = turn.replica().status().config.voters.keys().copied();
+        voters.all(|id| id == turn.own() || Some(id) == leader || self.peers.is_quorate(id))
+    }
+
     /// Handles etcd's request to take over the leadership of `term`. etcd sends it when it stops, and for `MoveLeader`.
     pub(super) fn handover_offered(&mut self, leader: NodeId, term: Term, turn: &mut Turn<'_>) {
         let status = turn.replica().status();
@@ -109,10 +123,11 @@ impl Adapter {
         let other = match etcds.into_iter().find(|id| *id != leader) {
             Some(etcd) => Some(etcd),
             None if !has_majority => None,
+            None if self.config.forbids_unplanned_switch && !self.is_etcd_gone(Some(leader), turn) => None,
             None if self.comparison.has_difference() => quorates.first().copied(),
             None => {
-                self.campaign.handed_over = Some(term);
-                return self.campaign(true, turn);
+                self.campaign.handover = Some(Handover { term, until: turn.now + self.campaign.election_timeout });
+                return;
             }
         };
         // The limit keeps members from passing the handover back and forth.
@@ -123,8 +138,13 @@ impl Adapter {
         }
     }
 
-    /// Starts a pre-vote if this member may campaign and its next attempt is due.
+    /// Starts the election after a handover, or a pre-vote if this member may campaign and its next attempt is due.
     pub(super) fn run_campaign(&mut self, turn: &mut Turn<'_>) {
+        // The replica refuses while it has to apply a change of members, so this repeats until the term has changed.
+        let is_open = |it: Handover| it.term == turn.replica().status().term && turn.now < it.until;
+        if self.campaign.handover.is_some_and(is_open) && !self.comparison.has_difference() {
+            self.campaign(true, turn);
+        }
         let (now, allowed_from) = (turn.now, self.campaign_allowed_from(turn));
         self.campaign.allowed_from = allowed_from.filter(|from| *from > now);
         if allowed_from.is_none_or(|from| from > now) {
@@ -152,8 +172,7 @@ impl Adapter {
         if !is_idle || !is_voter || !raft.has_etcds_config() || self.comparison.has_difference() {
             return None;
         }
-        let is_etcd_gone = self.live_voters(turn).1.len() + 1 == status.config.voters.len();
-        if is_etcd_gone || self.campaign.handed_over.is_some() {
+        if self.is_etcd_gone(None, turn) || self.campaign.handover.is_some() {
             return Some(turn.now);
         }
         (!self.config.forbids_unplanned_switch).then(|| self.campaign.end_of_wait())

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_core::request::Member;
 use quorate_core::store::KvHash;
-use quorate_core::{Instant, NodeId, Revision};
+use quorate_core::{Instant, LogIndex, NodeId, Revision};
 
 use super::{Adapter, Output, Turn};
 use crate::peer::{Answer, Question};
@@ -23,9 +23,9 @@ const PAUSE_FACTOR: u32 = 20;
 const ROUND_TIMEOUTS_MAX: u32 = 300;
 /// The most committed entries that a member may still have to apply when it starts a round.
 const LAG_MAX: u64 = 1000;
-/// The number of consecutive rounds in which the members must differ in the same way. One round may only see a change
-/// that one side has not applied yet.
-const MEMBER_ROUNDS: u32 = 3;
+/// The number of election timeouts for which the members must differ in the same way. One round may only see a change
+/// that the leader has not applied yet.
+const MEMBER_TIMEOUTS: u32 = 10;
 
 /// The result of the last comparison with etcd's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,15 +42,23 @@ pub enum Verdict {
 /// The ID of each member, and whether it is a learner.
 type Roles = BTreeSet<(NodeId, bool)>;
 
+/// A difference between this member's members and the leader's, which the last rounds have all seen.
+#[derive(Debug)]
+struct Mismatch {
+    roles: (Roles, Roles),
+    since: Instant,
+    /// This member's commit index in the last round.
+    commit: LogIndex,
+}
+
 /// The comparisons of one applied state.
 #[derive(Debug)]
 pub(super) struct Comparison {
     history: Verdict,
     /// The hash that an etcd has last confirmed. It is not asked for again.
     confirmed: Option<KvHash>,
-    /// This member's and the leader's members if they differed in the last rounds, and the number of those rounds.
-    members: Option<(Roles, Roles, u32)>,
-    /// Set once the members have differed in [`MEMBER_ROUNDS`] rounds.
+    members: Option<Mismatch>,
+    /// Set once the members have differed for [`MEMBER_TIMEOUTS`].
     members_verdict: Option<Verdict>,
     round: Option<Round>,
     /// The time at which the next round starts, or the current one is abandoned.
@@ -105,7 +113,8 @@ impl Comparison {
         let Some(round) = self.round.take() else { return };
         let timeout = election_timeout(turn);
         let shortest = if verdict.is_some() { PAUSE_TIMEOUTS * timeout } else { timeout };
-        self.due = turn.now + (PAUSE_FACTOR * turn.now.since(round.started)).clamp(shortest, ROUND_TIMEOUTS_MAX * timeout);
+        self.due =
+            turn.now + (PAUSE_FACTOR * turn.now.since(round.started)).clamp(shortest, ROUND_TIMEOUTS_MAX * timeout);
         if let Some(verdict) = verdict {
             self.confirmed = round.own.filter(|_| matches!(verdict, Verdict::Equal(_)));
             self.history = verdict;
@@ -122,7 +131,9 @@ impl Comparison {
             Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted && hash == own.hash => {
                 return self.end_round(Some(Verdict::Equal(revision)), turn);
             }
-            Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted => round.differing = Some((from, hash)),
+            Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted => {
+                round.differing = Some((from, hash))
+            }
             _ => {} // That etcd lags, or has compacted since.
         }
         self.ask_next(turn);
@@ -132,14 +143,17 @@ impl Comparison {
         let role = |member: &Member| (member.id, member.is_learner);
         let ours: Roles = turn.replica().members().iter().map(role).collect();
         let theirs: Roles = theirs.iter().map(role).collect();
-        let before = self.members.take().filter(|(own, other, _)| (own, other) == (&ours, &theirs));
+        let before = self.members.take();
         let Some(&(member, _)) = ours.symmetric_difference(&theirs).next() else { return self.members_verdict = None };
-        let rounds = before.map_or(1, |(.., rounds)| rounds.saturating_add(1));
-        if rounds >= MEMBER_ROUNDS {
+        let (roles, replica) = ((ours, theirs), turn.replica());
+        // If this member lags, the difference may be a change that it has not applied yet.
+        let before = before.filter(|it| it.roles == roles && it.commit <= replica.applied_index());
+        let since = before.map_or(turn.now, |it| it.since);
+        if turn.now >= since + MEMBER_TIMEOUTS * election_timeout(turn) {
             let text = format!("the record of member {:x} differs from etcd's; check --max-learners", member.0);
             self.members_verdict = Some(Verdict::Different(text));
         }
-        self.members = Some((ours, theirs, rounds));
+        self.members = Some(Mismatch { roles, since, commit: replica.raft().status().commit });
     }
 }
 

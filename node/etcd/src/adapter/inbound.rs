@@ -50,6 +50,9 @@ impl Adapter {
         if message.to != turn.own().0 || message.from == 0 || from == turn.own() {
             return;
         }
+        if self.peers.is_quorate(from) {
+            return; // The message is late, or a Quorate member has mistaken this one for an etcd.
+        }
         let (index, log_term) = (LogIndex(message.index), Term(message.log_term));
         let (mut term, commit) = (Term(message.term), LogIndex(message.commit));
         let body = match kind {
@@ -80,7 +83,7 @@ impl Adapter {
         if matches!(kind, Kind::PreVote | Kind::Vote) {
             if !self.campaign.has_recent_leader(turn.now) {
                 self.campaign.etcd_campaigns(turn.now);
-                self.relay.pass_on(from, (index, log_term), turn);
+                self.relay.pass_on((from, term), (index, log_term), turn);
             }
         } else if term == turn.replica().status().term {
             self.campaign.etcd_leads(term, turn.now);
@@ -111,7 +114,9 @@ impl Adapter {
     /// Handles the result of a question other than [`Question::Version`].
     pub(super) fn answered(&mut self, from: NodeId, question: Question, answer: Option<Answer>, turn: &mut Turn<'_>) {
         let (request_id, reply) = match (question, answer) {
-            (Question::KeepAlive { request, .. }, Some(Answer::KeepAlive(ttl))) => (request, LeaderReply::KeptAlive(ttl)),
+            (Question::KeepAlive { request, .. }, Some(Answer::KeepAlive(ttl))) => {
+                (request, LeaderReply::KeptAlive(ttl))
+            }
             (Question::TimeToLive { request, .. }, Some(Answer::TimeToLive(left))) => {
                 (request, LeaderReply::TimeToLive { left, index: turn.replica().raft().status().commit })
             }

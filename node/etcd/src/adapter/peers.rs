@@ -24,8 +24,8 @@ pub(super) struct Peers {
 struct Peer {
     /// The last answer to [`Question::Version`].
     program: Option<Program>,
-    /// Whether the last message or answer came from etcd.
-    is_etcd: bool,
+    /// Whether the last message or answer came from etcd, if there was one.
+    is_etcd: Option<bool>,
     /// The time of that message or answer, unless a question has failed since.
     heard: Option<Instant>,
 }
@@ -58,7 +58,8 @@ impl Peers {
     pub(super) fn answered(&mut self, from: NodeId, answer: Option<Answer>, now: Instant) {
         let peer = self.by_id.entry(from).or_default();
         let Some(Answer::Version(program)) = answer else { return peer.heard = None };
-        *peer = Peer { program: Some(program), is_etcd: matches!(program, Program::Etcd { .. }), heard: Some(now) };
+        *peer =
+            Peer { program: Some(program), is_etcd: Some(matches!(program, Program::Etcd { .. })), heard: Some(now) };
         let etcds = self.by_id.values().filter_map(|peer| match peer.program? {
             Program::Etcd { server, cluster } => Some((cluster, server)),
             Program::Quorate { .. } => None,
@@ -70,17 +71,22 @@ impl Peers {
 
     pub(super) fn heard_etcd(&mut self, from: NodeId, now: Instant) {
         let peer = self.by_id.entry(from).or_default();
-        (peer.is_etcd, peer.heard) = (true, Some(now));
+        (peer.is_etcd, peer.heard) = (Some(true), Some(now));
     }
 
     pub(super) fn heard_quorate(&mut self, from: NodeId, now: Instant) {
         let peer = self.by_id.entry(from).or_default();
-        (peer.is_etcd, peer.heard) = (false, Some(now));
+        (peer.is_etcd, peer.heard) = (Some(false), Some(now));
     }
 
     /// Returns whether messages to `id` must use etcd's protocol.
     pub(super) fn is_etcd(&self, id: NodeId) -> bool {
-        self.by_id.get(&id).is_some_and(|peer| peer.is_etcd)
+        self.by_id.get(&id).is_some_and(|peer| peer.is_etcd == Some(true))
+    }
+
+    /// Returns whether `id` ran Quorate when it was last heard.
+    pub(super) fn is_quorate(&self, id: NodeId) -> bool {
+        self.by_id.get(&id).is_some_and(|peer| peer.is_etcd == Some(false))
     }
 
     /// Returns whether `id` has shown itself within the last `timeout`.
@@ -90,7 +96,7 @@ impl Peers {
 
     /// Returns the IDs of the members that run etcd and did not fail their last question.
     pub(super) fn etcds(&self) -> impl Iterator<Item = NodeId> {
-        self.by_id.iter().filter(|(_, peer)| peer.is_etcd && peer.heard.is_some()).map(|(id, _)| *id)
+        self.by_id.iter().filter(|(_, peer)| peer.is_etcd == Some(true) && peer.heard.is_some()).map(|(id, _)| *id)
     }
 
     pub(super) fn programs(&self) -> BTreeMap<NodeId, Program> {

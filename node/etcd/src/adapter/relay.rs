@@ -48,11 +48,20 @@ impl Relay {
     }
 
     /// Sends `to` the entries that it may lack, if its log has `term` at `index` and is behind this member's log.
-    pub(super) fn pass_on(&mut self, to: NodeId, (index, term): (LogIndex, Term), turn: &mut Turn<'_>) {
+    /// `its_term` is its current term.
+    pub(super) fn pass_on(
+        &mut self,
+        (to, its_term): (NodeId, Term),
+        (index, term): (LogIndex, Term),
+        turn: &mut Turn<'_>,
+    ) {
         let (own, raft) = (turn.own(), turn.driver.replica().raft());
         let Some(last) = raft.entry(raft.status().last).filter(|last| (last.term, last.index) > (term, index)) else {
             return;
         };
+        if its_term > last.term {
+            return; // It would ignore the append, and no leader of a later term has sent these entries.
+        }
         let Some((after, mut previous_term)) = raft.last_possible_match(index, term) else { return };
         let kept = |index| self.entries.get(&LogIndex(index)).filter(|raw| is_in_log(raw, raft));
         // Only the whole rest of the log wins this member's vote. It is not kept if it ends in an entry of Quorate.
@@ -74,9 +83,10 @@ impl Relay {
     /// Handles an etcd's reply to entries that were passed on. If its log differs before them, starts again earlier.
     pub(super) fn answered(&mut self, reply: &Message, turn: &mut Turn<'_>) {
         let from = NodeId(reply.from);
-        if reply.reject && reply.reject_hint < reply.index && self.sent_after.get(&from) == Some(&LogIndex(reply.index)) {
+        if reply.reject && reply.reject_hint < reply.index && self.sent_after.get(&from) == Some(&LogIndex(reply.index))
+        {
             self.sent_after.remove(&from);
-            self.pass_on(from, (LogIndex(reply.reject_hint), Term(reply.log_term)), turn);
+            self.pass_on((from, Term(reply.term)), (LogIndex(reply.reject_hint), Term(reply.log_term)), turn);
         }
     }
 }
