@@ -63,6 +63,8 @@ for ((first = from; first < to; first += piece)); do
 done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -n 1 \
   sh -c '"$0" --undecided-max "$1" --seeds "$3" >"$2/$3.txt" 2>&1 || { cat "$2/$3.txt"; exit 255; }' \
   "$sim" "$piece" "$out/runs" || stop 1 "a seed failed"
+LLVM_PROFILE_FILE=$out/runs/%m.profraw "$sim" move --seeds 0..200 >"$out/runs/move.txt" ||
+  { cat "$out/runs/move.txt"; stop 1 "a move failed"; }
 
 "$tools/llvm-profdata" merge -sparse "$out"/runs/*.profraw -o "$out/profile"
 measured=(-instr-profile "$out/profile" "$sim" "$root/core/src" "$root/node/member/src")

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the simulator and runs a campaign: every seed of a range once, and a tenth of them again to check determinism.
+# Before that, it simulates a fixed set of moves from etcd.
 #   ci/sim.sh [A..B] [--shard I/N] [--minutes M] [--ledger DIR] [--require-marks]
 # The arguments are those of `quorate-sim campaign`, which docs/reference/quorate-sim.md describes.
 #   JOBS: the number of seeds that run in parallel (default: one per core)
@@ -14,6 +15,8 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 # Counting marks is almost free: a seed takes a third of a second, and hits only a few thousand marks.
 cargo build --release --locked -p quorate-sim --features marks || exit 3
 target=${CARGO_TARGET_DIR:-target}
+"$target/release/quorate-sim" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
+
 defaults=(--ledger "$target/sim" --jobs "${JOBS:-$(nproc)}")
 
 # Identify the code by its commit and a hash of the uncommitted changes. Outside a Git repository, the simulator uses a

@@ -43,6 +43,7 @@
 //   simulation   the event loop
 //   cluster, run the two ways to start a simulation
 //   explain      shrinks and displays failed runs
+//   moving       a second simulation on the same devices: the move from a running etcd
 //
 // How to add:
 // - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give
@@ -94,6 +95,8 @@ pub use oracles::{Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 
 // The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
+#[doc(hidden)]
+pub mod moving;
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub mod mutants;

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Once};
 
-use crate::oracles::Oracle;
+use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
 use crate::simulation::World;
@@ -65,14 +65,27 @@ pub fn run(setup: Setup, log: bool) -> Report {
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
-    install_panic_hook();
     let setup = Arc::new(setup);
+    on_own_thread(move || simulate_in_runtime(setup, recording))
+}
+
+/// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
+pub(crate) fn on_own_thread<T: Send + 'static>(simulation: impl FnOnce() -> T + Send + 'static) -> T {
+    install_panic_hook();
     let body = move || {
         IS_SIMULATION.set(true);
-        simulate_in_runtime(setup, recording)
+        simulation()
     };
     let thread = std::thread::Builder::new().name("simulation".into()).spawn(body).expect("a thread can be started");
     thread.join().expect("panics are caught inside")
+}
+
+/// Returns the verdict of `run`, or a violation if it panics.
+pub(crate) fn catch_panic(run: impl FnOnce() -> Verdict) -> Verdict {
+    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
+        let message = PANIC.take().unwrap_or_default();
+        Err(Oracle::Assertion.violation(message))
+    })
 }
 
 #[cfg(madsim)]
@@ -87,10 +100,7 @@ use simulate as simulate_in_runtime;
 fn simulate(setup: Arc<Setup>, recording: Recording) -> Report {
     let seed = setup.seed;
     let mut world = World::new(setup, recording);
-    let verdict = panic::catch_unwind(AssertUnwindSafe(|| world.run())).unwrap_or_else(|_| {
-        let message = PANIC.take().unwrap_or_default();
-        Err(Oracle::Assertion.violation(message))
-    });
+    let verdict = catch_panic(|| world.run());
     let now = world.now();
     Report {
         seed,

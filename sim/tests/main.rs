@@ -9,6 +9,7 @@ mod determinism;
 mod discarded_log;
 mod flat;
 mod library;
+mod moving;
 mod page;
 mod proxy;
 mod released;

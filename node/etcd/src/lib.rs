@@ -14,6 +14,7 @@
 //! | [`pflag`] | the flag syntax of etcdctl, etcdutl and the proxies |
 //! | [`go`] | Go's numbers, durations and quoted strings |
 
+#[cfg(not(feature = "mutants"))]
 pub mod adapter;
 pub mod bolt;
 pub mod config_error;
@@ -23,3 +24,7 @@ pub mod initial_cluster;
 pub mod peer;
 pub mod pflag;
 pub mod snapshot;
+
+// Mutation tests compile an edited copy of the module that is excluded above. See `sim/mutants/README.md`.
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/mutated.rs"));

@@ -38,15 +38,15 @@ macro_rules! oracles {
 
 oracles! {
     /// A term has at most one leader.
-    Leader = "leader" in ["oracles/consensus.rs"],
+    Leader = "leader" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
     /// A leader has the votes of a quorum in its own term.
-    Votes = "votes" in ["oracles/votes.rs"],
+    Votes = "votes" in ["moving/oracles/log.rs", "oracles/votes.rs"],
     /// Members that talk to each other agree on the term.
     Terms = "terms" in ["oracles/terms.rs"],
     /// The committed entry at an index is the same for all members, forever.
-    Committed = "committed" in ["oracles/consensus.rs"],
+    Committed = "committed" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
     /// A leader's log has all entries that were committed in earlier terms.
-    Completeness = "completeness" in ["oracles/consensus.rs"],
+    Completeness = "completeness" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
     /// The disk has everything that a member considers durable.
     Durable = "durable" in ["oracles/consensus.rs"],
     /// A follower durably has the entries up to the leader's match index.
@@ -59,7 +59,13 @@ oracles! {
     /// A member applies each entry once and in order.
     Apply = "apply" in ["oracles/consensus.rs"],
     /// All members have the same state after the same index, and only a diverged member is reported as diverged.
-    State = "state" in ["host/peers.rs", "oracles/consensus.rs", "oracles/divergence.rs"],
+    State = "state" in [
+        "host/peers.rs",
+        "moving/oracles/state.rs",
+        "moving/quorate.rs",
+        "oracles/consensus.rs",
+        "oracles/divergence.rs",
+    ],
     /// A leader that does not hear from a quorum steps down.
     Leadership = "leadership" in ["oracles/leadership.rs"],
     /// The answer to a request to transfer leadership is true.
@@ -67,7 +73,7 @@ oracles! {
     /// A linearizable read is confirmed only by messages that a majority sent after the read arrived.
     Reads = "reads" in ["oracles/reads.rs"],
     /// Records and configurations follow from the log; removed members have no influence.
-    Membership = "membership" in ["actors/admins.rs", "oracles/membership.rs"],
+    Membership = "membership" in ["actors/admins.rs", "moving/oracles/switch.rs", "oracles/membership.rs"],
     /// The feature level only rises, and only to a level that all members support.
     Level = "level" in ["host/start.rs", "oracles/level.rs"],
     /// Results, revisions, alarms and users are those that follow from the log.
@@ -79,7 +85,12 @@ oracles! {
     /// Automatic compaction keeps the configured history, and never lowers the compacted revision.
     Compaction = "compaction" in ["oracles/reference.rs"],
     /// Responses are strictly serializable; all members create the same revisions, each once.
-    History = "history" in ["oracles/history.rs", "oracles/incremental_check.rs"],
+    History = "history" in [
+        "moving/oracles.rs",
+        "moving/oracles/state.rs",
+        "oracles/history.rs",
+        "oracles/incremental_check.rs",
+    ],
     /// Invalid requests are refused, and only those are refused as invalid.
     Validation = "validation" in ["oracles/validation.rs"],
     /// An answer names the cluster, its member and the term.
@@ -92,6 +103,7 @@ oracles! {
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
         "final_phase/drills/overload.rs",
+        "moving/oracles/leases.rs",
         "oracles/lease.rs",
         "oracles/lease/in_time.rs",
         "oracles/lease/time_to_live.rs",
@@ -104,6 +116,7 @@ oracles! {
         "actors/external_watches.rs",
         "actors/lock_clients.rs",
         "actors/watch_clients.rs",
+        "moving/oracles/watches.rs",
         "oracles/watch.rs",
     ],
     /// Watchers that request it get progress notifications while nothing changes.
@@ -117,7 +130,7 @@ oracles! {
     Proxy = "proxy" in ["oracles/proxy.rs"],
     /// A diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that
     /// lost its state does not serve, and leads only if no other can.
-    Exclusion = "exclusion" in ["host/peers.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
+    Exclusion = "exclusion" in ["host/peers.rs", "moving/world.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
     /// A member restarts, distinguishes a damaged log from an intact one, keeps its log as long as its votes count,
     /// and stays out of the cluster if its log belongs to a former cluster.
     Recovery = "recovery" in [
@@ -125,6 +138,7 @@ oracles! {
         "host/actions.rs",
         "host/start.rs",
         "host/turns.rs",
+        "moving/machine.rs",
         "nemesis/former_member.rs",
         "oracles/lost_state.rs",
         "oracles/storage.rs",
@@ -140,12 +154,18 @@ oracles! {
     /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
     Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
     /// A member can store its applied state, and keeps the one that its durable log continues.
-    Backend = "backend" in ["host/turns.rs", "oracles/storage.rs"],
+    Backend = "backend" in ["host/turns.rs", "moving/quorate/applying.rs", "oracles/storage.rs"],
     /// A member can decode every frame that another member sends.
     Codec = "codec" in ["host/actions.rs"],
     /// A healed majority makes progress in bounded time, whatever is wrong with the other members. After all are
     /// healed, everything works in bounded time.
-    Liveness = "liveness" in ["final_phase.rs", "oracles/liveness.rs"],
+    Liveness = "liveness" in [
+        "final_phase.rs",
+        "moving/operator.rs",
+        "moving/operator/drills.rs",
+        "moving/operator/ending.rs",
+        "oracles/liveness.rs",
+    ],
     /// On a healed cluster every kind of call succeeds and has its effect, while a client writes.
     Availability = "availability" in ["final_phase/drills/calls.rs"],
     /// A follower that needs a snapshot, and a watcher that is behind, catch up while a client writes.
@@ -164,6 +184,17 @@ oracles! {
     Assertion = "assertion" in ["run.rs"],
     /// A member that reports ready is a voter, unless it is a learner or has waited several seconds for its vote.
     Voting = "voting" in ["oracles/restart.rs"],
+    /// In a move from etcd, the switch is final, etcd is refused only after it, and a forbidden one does not happen.
+    Switch = "switch" in ["moving/oracles.rs", "moving/oracles/log.rs", "moving/oracles/switch.rs"],
+    /// In a move, a member stores the translation of etcd's entries. It stops serving if, and only if, it cannot
+    /// translate an entry or its state differs.
+    Translation = "translation" in ["moving/oracles.rs"],
+    /// In a move, a member passes on only entries that the leader of their term could have sent.
+    Relay = "relay" in ["moving/oracles/log.rs"],
+    /// In a move, nothing makes an etcd panic or raises an alarm in it.
+    Harm = "harm" in ["moving/etcd.rs", "moving/oracles/log.rs"],
+    /// Before the switch of a move, the operator can return to a cluster of etcd alone.
+    WayBack = "way-back" in ["moving/operator.rs"],
 }
 
 impl Oracle {

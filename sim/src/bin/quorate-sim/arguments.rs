@@ -107,6 +107,36 @@ pub(crate) enum Command {
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
     Mutants(MutantsArguments),
+    /// Simulate moves from a running etcd cluster to Quorate
+    ///
+    /// Each seed moves a cluster of model etcd members under load, or begins a move and goes back. The summary counts
+    /// how often the runs reached each important situation. These seeds are unrelated to those of the other commands.
+    Move(MoveArguments),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArguments {
+    /// Run one seed, and print its trace hash, statistics and verdict
+    #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
+    pub(crate) seed: Option<u64>,
+    /// Run the seeds from A up to but not including B, and stop at the first failure
+    #[arg(long, value_name = "A..B")]
+    pub(crate) seeds: Option<Seeds>,
+    /// With `--seeds`, run this many seeds in parallel
+    #[arg(long, default_value_t = 1, conflicts_with = "seed")]
+    pub(crate) jobs: usize,
+    /// Check determinism: run each seed twice, and compare the trace hashes
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// With `--seeds`, continue after a failure, and list all failed seeds at the end
+    #[arg(long, conflicts_with = "seed")]
+    pub(crate) keep_going: bool,
+    /// With `--seed`, print every event
+    #[arg(long, conflicts_with = "seeds")]
+    pub(crate) log: bool,
+    /// Enable this mutant (a deliberately planted bug), for example M05. Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) mutant: Option<String>,
 }
 
 #[derive(Debug, Args)]

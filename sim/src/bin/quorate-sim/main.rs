@@ -1,13 +1,14 @@
 //! The `quorate-sim` program.
 //!
 //! [`arguments`] defines the command line. Each mode has its own module: [`single`] for `--seed`, [`range`] for
-//! `--seeds`, and [`campaign`] and [`mutants`] for the subcommands of those names.
+//! `--seeds`, and [`campaign`], [`moving`] and [`mutants`] for the subcommands.
 
 mod arguments;
 mod campaign;
 mod determinism;
 mod limits;
 mod marks;
+mod moving;
 mod mutants;
 mod output;
 mod progress;
@@ -58,6 +59,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
+        (Some(Command::Move(arguments)), ..) => moving::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
         (None, Some(seed), _) => single::run(arguments, seed, out),
         (None, None, Some(seeds)) => Ok(range::run(arguments, seeds, out)?),

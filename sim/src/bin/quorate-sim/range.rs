@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
@@ -79,33 +78,22 @@ pub(crate) struct Failure {
 impl Batch<'_> {
     /// Runs the seeds, and reports each one to `progress` as it finishes.
     pub(crate) fn run(&self, progress: Option<&Progress>) -> Outcome {
-        let next = AtomicU64::new(self.seeds.from);
-        // Unlike `fetch_add`, this stops at the end of the range, so the counter cannot wrap around to seed 0.
-        let advance = |seed: u64| (seed < self.seeds.to).then(|| seed + 1);
         let outcome = Mutex::new(Outcome::default());
-        let work = || {
-            while let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
-                let (totals, failure) = self.run_seed(seed);
-                if failure.is_some() && !self.keep_going {
-                    next.store(self.seeds.to, Ordering::Relaxed);
+        self.seeds.run_in_parallel(self.jobs, |seed| {
+            let (totals, failure) = self.run_seed(seed);
+            let continues = failure.is_none() || self.keep_going;
+            if let Some(progress) = progress {
+                if let Some(Failure { violation, .. }) = &failure {
+                    let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
+                    progress.failed(seed, &text);
                 }
-                if let Some(progress) = progress {
-                    if let Some(Failure { violation, .. }) = &failure {
-                        let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
-                        progress.failed(seed, &text);
-                    }
-                    progress.done();
-                }
-                let mut outcome = outcome.lock().expect("no thread panics while it holds the lock");
-                outcome.totals.add(&totals);
-                outcome.failures.extend(failure);
-                outcome.undecided.extend((totals.undecided > 0).then_some(seed));
+                progress.done();
             }
-        };
-        std::thread::scope(|scope| {
-            for _ in 0..self.seeds.count().min(self.jobs.max(1) as u64) {
-                scope.spawn(work);
-            }
+            let mut outcome = outcome.lock().expect("no thread panics while it holds the lock");
+            outcome.totals.add(&totals);
+            outcome.failures.extend(failure);
+            outcome.undecided.extend((totals.undecided > 0).then_some(seed));
+            continues
         });
         let mut outcome = outcome.into_inner().expect("no thread panics while it holds the lock");
         outcome.failures.sort_by_key(|failure| failure.seed);

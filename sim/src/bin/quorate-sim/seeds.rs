@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The seeds from `from` up to but not including `to`. The range is never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +15,26 @@ impl Seeds {
     /// Returns the number of seeds.
     pub(crate) fn count(self) -> u64 {
         self.to - self.from
+    }
+
+    /// Calls `run` for each seed on `jobs` threads, or on one if `jobs` is 0. Starts no more seeds once a call has
+    /// returned false.
+    pub(crate) fn run_in_parallel(self, jobs: usize, run: impl Fn(u64) -> bool + Sync) {
+        let next = AtomicU64::new(self.from);
+        // Unlike `fetch_add`, this stops at the end of the range, so the counter cannot wrap around to seed 0.
+        let advance = |seed: u64| (seed < self.to).then(|| seed + 1);
+        let work = || {
+            while let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
+                if !run(seed) {
+                    next.store(self.to, Ordering::Relaxed);
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..self.count().min(jobs.max(1) as u64) {
+                scope.spawn(work);
+            }
+        });
     }
 }
 

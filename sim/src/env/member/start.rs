@@ -58,9 +58,9 @@ pub struct Start<'a> {
 }
 
 /// A simulated machine's disks.
-struct SimStorage<'a> {
-    disk: &'a SimDisk,
-    backends: &'a SimBackends,
+pub(crate) struct SimStorage<'a> {
+    pub(crate) disk: &'a SimDisk,
+    pub(crate) backends: &'a SimBackends,
 }
 
 impl Storage for SimStorage<'_> {

@@ -1,0 +1,108 @@
+//! The end of a run: all members run one program, serve, and have the same state. (Invariant 9)
+
+use quorate_core::auth::ROOT;
+use quorate_core::request::RangeRequest;
+use quorate_core::{NodeId, Revision};
+use quorate_jepsen::history::Op;
+
+use super::{POLL, Progress};
+use crate::moving::call::Request;
+use crate::moving::clients::all_keys;
+use crate::moving::counts::Count;
+use crate::moving::plan::Program;
+use crate::moving::world::{World, place};
+use crate::oracles::{Oracle, Verdict, Violation};
+use crate::time::{MILLI, Nanos, SECOND};
+use crate::trace::Kind;
+
+/// The time without faults and without a commit after which the operator stops waiting for etcd.
+const STALEMATE_AFTER: Nanos = 20 * SECOND;
+
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    /// Whether the operator has given up on etcd before a switch.
+    is_stalemate: bool,
+    /// The time at which the clients stopped, and the revision that the cluster had then.
+    stopped: Option<(Nanos, Revision)>,
+}
+
+impl World {
+    /// Handles the one situation in which neither program may be able to lead: a Quorate voter is ahead of every etcd
+    /// voter and cannot pass its entries on, and Quorate has no majority or must not campaign. The operator then
+    /// allows the switch and completes the move.
+    pub(super) fn resolve_stalemate(&mut self) -> Verdict {
+        let is_stuck = self.now() > self.oracles.last_commit.0.max(self.faults.over_at) + STALEMATE_AFTER;
+        if !is_stuck || self.oracles.switch.at.is_some() || self.operator.ending.is_stalemate {
+            return Ok(());
+        }
+        let voters = self.voters();
+        let longest = |runs_etcd| {
+            let machines = voters.iter().map(|id| self.machine(*id)).filter(|it| it.runs_etcd() == runs_etcd);
+            machines.filter_map(|machine| Some(machine.process()?.log_position())).max()
+        };
+        let quorates = voters.iter().filter(|id| self.machine(**id).quorate().is_some()).count();
+        let may_switch = 2 * quorates > voters.len() && !self.plan.forbids_unplanned_switch;
+        if may_switch || longest(true).is_none_or(|etcd| Some(etcd) >= longest(false)) {
+            return Err(Oracle::Liveness.violation(format!("the voters {voters:?} are healthy, but commit nothing")));
+        }
+        self.note(Kind::Check, NodeId(0), 0, || "operator: stalemate".into());
+        self.oracles.counts.add(Count::Stalemates, 1);
+        (self.operator.ending.is_stalemate, self.operator.since) = (true, None);
+        self.operator.steps.clear();
+        (self.plan.forbids_unplanned_switch, self.oracles.switch.is_unplanned_forbidden) = (false, false);
+        self.running(|_, machine| !machine.runs_etcd()).into_iter().for_each(|id| self.kill(id, false, MILLI));
+        Ok(())
+    }
+
+    pub(super) fn end_run(&mut self) -> Result<Progress, Violation> {
+        let is_switched = self.oracles.switch.at.is_some();
+        let is_back = self.plan.goes_back && !is_switched && !self.operator.ending.is_stalemate;
+        let members = self.members();
+        if !is_back
+            && let Some(&id) =
+                members.iter().find(|id| self.machine(**id).runs_etcd() || self.machine(**id).program == Program::Etcd)
+        {
+            let is_left_behind = is_switched && self.machine(id).program == Program::Etcd;
+            self.oracles.counts.add(Count::LeftBehind, u64::from(is_left_behind));
+            self.replace(id, false);
+            return Ok(Progress::After(self.operator.rng.below(3 * SECOND)));
+        }
+        let is_rebuilt = self.oracles.state.differing.is_none_or(|id| !members.contains(&id));
+        if !self.is_settled() || !is_rebuilt || !(is_back || is_switched) {
+            return Ok(Progress::After(POLL));
+        }
+        self.clients.is_stopped = true;
+        let (stopped, revision) =
+            *self.operator.ending.stopped.get_or_insert((self.now(), self.oracles.state.revision()));
+        if !self.probe(&members, stopped) {
+            return Ok(Progress::After(POLL));
+        }
+        self.oracles.counts.add(Count::WaysBack, u64::from(is_back));
+        for &id in &members {
+            let process = self.machines[place(id)].process().expect("the cluster is settled");
+            let (view, rows) = process.state();
+            self.oracles.state.check_hash(id, revision, (&view, rows))?;
+        }
+        self.oracles.check_history(&members, revision)?;
+        Ok(Progress::Done)
+    }
+
+    /// Returns whether each member has served a put and a linearizable read since `since`. Sends the missing ones.
+    fn probe(&mut self, members: &[NodeId], since: Nanos) -> bool {
+        let mut is_complete = true;
+        for &id in members {
+            if self.machine(id).runs_etcd() && !self.voters().contains(&id) {
+                continue; // An etcd learner serves neither.
+            }
+            if self.clients.last_puts.get(&id) < Some(&since) {
+                self.call_put(id, "k0");
+            } else if self.clients.last_reads.get(&id) < Some(&since) {
+                self.call(id, ROOT, Request::Op(Op::Range(RangeRequest::new(all_keys()))));
+            } else {
+                continue;
+            }
+            is_complete = false;
+        }
+        is_complete
+    }
+}
