@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use crate::cause::{Cause, awaited_members, probe};
@@ -151,10 +151,10 @@ async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Resul
 /// Examines one endpoint. Returns its member ID and its state.
 async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
     // Probe first, because a call would retry until its timeout.
-    let probed = probe(client.config(), endpoint).await;
-    if probed.as_ref().err().is_none_or(is_running)
-        && let Some(cause) = Report::fetch(client.config(), endpoint).await.and_then(|report| report.refusal())
-    {
+    // A member that halts while it starts fails the probe, but serves its report.
+    let report = timeout(client.config().dial_timeout, Report::fetch(client.config(), endpoint));
+    let (probed, report) = tokio::join!(probe(client.config(), endpoint), report);
+    if let Some(cause) = report.ok().flatten().and_then(|report| report.refusal()) {
         return Err(cause);
     }
     probed?;

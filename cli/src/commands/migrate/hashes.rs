@@ -7,7 +7,6 @@ use quorate_api::etcdserverpb::{HashKvRequest, HashKvResponse, ResponseHeader, S
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::cause::Cause;
 use crate::client::{Client, Config};
 use crate::failure::status_text;
 use crate::migration::{Hashes, Member};
@@ -76,9 +75,9 @@ where
     }
     let mut responses = calls.join_all().await;
     responses.sort_by_key(|(at, _)| *at);
-    let explain = |name: &str, status: &Status| match Cause::of_reply(status.message()) {
-        Some(cause) if cause.kind == "access" => format!("{name} {cause}"),
-        _ => format!("{name} failed with: {}", status_text(status)),
+    let explain = |name: &str, status: &Status| match status.message().ends_with("permission denied") {
+        true => "that needs the root role; retry with --user root".to_owned(),
+        false => format!("{name} failed with: {}", status_text(status)),
     };
     responses
         .into_iter()

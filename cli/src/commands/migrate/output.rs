@@ -106,6 +106,7 @@ fn program(member: &Member) -> (&'static str, Option<String>) {
 fn comparison(member: &Member) -> Option<&'static str> {
     let report = member.report.as_ref().filter(|report| report.phase == Phase::Following)?;
     Some(match report.comparison {
+        _ if report.halted.is_some() => "unknown",
         Comparison::Unknown => "unknown",
         Comparison::Equal(_) => "equal",
         Comparison::Different(_) => "different",
