@@ -202,6 +202,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             // (etcd)
             self.request(ReadIndex).await.map_err(Unhealthy::Read)?;
         }
+        // Liveness probes must not restart a member that has found a difference from etcd, or has stopped following it.
+        // After a restart it would serve again until it finds the same problem.
+        if serializable && self.migration.follows_etcd() && self.member.status().is_diverged {
+            return Ok(());
+        }
         // Counting needs only the index, so a slow disk does not fail the check even if the key exists.
         let range =
             pb::RangeRequest { key: "health".into(), count_only: true, serializable: true, ..Default::default() };

@@ -30,6 +30,11 @@ use crate::peer::join::{self, Joined};
 /// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
 pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster";
 
+/// The timeout of a request before a takeover. It is short, because a machine that is down delays the takeover by it.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Returns once etcd's data directory may be taken over. It may not while a cluster that Quorate cannot follow safely
 /// has a running majority of etcd members.
 ///
@@ -48,7 +53,7 @@ pub(super) async fn await_takeover(
     let mut urls = other_urls(config);
     urls.extend(takeover::peer_urls(&config.data_dir).iter().flat_map(peer_urls));
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
-    let (surveyor, mut logged) = (Surveyor::new(connector), None::<Instant>);
+    let (surveyor, mut logged) = (Surveyor::new(connector, TAKEOVER_TIMEOUT), None::<Instant>);
     while let Some(obstacles) = takeover_obstacles(config, &surveyor, &mut urls).await {
         if flags.forbids_unplanned_switch {
             return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
@@ -106,7 +111,7 @@ pub(super) async fn find_record(config: &Config, connector: &Connector) -> Resul
     if config.state != ClusterState::Existing || config.is_initialized() {
         return Ok(None);
     }
-    let surveyor = Surveyor::new(connector);
+    let surveyor = Surveyor::new(connector, JOIN_TIMEOUT);
     let witnesses = surveyor.witnesses(&other_urls(config)).await;
     let has_etcd = witnesses.iter().any(Witness::is_etcd);
     let (mut found, mut refusal) = (None, None);

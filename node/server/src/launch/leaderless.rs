@@ -9,11 +9,19 @@ use tracing::warn;
 
 use crate::grpc::Server;
 use crate::peer::Directory;
+use crate::peer::etcd::survey::{Surveyor, Witness};
 
 /// How long the member may be without a leader before it logs a warning. Normal elections and starts take less time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The interval between warnings.
 const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns whether an etcd answers at the URL of another member.
+async fn has_etcd_peer(directory: &Directory) -> bool {
+    let urls = directory.others().into_iter().collect();
+    let witnesses = Surveyor::new(directory.connector(), Duration::from_secs(1)).witnesses(&urls).await;
+    witnesses.iter().any(Witness::is_etcd)
+}
 
 /// Logs the missing members whenever this member has no leader. The future never completes.
 pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
@@ -30,7 +38,14 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
             continue;
         }
         loop {
-            match server.awaited_members() {
+            let awaited = server.awaited_members();
+            let has_etcd = awaited.is_some() && has_etcd_peer(&directory).await;
+            match awaited {
+                Some(_) if has_etcd => warn!(
+                    "this member has started a new cluster, but other members of --initial-cluster run etcd. To join \
+                     them, remove this member with `etcdctl member remove`, add it again, and start it with an empty \
+                     data directory and --initial-cluster-state=existing"
+                ),
                 Some(text) if server.member.with_raft(Raft::waits_after_restore) => warn!(
                     "{text}; this member was restored and needs a majority of members restored from the same state. \
                      If the other members are already running, move this member's data directory aside and restart \
@@ -40,6 +55,7 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
                     "{text}; a new cluster waits for all of them, because a missing member could hold the data of an \
                      existing cluster. To start with only a majority, set --initial-cluster-majority"
                 ),
+                None if server.migration.status().halted.is_some() => {} // It ignores its leader, and has logged why.
                 None => warn!(
                     unreachable = server.names(&directory.unreachable()),
                     "no leader: the cluster has lost its quorum, or this member cannot reach it"

@@ -159,7 +159,7 @@ impl Directory {
     }
 
     /// Returns the peer URLs of all other members.
-    pub(super) fn others(&self) -> Vec<Url> {
+    pub(crate) fn others(&self) -> Vec<Url> {
         self.state().peers.values().flat_map(|peer| peer.urls.clone()).collect()
     }
 
@@ -273,7 +273,7 @@ impl Directory {
     }
 
     /// How to connect to a peer.
-    pub(super) fn connector(&self) -> &Connector {
+    pub(crate) fn connector(&self) -> &Connector {
         &self.connector
     }
 
@@ -461,6 +461,20 @@ mod tests {
         directory.admit(NodeId(8), &[new.to_owned()]).unwrap();
         directory.record([member(8, old)].iter());
         assert_eq!(dialled(8), [old, new], "it called before older records were read");
+    }
+
+    #[tokio::test]
+    async fn a_member_that_follows_etcd_dials_a_peer_only_once_it_runs_quorate() {
+        let directory = directory();
+        let is_dialled = |id| futures_util::FutureExt::now_or_never(directory.wait_until_dialled(NodeId(id))).is_some();
+        directory.dial_only_quorate();
+        directory.note_program(NodeId(5), false);
+        directory.note_program(NodeId(6), true);
+        assert_eq!([5, 6, 7].map(is_dialled), [false, true, false]);
+        directory.admit(NodeId(5), &[]).unwrap();
+        assert_eq!([5, 6, 7].map(is_dialled), [true, true, false], "only Quorate sends a hello");
+        directory.dial_all();
+        assert!(is_dialled(7));
     }
 
     #[tokio::test]

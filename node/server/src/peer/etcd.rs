@@ -114,8 +114,8 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     /// Hashes the published state. This reads all of its history.
     fn hash(&self) {
         let published = self.server.member.published();
-        let hash = published.view.hash_kv(&published.rows, None).expect("the current revision is never compacted");
-        self.server.member.receive_from_etcd([Input::Hashed(hash)]);
+        let hash = published.view.hash_kv(&published.rows, None);
+        self.server.member.receive_from_etcd(hash.ok().map(Input::Hashed));
     }
 
     fn link(&self, id: NodeId) -> Arc<Link> {

@@ -94,6 +94,8 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 Ok(_) => observe(&self.directory.round_trip(to), began.elapsed()),
                 // If the program is known, the failure of its stream is logged instead.
                 Err(_) if self.server.migration.status().programs.contains_key(&to) => {}
+                // A member that has just started learns the URLs from its log, or from the peer's first request.
+                Err(_) if self.directory.urls_of(to).is_empty() => {}
                 Err(reason) if self.link(to).is_new_failure(reason) => {
                     warn!(peer = format!("{:x}", to.0), reason, "cannot find out whether a peer runs etcd or Quorate");
                 }

@@ -14,8 +14,6 @@ use quorate_tls::Connector;
 
 use super::client::Client;
 
-/// The timeout of each request. A member that is starting accepts connections, but does not answer yet.
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of [`Question::Downgrade`], for which etcd needs a leader.
 const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -36,11 +34,15 @@ impl Witness {
 }
 
 /// Asks the members of a cluster that may be running etcd.
-pub(crate) struct Surveyor(Client);
+pub(crate) struct Surveyor {
+    client: Client,
+    timeout: Duration,
+}
 
 impl Surveyor {
-    pub(crate) fn new(connector: &Connector) -> Self {
-        Self(Client::new(connector))
+    /// `timeout` limits each request. A member that is starting accepts connections, but does not answer yet.
+    pub(crate) fn new(connector: &Connector, timeout: Duration) -> Self {
+        Self { client: Client::new(connector), timeout }
     }
 
     /// Asks all `urls` in parallel, and returns those that answer. Returns none as soon as a Quorate member answers that
@@ -59,13 +61,14 @@ impl Surveyor {
     }
 
     async fn ask(&self, url: &Url) -> Option<(Program, Option<Witness>)> {
-        let Ok(Answer::Version(program)) = self.0.ask(url, ClusterId(0), Question::Version, TIMEOUT).await else {
+        let Ok(Answer::Version(program)) = self.client.ask(url, ClusterId(0), Question::Version, self.timeout).await
+        else {
             return None;
         };
         if program == (Program::Quorate { follows_etcd: false }) {
             return Some((program, None));
         }
-        let witness = self.0.members(url, TIMEOUT).await;
+        let witness = self.client.members(url, self.timeout).await;
         Some((program, witness.map(|(cluster, members)| Witness { url: url.clone(), program, cluster, members })))
     }
 
@@ -78,7 +81,7 @@ impl Surveyor {
             let record = members.iter().find(|member| has_url(member, &witness.url) && !member.name.is_empty());
             survey.etcd_members.push((record.map_or_else(|| witness.url.to_string(), |it| it.name.clone()), server));
             survey.cluster_version = survey.cluster_version.max(cluster);
-            downgrades.push(self.0.ask(&witness.url, witness.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
+            downgrades.push(self.client.ask(&witness.url, witness.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
         }
         survey.etcd_members.sort();
         survey.etcd_members.dedup();
