@@ -206,13 +206,13 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         };
         // The duration of a move is not known in advance.
         progress.finish_and_clear();
-        let mut moving = Move::begin(plan, &mut cluster, &mut operator, &mut episodes).await?;
+        let mut moving = Move::begin(plan, &mut cluster, &mut operator, &mut episodes, &mut notes).await?;
         for number in 0..moving::LEASE_HOLDERS {
             writers.spawn(moving.hold_leases(client(u64::from(flags.clients) + 3 + number, auth::WRITER)));
         }
         moving.run().await?;
         writers.shutdown().await;
-        moving.finish(&mut watchers, &mut notes).await
+        moving.finish(&mut watchers).await
     };
     // Missing watch events can be detected only if the run completes.
     let ended = tokio::select! {
@@ -220,7 +220,10 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         breach = outsider, if flags.auth => Err(breach),
         () = show(&progress, &recorder) => Ok(false),
         () = anomaly_found.notified() => Ok(false),
-        () = interrupted => Ok(false),
+        () = interrupted => match plan {
+            Some(_) => Err(anyhow::anyhow!("interrupted before the end of the move")),
+            None => Ok(false),
+        },
     };
     progress.finish_and_clear();
     writers.shutdown().await;

@@ -17,7 +17,7 @@ use crate::run::connection::{Connection, KEEP_ALIVE, Route, was_never_sent};
 use crate::run::recorder::Recorder;
 
 /// The timeout of a call, after which the client switches to another member. It is longer than an election takes.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members or proxies that clients may use, with their names.
 pub(crate) type Routes = Arc<Mutex<Vec<(String, Route)>>>;

@@ -476,13 +476,13 @@ async fn write(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
 /// Fails unless `server` answers a write and a linearizable read.
 pub(crate) async fn probe(server: &Connection) -> anyhow::Result<()> {
     write(server, CALL_TIMEOUT).await?;
-    read(server).await
+    read(server, CALL_TIMEOUT).await
 }
 
 /// Makes a linearizable read.
-async fn read(server: &Connection) -> anyhow::Result<()> {
+async fn read(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
     let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
-    server.ask("/etcdserverpb.KV/Range", read, CALL_TIMEOUT).await
+    server.ask("/etcdserverpb.KV/Range", read, timeout).await
 }
 
 /// Returns the path of libfaketime, if it is installed and can change the clock of `binary`. A statically linked program

@@ -8,6 +8,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures_util::{Stream, StreamExt as _, stream};
 use prost::Message;
 use quorate_api::etcdserverpb as pb;
+use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -56,9 +57,15 @@ impl Route {
             Self::Json(gateway) => gateway.stream(path, request, token).await,
             Self::Grpc(channel) => {
                 // A watch keeps its sending side open, as client libraries do.
-                let requests = stream::iter([request]).chain(stream::pending().take(usize::from(path == WATCH)));
+                // It closes that side when the replies are dropped. Otherwise the stream would stay open on the server.
+                let (guard, dropped) = oneshot::channel::<()>();
+                let open = stream::pending().take(usize::from(path == WATCH)).take_until(dropped);
+                let requests = stream::iter([request]).chain(open);
                 let (requests, path) = (authenticated(token, requests), PathAndQuery::from_static(path));
-                Ok(Box::pin(ready(channel).await?.streaming(requests, path, Encoded).await?.into_inner()))
+                let replies = ready(channel).await?.streaming(requests, path, Encoded).await?.into_inner();
+                Ok(Box::pin(replies.inspect(move |_| {
+                    let _ = &guard;
+                })))
             }
         }
     }

@@ -40,6 +40,8 @@ pub(crate) struct Move<'a> {
     /// Supplies the random choices, and makes the calls that must be recorded in the history.
     operator: &'a mut Client,
     episodes: &'a mut Vec<Episode>,
+    /// Further facts for the report.
+    notes: &'a mut Vec<String>,
     /// The voters whose directories belong to etcd. After the switch they are down.
     etcds: BTreeSet<usize>,
     /// The number of the canary, while it is a member.
@@ -60,6 +62,7 @@ impl<'a> Move<'a> {
         cluster: &'a mut Cluster,
         operator: &'a mut Client,
         episodes: &'a mut Vec<Episode>,
+        notes: &'a mut Vec<String>,
     ) -> anyhow::Result<Self> {
         checks::wait_for_cluster_version(cluster, &plan.cluster_version).await?;
         let grant = async {
@@ -77,6 +80,7 @@ impl<'a> Move<'a> {
             cluster,
             operator,
             episodes,
+            notes,
             etcds,
             canary: None,
             is_switched: false,
@@ -117,9 +121,8 @@ impl<'a> Move<'a> {
     }
 
     /// Makes the final checks after the writers have stopped, and goes back through a snapshot if that is planned.
-    /// Appends further facts for the report to `notes`.
-    pub(crate) async fn finish(mut self, watchers: &mut JoinSet<()>, notes: &mut Vec<String>) -> anyhow::Result<()> {
-        notes.extend(self.leases.notes());
+    pub(crate) async fn finish(mut self, watchers: &mut JoinSet<()>) -> anyhow::Result<()> {
+        self.notes.extend(self.leases.notes());
         conclude(self.cluster, self.operator, watchers).await?;
         let revision = self.use_long_lease().await?;
         let state = self.check_final_state(revision).await?;
@@ -159,18 +162,18 @@ impl<'a> Move<'a> {
         let number = leader.filter(|leader| etcds.contains(leader) && self.operator.rng.chance(1, 4)).unwrap_or(any);
         let role = if leader == Some(number) { "leader" } else { "follower" };
         let (name, stop) = if self.is_switched {
-            ("replace-exited".to_owned(), "had exited")
+            ("replace-exited".to_owned(), "had exited".to_owned())
         } else if self.plan.has_faults && self.operator.rng.chance(1, 3) {
             self.cluster.kill(number);
-            (format!("replace-{role}"), "killed")
+            (format!("replace-{role}"), format!("({role}) killed"))
         } else {
             self.cluster.terminate(number).await?;
-            (format!("replace-{role}"), "terminated")
+            (format!("replace-{role}"), format!("({role}) terminated"))
         };
         self.etcds.remove(&number);
         self.cluster.set_program(number, &self.plan.quorate, self.plan.voter_flags());
         self.cluster.spawn(number)?;
-        let text = format!("etcd on m{number} ({role}) {stop}, Quorate started");
+        let text = format!("etcd on m{number} {stop}, Quorate started");
         self.end_step_with_fault(&name, text, from, number).await
     }
 
@@ -221,12 +224,13 @@ impl<'a> Move<'a> {
             self.end_step(name, text, from).await?;
             return self.inject_fault(None).await;
         }
-        let episode = self.episode(name, text + ", and hit by the next fault at once", from);
-        self.record(episode);
+        let episode = self.episode(name, text + ", with a fault during its start", from);
         sleep(Duration::from_millis(self.operator.rng.below(400))).await;
         // Before the last step, only the new member is hit. If another one restarted now, it could lose the entries that
         // the remaining etcd needs to win an election, and the cluster would have to wait for an operator.
-        self.inject_fault((!self.etcds.is_empty()).then_some(started)).await
+        self.inject_fault((!self.etcds.is_empty()).then_some(started)).await?;
+        self.record(Episode { recovery: self.now() - episode.to, ..episode });
+        Ok(())
     }
 
     /// Waits until the cluster has recovered from a step, and records the step.
@@ -256,7 +260,7 @@ impl<'a> Move<'a> {
 
     fn record(&mut self, episode: Episode) {
         eprintln!("{episode}");
-        self.episodes.push(episode);
+        self.episodes.insert(self.episodes.partition_point(|other| other.from <= episode.from), episode);
     }
 
     /// Returns the time on the history's clock.

@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use quorate_api::etcdserverpb as pb;
 
 use super::{CALL_TIMEOUT, Cluster, read, write};
+use crate::run::client;
 
 impl Cluster {
     /// Returns the directory that holds the members' logs and data.
@@ -31,10 +32,17 @@ impl Cluster {
         self.member(number).process.is_running()
     }
 
+    /// Fails unless a member answers a write and a linearizable read. Unlike [`Cluster::probe`], it waits for as long as
+    /// a client does, because parallel moves can slow each other down.
+    pub(crate) async fn probe_patiently(&self, number: usize) -> anyhow::Result<()> {
+        let server = self.connection(number);
+        tokio::try_join!(write(&server, client::TIMEOUT), read(&server, client::TIMEOUT)).map(drop)
+    }
+
     /// Returns whether a member answers a write or a linearizable read.
     pub(crate) async fn serves_any_call(&self, number: usize) -> bool {
         let server = self.connection(number);
-        let (written, read) = tokio::join!(write(&server, CALL_TIMEOUT), read(&server));
+        let (written, read) = tokio::join!(write(&server, CALL_TIMEOUT), read(&server, CALL_TIMEOUT));
         written.is_ok() || read.is_ok()
     }
 
@@ -81,6 +89,8 @@ impl Cluster {
             ensure!(output.status.success(), "etcdutl failed: {}", String::from_utf8_lossy(&output.stderr));
             self.set_program(number, program, Vec::new());
         }
+        // A token names a log index, and etcd would wait until its new log has reached that index.
+        self.root.iter().for_each(|session| session.set_token(None));
         self.numbers().into_iter().try_for_each(|number| self.spawn(number))
     }
 

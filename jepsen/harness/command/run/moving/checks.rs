@@ -77,7 +77,7 @@ impl Move<'_> {
         let idle_canary = self.canary.filter(|_| self.plan.canary.is_some_and(|canary| !canary.has_clients));
         let members = if self.is_switched { self.quorates() } else { self.cluster.numbers() };
         for number in members.into_iter().filter(|number| Some(*number) != idle_canary) {
-            self.cluster.probe(number).await.with_context(|| format!("m{number} does not serve"))?;
+            self.cluster.probe_patiently(number).await.with_context(|| format!("m{number} does not serve"))?;
         }
         Ok(())
     }
@@ -104,10 +104,8 @@ impl Move<'_> {
         let left = self.etcds.len();
         ensure!(self.may_switch(), "m{reporter} has switched, although that is not allowed with {left} etcd voters");
         self.is_switched = true;
-        let name = if left == 0 { "switch" } else { "unplanned-switch" };
-        let episode =
-            self.episode(name, format!("m{reporter} reported the switch, {left} etcd left behind"), self.now());
-        self.record(episode);
+        let (kind, at) = (if left == 0 { "planned" } else { "unplanned" }, self.now().as_secs_f64());
+        self.notes.push(format!("{kind} switch, noticed at {at:.1} s with {left} etcd left behind"));
         Ok(())
     }
 
