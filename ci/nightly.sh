@@ -25,6 +25,9 @@ day=$(($(date +%s) / 86400))
 part ci/sim.sh 0..1000
 # Each day has its own 10,000 new seeds. The first 4,000 must reach every required coverage mark.
 part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
+# Moves from a model of etcd. The campaigns above have built the simulator with this feature.
+part cargo run --release --locked -p quorate-sim --features marks -- move --jobs "$(nproc)" \
+  --seeds "$((day * 10000))..$((day * 10000 + 5000))"
 # Simulated code that a campaign does not run must be listed with the reason.
 part ci/sim-coverage.sh 0..1000
 # Tests shrinking and the kill matrix, which both need mutants.
