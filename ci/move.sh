@@ -63,8 +63,10 @@ summary() {
     /lease renewals were checked/ { renewals += $1 }
     /etcd sent a snapshot/ { snapshots++ }
     /^known anomaly of etcd/ { known++ }
+    /planned switch, noticed/ { switches[$1]++ }
     END { printf "%d operations, %d watch events, %d lease renewals, %d faults, %d steps or faults with a snapshot, ",
         operations, events, renewals, faults, snapshots
+      printf "%d planned and %d unplanned switches, ", switches["planned"], switches["unplanned"]
       printf "%d known anomalies of etcd\n", known }' "${logs[@]}"
   printf '\n| step or fault | moves | times | all members serve again within |\n|---|---|---|---|\n'
   awk '/served again/ && $2 != ".." { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
