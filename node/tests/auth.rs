@@ -35,7 +35,8 @@ const BAD_TRANSFEREE: Expected = (Code::FailedPrecondition, "etcdserver: bad lea
 /// one who may write it, root.
 const CALLERS: [&str; 6] = ["", "bad", "nothing", "reader", "writer", "root"];
 
-fn with<T>(token: &str, message: T) -> Request<T> {
+/// Returns a request that carries `token`, unless it is empty.
+pub(crate) fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
         request.metadata_mut().insert("token", token.parse().unwrap());
@@ -47,7 +48,8 @@ fn outcome<T>(result: Result<T, Status>) -> (Code, String) {
     result.map_or_else(|status| (status.code(), status.message().to_owned()), |_| (Code::Ok, String::new()))
 }
 
-async fn unary<M: Method>(channel: Channel, token: &str, message: M) -> Result<M::Reply, Status> {
+/// Makes any unary call.
+pub(crate) async fn unary<M: Method>(channel: Channel, token: &str, message: M) -> Result<M::Reply, Status> {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<M, M::Reply>::default();

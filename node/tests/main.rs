@@ -24,6 +24,7 @@ mod maintenance;
 mod members;
 mod messages;
 mod monitoring;
+mod moving;
 mod observe;
 mod offline;
 mod proxy;

@@ -32,7 +32,7 @@ fn member(node: &Node) -> PathBuf {
 }
 
 /// Every file with its content: what must not change.
-fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+pub(crate) fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -324,13 +324,13 @@ async fn a_member_that_was_taken_over_before_a_restore_stays_out() {
 }
 
 /// A client that is a user once authentication is on.
-struct Client {
+pub(crate) struct Client {
     channel: Channel,
     token: Option<String>,
 }
 
 impl Client {
-    async fn connect(port: u16) -> Self {
+    pub(crate) async fn connect(port: u16) -> Self {
         let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap().connect().await.unwrap();
         let mut client = Self { channel, token: None };
         client.log_in("root").await;
@@ -412,7 +412,7 @@ impl Client {
     }
 
     /// All that the server knows, but times and who answers.
-    async fn state(&self) -> Vec<String> {
+    pub(crate) async fn state(&self) -> Vec<String> {
         let mut maintenance = MaintenanceClient::new(self.channel.clone());
         let hash = maintenance.hash_kv(self.ask(pb::HashKvRequest { revision: 0 })).await.unwrap().into_inner();
         let revision = hash.header.unwrap().revision;
@@ -455,7 +455,7 @@ impl Client {
     }
 }
 
-fn op(request: Op) -> pb::RequestOp {
+pub(crate) fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 

@@ -17,12 +17,15 @@ use quorate_launcher::{ClusterState, Member, Process, Signal};
 use tonic::transport::{Channel, Endpoint};
 
 /// How long tests wait for a member to reach a state.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The log message of a member that begins to serve.
+const READY: &str = "ready to serve client requests";
 
 /// One member with its addresses and flags. Dropping it kills its process.
 pub(crate) struct Node {
     pub(crate) name: String,
     scheme: &'static str,
+    peer_scheme: &'static str,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
     folder: PathBuf,
@@ -51,7 +54,11 @@ pub(crate) fn cluster_of(
     scheme: &'static str,
     more: &[(&'static str, String)],
 ) -> Vec<Node> {
-    let mut nodes: Vec<Node> = (1..=size).map(|n| joiner_of(folder, n, scheme)).collect();
+    form_cluster((1..=size).map(|n| joiner_of(folder, n, scheme)).collect(), more)
+}
+
+/// Configures `nodes` as the first members of a new cluster, with `more` flags.
+pub(crate) fn form_cluster(mut nodes: Vec<Node>, more: &[(&'static str, String)]) -> Vec<Node> {
     let members: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
     for node in &mut nodes {
         node.configure(&members.join(","), ClusterState::New, more);
@@ -69,6 +76,7 @@ pub(crate) fn joiner_of(folder: &Path, n: usize, scheme: &'static str) -> Node {
     Node {
         name: format!("m{n}"),
         scheme,
+        peer_scheme: scheme,
         client_port: free_port(),
         peer_port: free_port(),
         folder: folder.to_owned(),
@@ -104,7 +112,12 @@ pub(crate) fn run(args: &[impl AsRef<std::ffi::OsStr>], env: &[(&str, &str)]) ->
 
 impl Node {
     pub(crate) fn peer_url(&self) -> String {
-        format!("{}://127.0.0.1:{}", self.scheme, self.peer_port)
+        format!("{}://127.0.0.1:{}", self.peer_scheme, self.peer_port)
+    }
+
+    /// Makes only the peer URL use TLS. Call this before the member is configured.
+    pub(crate) fn with_peer_tls(self) -> Self {
+        Self { peer_scheme: "https", ..self }
     }
 
     fn configure(&mut self, initial_cluster: &str, state: ClusterState, more: &[(&'static str, String)]) {
@@ -198,6 +211,18 @@ impl Node {
         self.process.start(command.args(&self.flags)).unwrap();
     }
 
+    /// Starts the process, and waits until it is ready.
+    pub(crate) fn start_and_wait(&mut self) {
+        let starts = self.log().matches(READY).count() + 1;
+        self.start();
+        self.wait_ready(starts);
+    }
+
+    /// Starts the etcd at `program` instead of Quorate, with the same flags, directory and log file.
+    pub(crate) fn start_etcd(&mut self, program: &Path) {
+        self.process.start(Command::new(program).args(&self.flags)).unwrap();
+    }
+
     /// Loads a shared library into the process at later starts.
     pub(crate) fn preload(&mut self, library: &Path) {
         self.preloaded = Some(library.to_owned());
@@ -240,7 +265,7 @@ impl Node {
     /// Waits until the member has logged `starts` times that it is ready.
     pub(crate) fn wait_ready(&mut self, starts: usize) {
         let probe = |process: &Process| {
-            let count = process.log().matches("ready to serve client requests").count();
+            let count = process.log().matches(READY).count();
             if count < starts { Err("it has not logged that it is ready") } else { Ok(()) }
         };
         self.process.block_until_ready(TIMEOUT, probe).unwrap_or_else(|error| panic!("{error}\n{}", self.log()));

@@ -1,0 +1,11 @@
+//! Quorate members in a running cluster of real etcd members.
+//!
+//! The tests use the etcd in `QUORATE_ETCD`, which may be version 3.5, 3.6 or 3.7. Without one they are skipped, or fail
+//! if `QUORATE_CI` is set.
+
+mod calls;
+mod canary;
+mod cluster;
+mod peer_port;
+mod refusals;
+mod rolling;

@@ -1,0 +1,93 @@
+//! Quorate names the reason why it cannot join a running etcd cluster, and changes nothing.
+
+use std::fs;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_etcd::peer::Version;
+
+use super::cluster::{Cluster, Program, get, get_json, hash, members, retry, write};
+use crate::auth::unary;
+use crate::process::{Node, TIMEOUT, wait_for};
+use crate::takeover::files;
+
+/// Starts Quorate, and checks that it exits with an error that contains `text`, and changes no file.
+fn assert_refused(node: &mut Node, text: &str) {
+    let contents = |node: &Node| if node.data_dir().exists() { files(&node.data_dir()) } else { Vec::new() };
+    let (before, logged) = (contents(node), node.log().len());
+    node.start();
+    assert_eq!(node.wait_end(TIMEOUT), Some(1), "{}", node.log());
+    assert!(node.log()[logged..].contains(text), "{}", &node.log()[logged..]);
+    assert!(contents(node) == before, "the directory was changed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_downgrade_in_progress_is_refused() {
+    let Some(program) = Program::configured() else { return };
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    let (mut learner, _) = cluster.add_learner().await;
+    let version = Version::new(3, program.version.minor - 1, 0).to_string();
+    let action = pb::downgrade_request::DowngradeAction::Enable.into();
+    // etcd 3.5 starts the downgrade, but never answers this call.
+    let leader = &cluster.nodes[2];
+    tokio::spawn(unary(leader.channel().await, "", pb::DowngradeRequest { action, version }));
+    let has_started = async || get_json(leader.peer_port, "/downgrade/enabled").is_some_and(|it| it == true);
+    wait_for("the downgrade does not start", leader, has_started).await;
+    assert_refused(&mut learner, "a downgrade is in progress");
+
+    let voter = &mut cluster.nodes[0];
+    voter.terminate();
+    voter.add_flags(&["--forbid-unplanned-switch"]);
+    assert_refused(voter, "a downgrade is in progress");
+    write(&cluster.nodes[1], "", "etcd still serves").await;
+}
+
+/// Such a member has forgotten its votes and acknowledgements.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_member_that_has_run_before_is_refused() {
+    let Some(program) = Program::configured() else { return };
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    let node = &mut cluster.nodes[0];
+    members(node, "").await; // A member serves only once its record has a name.
+    node.kill();
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    node.flag("--initial-cluster-state", "existing");
+    assert_refused(node, "has run before");
+    write(&cluster.nodes[1], "", "etcd still serves").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_3_4_is_not_joined_but_is_taken_over_one_member_at_a_time() {
+    let Some(program) = Program::old() else { return };
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    let (mut learner, id) = cluster.add_learner().await;
+    assert_refused(&mut learner, "etcd is too old");
+    let nodes = &mut cluster.nodes;
+    retry(&nodes[2], "", pb::MemberRemoveRequest { id }).await;
+    write(&nodes[0], "", "before").await;
+
+    nodes[0].terminate();
+    let flags = nodes[0].flags();
+    nodes[0].add_flags(&["--forbid-unplanned-switch"]);
+    assert_refused(&mut nodes[0], "etcd is too old");
+
+    // Without the flag, the member waits while etcd has a majority.
+    let (before, logged) = (files(&nodes[0].data_dir()), nodes[0].log().len());
+    nodes[0].replace_flags(flags);
+    nodes[0].start();
+    let has_logged = async || nodes[0].log()[logged..].contains("etcd is too old");
+    wait_for("it logs no reason", &nodes[0], has_logged).await;
+    let revision = write(&nodes[1], "", "while the first member waits").await;
+    let expected = hash(&nodes[1], "", revision).await;
+    assert!(files(&nodes[0].data_dir()) == before, "the directory was changed");
+
+    nodes[1].terminate();
+    nodes[1].start_and_wait();
+    assert_eq!(retry(&nodes[0], "", get("while the first member waits")).await.count, 1);
+    write(&nodes[0], "", "two of three").await;
+    nodes[2].kill();
+    nodes[2].start_and_wait();
+    for node in &*nodes {
+        assert_eq!(retry(node, "", get("two of three")).await.count, 1);
+        assert_eq!(hash(node, "", revision).await, expected);
+    }
+}
