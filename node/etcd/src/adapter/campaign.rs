@@ -5,10 +5,14 @@
 
 use std::time::Duration;
 
+use quorate_core::command::{Command, Envelope};
+use quorate_core::entry::Payload;
+use quorate_core::format::codec;
 use quorate_core::raft::Role;
 use quorate_core::replica::Replica;
+use quorate_core::request::MemberChange;
 use quorate_core::rng::Rng;
-use quorate_core::{Instant, NodeId, Term};
+use quorate_core::{Instant, LogIndex, NodeId, Term};
 
 use super::{Adapter, Output, Turn};
 use crate::peer::{Kind, Message};
@@ -29,6 +33,8 @@ pub(super) struct Campaign {
     leader_heard: Option<Instant>,
     /// The time of the last vote request from an etcd while there was no leader.
     candidate_heard: Instant,
+    /// The handover that this member has neither accepted nor redirected yet.
+    offer: Option<Handover>,
     /// The handover that this member has accepted, until an etcd turns out to lead all the same.
     handover: Option<Handover>,
     /// The time of the last redirected handover.
@@ -42,6 +48,7 @@ pub(super) struct Campaign {
 /// An etcd leader's request to take over.
 #[derive(Clone, Copy, Debug)]
 struct Handover {
+    leader: NodeId,
     term: Term,
     /// The time at which the leader gives up its transfer, and accepts proposals again.
     until: Instant,
@@ -56,6 +63,7 @@ impl Campaign {
             started: now,
             leader_heard: None,
             candidate_heard: now,
+            offer: None,
             handover: None,
             redirected: None,
             attempt: None,
@@ -107,15 +115,27 @@ impl Adapter {
     }
 
     /// Returns whether all other voters except `leader` are known to have started Quorate. They may be down now.
+    ///
+    /// With unplanned switches forbidden, a voter whose removal is in the log counts as gone, too. A leader that has
+    /// removed itself never returns, and may not have told anybody that the entry is committed.
     fn is_etcd_gone(&self, leader: Option<NodeId>, turn: &Turn<'_>) -> bool {
         let mut voters = turn.replica().status().config.voters.keys().copied();
-        voters.all(|id| id == turn.own() || Some(id) == leader || self.peers.is_quorate(id))
+        let is_leaving = |id| self.config.forbids_unplanned_switch && has_unapplied_removal(turn.replica(), id);
+        voters.all(|id| id == turn.own() || Some(id) == leader || self.peers.is_quorate(id) || is_leaving(id))
     }
 
     /// Handles etcd's request to take over the leadership of `term`. etcd sends it when it stops, and for `MoveLeader`.
     pub(super) fn handover_offered(&mut self, leader: NodeId, term: Term, turn: &mut Turn<'_>) {
+        self.campaign.offer = Some(Handover { leader, term, until: turn.now + self.campaign.election_timeout });
+        // A member that has only just started may be needed for the majority, and etcd does not repeat its request.
+        self.peers.survey_soon(turn.now);
+    }
+
+    /// Accepts or redirects the offered handover. If neither is possible yet, keeps it until the leader gives up.
+    fn decide_on_offer(&mut self, turn: &mut Turn<'_>) {
+        let Some(offer @ Handover { leader, term, until }) = self.campaign.offer.take() else { return };
         let status = turn.replica().status();
-        if (status.term, status.leader) != (term, Some(leader)) {
+        if (status.term, status.leader) != (term, Some(leader)) || turn.now >= until {
             return;
         }
         let (etcds, quorates) = self.live_voters(turn);
@@ -125,14 +145,11 @@ impl Adapter {
             None if !has_majority => None,
             None if self.config.forbids_unplanned_switch && !self.is_etcd_gone(Some(leader), turn) => None,
             None if self.comparison.has_difference() => quorates.first().copied(),
-            None => {
-                self.campaign.handover = Some(Handover { term, until: turn.now + self.campaign.election_timeout });
-                return;
-            }
+            None => return self.campaign.handover = Some(offer),
         };
+        let Some(other) = other else { return self.campaign.offer = Some(offer) };
         // The limit keeps members from passing the handover back and forth.
-        let is_due = self.campaign.redirected.is_none_or(|at| turn.now >= at + self.campaign.election_timeout);
-        if let Some(other) = other.filter(|_| is_due) {
+        if self.campaign.redirected.is_none_or(|at| turn.now >= at + self.campaign.election_timeout) {
             self.campaign.redirected = Some(turn.now);
             turn.out.push(Output::Send(Message::new(Kind::TransferLeader, other.0, leader.0, 0)));
         }
@@ -140,6 +157,7 @@ impl Adapter {
 
     /// Starts the election after a handover, or a pre-vote if this member may campaign and its next attempt is due.
     pub(super) fn run_campaign(&mut self, turn: &mut Turn<'_>) {
+        self.decide_on_offer(turn);
         // The replica refuses while it has to apply a change of members, so this repeats until the term has changed.
         let is_open = |it: Handover| it.term == turn.replica().status().term && turn.now < it.until;
         if self.campaign.handover.is_some_and(is_open) && !self.comparison.has_difference() {
@@ -182,4 +200,14 @@ impl Adapter {
         let now = turn.now;
         turn.with_replica(|replica, out| replica.campaign_for_switch(now, is_transfer, out));
     }
+}
+
+/// Returns whether the log has an entry that removes `member` and is not applied yet.
+fn has_unapplied_removal(replica: &Replica, member: NodeId) -> bool {
+    let mut entries = (replica.applied_index().0 + 1..).map_while(|index| replica.raft().entry(LogIndex(index)));
+    entries.any(|entry| {
+        let Payload::Command(bytes) = &entry.payload else { return false };
+        let command = codec::decode::<Envelope>(bytes.0.clone()).map(|envelope| envelope.command);
+        matches!(command, Ok(Command::Members(MemberChange::Remove { id, .. })) if id == member)
+    })
 }

@@ -39,6 +39,11 @@ impl Peers {
         self.next_survey
     }
 
+    /// Makes the next round of questions due at `now`.
+    pub(super) fn survey_soon(&mut self, now: Instant) {
+        self.next_survey = now;
+    }
+
     /// Asks all members for their version if that is due, and forgets removed members.
     pub(super) fn survey(&mut self, turn: &mut Turn<'_>) {
         if turn.now < self.next_survey {
