@@ -16,7 +16,7 @@ use crate::moving::call::Request;
 use crate::moving::plan::record;
 
 /// The type of an entry that changes the members.
-pub(crate) const MEMBERSHIP: i32 = 1;
+pub(super) const MEMBERSHIP: i32 = 1;
 
 /// The kinds of requests that clients and members of the simulation send. (etcd: InternalRaftRequest)
 #[derive(Clone, PartialEq, prost::Message)]

@@ -9,7 +9,7 @@ use super::{POLL, Progress};
 use crate::devices::network::Quality;
 use crate::moving::counts::Count;
 use crate::moving::plan::{Program, Step, pick};
-use crate::moving::world::World;
+use crate::moving::world::{World, place};
 use crate::oracles::{Oracle, Violation};
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
@@ -84,7 +84,10 @@ impl World {
         self.note(Kind::Fault, victim, 0, || "the single failure".into());
         let down = FAILOVER_MAX + SECOND;
         match self.operator.rng.below(3) {
-            0 => self.cut(down, |from, to| from == victim || to == victim),
+            0 => self.ids().for_each(|other| {
+                self.network.cut(place(victim), place(other));
+                self.network.cut(place(other), place(victim));
+            }),
             kind => self.kill(victim, kind == 1, down),
         }
         self.operator.drill = Drill::Failed(victim, self.now());

@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::command::Command;
 use quorate_core::replica::Replica;
+use quorate_core::request::MemberChange;
 use quorate_core::store::Members;
 use quorate_core::{LogIndex, NodeId, Term};
+use quorate_etcd::etcd_dir::RawEntry;
 
 use super::log::Log;
 use crate::moving::counts::{Count, Counts};
-use crate::moving::etcd::request::MEMBERSHIP;
+use crate::moving::etcd::request::{self, Content};
+use crate::moving::plan::removal;
 use crate::oracles::{Oracle, Verdict};
 use crate::time::Nanos;
 
@@ -64,7 +68,11 @@ impl Switch {
             let text = format!("{voters:?} elect member {id}, but etcd's voters are {etcds:?} since entry {index}");
             return Err(Oracle::Membership.violation(text));
         }
-        let etcds: Vec<&NodeId> = voters.difference(&self.quorates).collect();
+        let unapplied = (replica.applied_index().0 + 1..=last.0).filter_map(|index| log.in_log_of(last_term.0, index));
+        let changes: Vec<MemberChange> = unapplied.filter_map(member_change).collect();
+        // The switch commits a removal that is in the log, so that etcd does not remain.
+        let etcds: Vec<&NodeId> =
+            voters.difference(&self.quorates).filter(|id| !changes.contains(&removal(**id))).collect();
         let was_handed_over = |etcd| self.handovers.get(etcd).is_some_and(|term| *term >= last_term);
         let kind = match etcds[..] {
             [] => Count::SwitchesWithoutEtcd,
@@ -75,9 +83,7 @@ impl Switch {
             }
             _ => Count::UnplannedSwitches,
         };
-        let mut unapplied =
-            (replica.applied_index().0 + 1..=last.0).filter_map(|index| log.in_log_of(last_term.0, index));
-        self.elections.insert(term, (kind, unapplied.any(|entry| entry.kind == MEMBERSHIP)));
+        self.elections.insert(term, (kind, !changes.is_empty()));
         Ok(())
     }
 
@@ -87,5 +93,12 @@ impl Switch {
         self.at = Some(now);
         counts.add(kind, 1);
         counts.add(Count::ChangesInFlight, u64::from(has_change_in_flight));
+    }
+}
+
+fn member_change(entry: &RawEntry) -> Option<MemberChange> {
+    match request::decode(entry)? {
+        Content::Command(_, Command::Members(change), _) => Some(change),
+        _ => None,
     }
 }
