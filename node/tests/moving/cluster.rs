@@ -199,7 +199,7 @@ pub(super) async fn status(node: &Node) -> pb::StatusResponse {
     retry(node, "", pb::StatusRequest {}).await
 }
 
-async fn id(node: &Node) -> u64 {
+pub(super) async fn id(node: &Node) -> u64 {
     status(node).await.header.unwrap().member_id
 }
 

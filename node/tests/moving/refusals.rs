@@ -1,13 +1,14 @@
 //! Quorate names the reason why it cannot join a running etcd cluster, and changes nothing.
 
 use std::fs;
+use std::process::Command;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_etcd::peer::Version;
 
-use super::cluster::{Cluster, Program, get, get_json, hash, members, retry, write};
+use super::cluster::{Cluster, Program, get, get_json, hash, id, members, retry, write};
 use crate::auth::unary;
-use crate::process::{Node, TIMEOUT, wait_for};
+use crate::process::{self, Node, TIMEOUT, wait_for};
 use crate::takeover::files;
 
 /// Starts Quorate, and checks that it exits with an error that contains `text`, and changes no file.
@@ -53,6 +54,44 @@ async fn an_empty_member_that_has_run_before_is_refused() {
     node.flag("--initial-cluster-state", "existing");
     assert_refused(node, "has run before");
     write(&cluster.nodes[1], "", "etcd still serves").await;
+}
+
+/// The leader would count the copy's acknowledgements for the original, which panics if it lacks a committed entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_running_member_does_not_join() {
+    let Some(program) = Program::configured() else { return };
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let (original, mut copy) = (&mut cluster.nodes[0], process::cluster(folder.path(), 1).remove(0));
+    original.terminate();
+    assert!(Command::new("cp").arg("-a").args([original.data_dir(), copy.data_dir()]).status().unwrap().success());
+    original.start_etcd(&program.path);
+    write(original, "", "the original runs again").await;
+
+    let id = id(original).await;
+    let record = members(original, "").await.into_iter().find(|member| member.id == id).unwrap();
+    copy.flag("--name", &record.name);
+    copy.flag("--initial-cluster", &format!("{}={}", record.name, copy.peer_url()));
+    let before = files(&copy.data_dir());
+    copy.start();
+    copy.wait_log("etcd still runs this member");
+    assert!(files(&copy.data_dir()) == before, "the directory was changed");
+
+    copy.kill();
+    copy.add_flags(&["--force-new-cluster"]);
+    copy.start_and_wait();
+    assert_eq!(members(&copy, "").await.len(), 1);
+    assert_eq!(members(original, "").await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_voters_are_too_few() {
+    let Some(program) = Program::configured() else { return };
+    let mut cluster = Cluster::start(&program, 2, &[]).await;
+    let voter = &mut cluster.nodes[0];
+    voter.terminate();
+    voter.add_flags(&["--forbid-unplanned-switch"]);
+    assert_refused(voter, "too few voters");
 }
 
 #[tokio::test(flavor = "multi_thread")]
