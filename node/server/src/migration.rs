@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
-use quorate_core::store::Members;
+use quorate_core::store::{Members, View};
 use quorate_etcd::adapter::{Status, Verdict};
 use quorate_etcd::peer::{Program, Version};
 use serde_json::{Map, Value, json};
@@ -151,8 +151,9 @@ impl Migration {
         metrics.compared_revision.set(revision);
     }
 
-    /// Returns the body of `GET /migration`. `members` are the applied member records.
-    pub(crate) fn to_json(&self, members: &Members) -> Value {
+    /// Returns the body of `GET /migration`. `view` is the published state.
+    pub(crate) fn to_json(&self, view: &View) -> Value {
+        let members = view.members();
         let Status { programs, verdict, halted, .. } = self.status();
         let phase = match self.stage() {
             Stage::Following => "following",
@@ -170,7 +171,9 @@ impl Migration {
         let peers = ids.into_iter().map(|id| {
             let version = programs.get(&id).and_then(etcd_version).map(|version| version.to_string());
             let program = programs.get(&id).map(|_| if version.is_some() { "etcd" } else { "quorate" });
-            let client_urls = members.get(id).map(|member| member.client_urls.clone()).unwrap_or_default();
+            // With authentication, only users may list the members' URLs.
+            let record = members.get(id).filter(|_| !view.auth().is_enabled());
+            let client_urls = record.map(|member| member.client_urls.clone()).unwrap_or_default();
             (format!("{:x}", id.0), json!({ "program": program, "version": version, "client_urls": client_urls }))
         });
         json!({

@@ -186,6 +186,12 @@ pub fn peer_urls(path: &Path) -> Vec<Member> {
     is_waiting.then(listed).flatten().unwrap_or_default()
 }
 
+/// Returns whether a running etcd has locked its database in the data directory at `path`.
+#[must_use]
+pub fn is_in_use(path: &Path) -> bool {
+    matches!(DiskFile::open(&path.join("member/snap/db")), Err(FileError::Locked(_)))
+}
+
 /// The directories of the table above.
 struct Paths {
     data_dir: PathBuf,

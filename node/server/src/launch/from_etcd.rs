@@ -35,48 +35,92 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns once etcd's data directory may be taken over. It may not while a cluster that Quorate cannot follow safely
-/// has a running majority of etcd members.
+/// Returns once etcd's data directory may be taken over. It may not while etcd runs this member on another copy of the
+/// directory, or while a cluster that Quorate cannot follow safely has a running majority of etcd members.
 ///
 /// # Errors
-/// With `--forbid-unplanned-switch`, fails instead of waiting.
+/// With `--forbid-unplanned-switch`, fails on any obstacle instead of waiting.
 pub(super) async fn await_takeover(
     config: &Config,
     flags: MigrationFlags,
     connector: &Connector,
 ) -> Result<(), TakeoverError> {
-    const PAUSE: Duration = Duration::from_millis(250);
-    const LINE_INTERVAL: Duration = Duration::from_secs(10);
-    if !takeover::is_etcd(&config.data_dir) {
+    // A forced cluster has no other members, so it never contacts the one that the directory came from.
+    if !takeover::is_etcd(&config.data_dir) || config.forces_new_cluster {
         return Ok(());
     }
-    let mut urls = other_urls(config);
-    urls.extend(takeover::peer_urls(&config.data_dir).iter().flat_map(peer_urls));
+    let (own, others): (Vec<_>, Vec<_>) =
+        takeover::peer_urls(&config.data_dir).into_iter().partition(|member| is_own(config, member));
+    let surveyor = Surveyor::new(connector, TAKEOVER_TIMEOUT);
+
+    // The leader would count the copy's acknowledgements for the original. The takeover itself waits for an etcd that
+    // uses this very directory.
+    let (own_urls, mut reminder) = (own.iter().flat_map(peer_urls).collect(), Reminder::default());
+    while !takeover::is_in_use(&config.data_dir)
+        && let Some(original) = surveyor.witnesses(&own_urls).await.into_iter().find(Witness::is_etcd)
+    {
+        if reminder.pause().await {
+            warn!(
+                url = original.url.to_string(),
+                "etcd still runs this member, so the data directory is unchanged; waiting for it to stop. To try \
+                 Quorate on a copy of its directory, use --force-new-cluster"
+            );
+        }
+    }
+
+    let (mut urls, mut reminder) = (other_urls(config), Reminder::default());
+    urls.extend(others.iter().flat_map(peer_urls));
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
-    let (surveyor, mut logged) = (Surveyor::new(connector, TAKEOVER_TIMEOUT), None::<Instant>);
-    while let Some(obstacles) = takeover_obstacles(config, &surveyor, &mut urls).await {
+    while let Some(obstacles) = takeover_obstacles(config, flags, &surveyor, &mut urls).await {
         if flags.forbids_unplanned_switch {
             return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
-        if logged.is_none_or(|at| at.elapsed() >= LINE_INTERVAL) {
-            logged = Some(Instant::now());
-            let _ = service_manager::notify(State::Starting); // At worst the next start waits again.
+        if reminder.pause().await {
             warn!(
                 reason = obstacles,
                 "cannot join the running etcd cluster, so the data directory is unchanged. Start etcd on it again, or \
                  stop the other etcd members to move with an outage; this member waits until they have no majority"
             );
         }
-        tokio::time::sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// Returns the obstacles if a majority of this member's cluster runs etcd. Adds the members that it finds to `urls`.
-async fn takeover_obstacles(config: &Config, surveyor: &Surveyor, urls: &mut BTreeSet<Url>) -> Option<String> {
-    let is_own = |member: &Member| {
-        member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
-    };
+/// Paces a wait before the takeover. It holds the time of the last log line.
+#[derive(Default)]
+struct Reminder(Option<Instant>);
+
+impl Reminder {
+    /// Sleeps until the next check. Returns whether the reason for the wait should be logged again.
+    async fn pause(&mut self) -> bool {
+        const PAUSE: Duration = Duration::from_millis(250);
+        const LINE_INTERVAL: Duration = Duration::from_secs(10);
+        tokio::time::sleep(PAUSE).await;
+        let is_due = self.0.is_none_or(|at| at.elapsed() >= LINE_INTERVAL);
+        if is_due {
+            self.0 = Some(Instant::now());
+            let _ = service_manager::notify(State::Starting); // At worst the next start waits again.
+        }
+        is_due
+    }
+}
+
+/// Returns whether `member` is the record of the member that `config` describes.
+fn is_own(config: &Config, member: &Member) -> bool {
+    member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
+}
+
+/// Returns the obstacles in this member's cluster, and adds the members that it finds to `urls`.
+///
+/// If etcd has no running majority, the outage has begun, and waiting would only prolong it. The obstacles are then
+/// ignored, unless unplanned switches are forbidden.
+async fn takeover_obstacles(
+    config: &Config,
+    flags: MigrationFlags,
+    surveyor: &Surveyor,
+    urls: &mut BTreeSet<Url>,
+) -> Option<String> {
+    let is_own = |member: &Member| is_own(config, member);
     loop {
         let mut etcds = surveyor.witnesses(urls).await;
         etcds.retain(|witness| witness.is_etcd() && witness.members.iter().any(is_own));
@@ -88,7 +132,8 @@ async fn takeover_obstacles(config: &Config, surveyor: &Surveyor, urls: &mut BTr
             continue;
         }
         let running = others.filter(|it| !it.is_learner && etcds.iter().any(|etcd| has_url(it, &etcd.url))).count();
-        if 2 * running <= members.iter().filter(|member| !member.is_learner).count() {
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        if 2 * running <= voters && !flags.forbids_unplanned_switch {
             return None;
         }
         let is_learner = members.iter().any(|member| is_own(member) && member.is_learner);

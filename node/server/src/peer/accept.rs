@@ -82,6 +82,10 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
     }
 
     async fn members(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::MembersResponse>, Status> {
+        // The asker would start over with a new incarnation, which cannot follow etcd.
+        if self.server.migration.cluster_version().is_some() {
+            return Err(Status::unavailable("this member follows etcd, which cannot rebuild a member"));
+        }
         let snapshot = self.server.snapshot();
         let members = snapshot.state().view.members();
         let members: Vec<pb::Member> = members.iter().map(super::join::record).collect();
