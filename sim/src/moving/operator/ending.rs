@@ -36,6 +36,9 @@ impl World {
             return Ok(());
         }
         let voters = self.voters();
+        if voters.iter().any(|id| self.machine(*id).process().is_none()) {
+            return Ok(()); // The operator is replacing that member.
+        }
         let longest = |runs_etcd| {
             let machines = voters.iter().map(|id| self.machine(*id)).filter(|it| it.runs_etcd() == runs_etcd);
             machines.filter_map(|machine| Some(machine.process()?.log_position())).max()
