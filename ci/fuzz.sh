@@ -6,7 +6,7 @@
 set -eu
 cd "$(dirname "$0")/../fuzz"
 seconds=${1:-60}
-targets=${2:-"wal records peer command member snapshot etcd certificate"}
+targets=${2:-"wal records peer command member snapshot etcd etcd_peer certificate"}
 host=$(rustc -vV | sed -n 's/^host: //p')
 # These are the flags that cargo-fuzz uses, except for those that need nightly Rust.
 export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -22,6 +22,7 @@ for target in $targets; do
         -print_final_stats=1 -artifact_prefix="artifacts/$target/" "scratch/$target" "corpus/$target"; then
         package=quorate-core
         case $target in snapshot | etcd) package=quorate-node ;;
+            etcd_peer) package=quorate-etcd ;;
             certificate) package=quorate-tls ;; esac
         # shellcheck disable=SC2012 # libFuzzer names its files after hashes, so they are safe to parse.
         failing=$(ls -t "artifacts/$target" | head -n 1)
