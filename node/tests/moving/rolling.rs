@@ -1,5 +1,7 @@
 //! The members of a serving etcd cluster are replaced one by one.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -14,7 +16,7 @@ use super::cluster::{
 };
 use super::peer_port::assert_refuses_etcd;
 use crate::auth::unary;
-use crate::process::{Node, TIMEOUT, free_port, wait_for};
+use crate::process::{Node, TIMEOUT, free_port, http_get, wait_for};
 
 /// Checks that all members have the same history up to `revision`.
 async fn assert_same_history(nodes: &[Node], token: &str, revision: i64) {
@@ -227,4 +229,35 @@ async fn an_etcd_that_is_left_behind_exits() {
     assert_eq!(retry(&nodes[2], "", get("after")).await.count, 1);
     let revision = write(&nodes[2], "", "last").await;
     assert_same_history(nodes, "", revision).await;
+}
+
+/// Quorate does not dial etcd's stream for appends, so etcd keeps that of the replaced member until a write to it fails.
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_counts_a_member_as_active_after_its_predecessors_stream_has_failed() {
+    let Some(program) = Program::configured() else { return };
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    replace(&mut cluster.nodes[0]);
+    let (quorate, etcd) = (&cluster.nodes[0], &cluster.nodes[2]);
+    write(quorate, "", "after the replacement").await;
+    let (own, etcds) = (status(quorate).await.header.unwrap(), status(etcd).await.header.unwrap());
+
+    let mut stream = TcpStream::connect(("127.0.0.1", etcd.peer_port)).unwrap();
+    let request = format!(
+        "GET /raft/stream/msgapp/{0:x} HTTP/1.1\r\nHost: etcd\r\nX-Server-From: {0:x}\r\nX-Raft-To: {1:x}\r\n\
+         X-Etcd-Cluster-ID: {2:x}\r\nX-Server-Version: {3}\r\nX-Min-Cluster-Version: 3.0.0\r\n\r\n",
+        own.member_id, etcds.member_id, own.cluster_id, program.version
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut status_line = [0; 12];
+    stream.read_exact(&mut status_line).unwrap();
+    assert_eq!(&status_line, b"HTTP/1.1 200");
+    let failures = || etcd.log().matches(&format!("failed to write {:x} on stream MsgApp v2", own.member_id)).count();
+    let before = failures();
+    drop(stream);
+    wait_for("etcd does not notice the closed stream", etcd, async || failures() > before).await;
+
+    let active =
+        format!("etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{:x}\"}} 1", etcds.member_id, own.member_id);
+    let is_active = async || http_get(etcd.client_port, "/metrics").contains(&active);
+    wait_for("the member stays inactive", etcd, is_active).await;
 }

@@ -21,6 +21,7 @@ pub(crate) mod survey;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
@@ -48,6 +49,7 @@ pub(crate) struct Transport<S> {
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     lease_requests: Semaphore,
     snapshots: Snapshots,
+    started: Instant,
 }
 
 impl<S: Rows + Send + Sync + 'static> Transport<S> {
@@ -60,6 +62,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             links: Mutex::default(),
             lease_requests: Semaphore::new(LEASE_REQUESTS_MAX),
             snapshots: Snapshots::new(data_dir),
+            started: Instant::now(),
         })
     }
 

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
@@ -34,6 +34,11 @@ use crate::peer::{CLUSTER_MISMATCH, REMOVED};
 
 /// The interval of keep-alives on a stream. etcd gives a stream up after 5 s of silence.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The shortest lifetime of a stream for appends. See [`Transport::end_of_append_stream`].
+const APPEND_STREAM_MIN: Duration = Duration::from_secs(3);
+/// The uptime from which a new stream for appends no longer ends.
+const APPEND_STREAMS_END_UNTIL: Duration = Duration::from_secs(120);
 
 /// The status and the text with which a request is refused.
 type Refusal = (StatusCode, &'static str);
@@ -121,6 +126,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "the cluster's version is not known yet"));
         }
         let queue = (stream == Stream::Messages).then(|| self.link(to).stream.open());
+        let end = self.end_of_append_stream().filter(|_| stream == Stream::Appends);
         let body = stream::unfold((Arc::clone(self), queue), move |(transport, mut queue)| async move {
             let keep_alive = if stream == Stream::Messages { frames::KEEP_ALIVE } else { frames::APPEND_KEEP_ALIVE };
             let queued = async {
@@ -133,11 +139,23 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 biased;
                 () = transport.server.migration.wait_for(|status| status.is_switched) => None,
                 frame = queued => frame,
-                () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => Some(keep_alive),
+                () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
+                    end.is_none_or(|end| Instant::now() < end).then_some(keep_alive)
+                }
             };
             Some((Ok::<_, Infallible>(bytes?), (transport, queue)))
         });
         Ok(Body::from_stream(body).into_response())
+    }
+
+    /// Returns the time at which a new stream for appends should end, so that etcd dials it again.
+    ///
+    /// An etcd may still hold the stream for appends that this member's predecessor dialled. When a write to it fails,
+    /// that etcd marks this member as inactive until the next stream opens. It would then refuse changes of members,
+    /// and would not hand its leadership over. The lifetime doubles, because the failure can take a while to show.
+    fn end_of_append_stream(&self) -> Option<Instant> {
+        let uptime = self.started.elapsed();
+        (uptime < APPEND_STREAMS_END_UNTIL).then(|| Instant::now() + uptime.max(APPEND_STREAM_MIN))
     }
 
     /// Handles a message that etcd has posted because this member has no stream from it.
