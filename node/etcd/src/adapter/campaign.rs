@@ -124,6 +124,11 @@ impl Adapter {
         voters.all(|id| id == turn.own() || Some(id) == leader || self.peers.is_quorate(id) || is_leaving(id))
     }
 
+    /// Returns whether a handover by `leader` is forbidden, because another voter may run etcd.
+    fn must_wait_for_etcd(&self, leader: NodeId, turn: &Turn<'_>) -> bool {
+        self.config.forbids_unplanned_switch && !self.is_etcd_gone(Some(leader), turn)
+    }
+
     /// Handles etcd's request to take over the leadership of `term`. etcd sends it when it stops, and for `MoveLeader`.
     pub(super) fn handover_offered(&mut self, leader: NodeId, term: Term, turn: &mut Turn<'_>) {
         self.campaign.offer = Some(Handover { leader, term, until: turn.now + self.campaign.election_timeout });
@@ -143,7 +148,7 @@ impl Adapter {
         let other = match etcds.into_iter().find(|id| *id != leader) {
             Some(etcd) => Some(etcd),
             None if !has_majority => None,
-            None if self.config.forbids_unplanned_switch && !self.is_etcd_gone(Some(leader), turn) => None,
+            None if self.must_wait_for_etcd(leader, turn) => None,
             None if self.comparison.has_difference() => quorates.first().copied(),
             None => return self.campaign.handover = Some(offer),
         };
@@ -158,6 +163,10 @@ impl Adapter {
     /// Starts the election after a handover, or a pre-vote if this member may campaign and its next attempt is due.
     pub(super) fn run_campaign(&mut self, turn: &mut Turn<'_>) {
         self.decide_on_offer(turn);
+        // A voter may have been added since the handover was accepted.
+        if self.campaign.handover.is_some_and(|it| self.must_wait_for_etcd(it.leader, turn)) {
+            self.campaign.offer = self.campaign.handover.take();
+        }
         // The replica refuses while it has to apply a change of members, so this repeats until the term has changed.
         let is_open = |it: Handover| it.term == turn.replica().status().term && turn.now < it.until;
         if self.campaign.handover.is_some_and(is_open) && !self.comparison.has_difference() {
