@@ -21,10 +21,11 @@ pub mod config_error;
 pub mod etcd_dir;
 pub mod go;
 pub mod initial_cluster;
+#[cfg(not(feature = "mutants"))]
 pub mod peer;
 pub mod pflag;
 pub mod snapshot;
 
-// Mutation tests compile an edited copy of the module that is excluded above. See `sim/mutants/README.md`.
+// Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));

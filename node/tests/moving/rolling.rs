@@ -251,7 +251,7 @@ async fn etcd_counts_a_member_as_active_after_its_predecessors_stream_has_failed
     let mut status_line = [0; 12];
     stream.read_exact(&mut status_line).unwrap();
     assert_eq!(&status_line, b"HTTP/1.1 200");
-    let failures = || etcd.log().matches(&format!("failed to write {:x} on stream MsgApp v2", own.member_id)).count();
+    let failures = || etcd.log().matches(&format!("{:x} on stream MsgApp v2 (write tcp", own.member_id)).count();
     let before = failures();
     drop(stream);
     wait_for("etcd does not notice the closed stream", etcd, async || failures() > before).await;
