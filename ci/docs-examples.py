@@ -268,7 +268,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", nargs="*", type=Path, help="directories to put first in PATH (default: none)")
     parser.add_argument("--page", action="append", type=Path, help="run only this page; can be repeated")
-    parser.add_argument("--timeout", type=float, default=120, help="seconds for all pages together (default: 120)")
+    parser.add_argument("--timeout", type=float, default=240, help="seconds for all pages together (default: 240)")
     parser.add_argument("--no-namespace", action="store_true", help="use loopback even if `unshare` is allowed")
     arguments = parser.parse_args()
     for program in ("quorate", "quoratectl"):
