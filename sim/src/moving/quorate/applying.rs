@@ -14,7 +14,8 @@ use crate::moving::process::{Action, Context, Process as _};
 use crate::oracles::{Oracle, Verdict};
 
 impl Quorate {
-    /// Queues an input for the applier. Committed entries are checked first, and then changed if the plan says so.
+    /// Queues an input for the applier, after the oracles have checked its entries. On the member whose state must
+    /// differ, it also alters the marker entry.
     pub(super) fn queue_for_applier(&mut self, mut input: Input, cx: &mut Context<'_>) -> Verdict {
         if let Input::Apply(entries) = &mut input {
             for entry in entries {
