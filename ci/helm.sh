@@ -21,7 +21,7 @@ tmp=$(mktemp -d)
 trap 'rm -rf --one-file-system "$tmp"' EXIT
 unset "${!ETCD@}" "${!HELM_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 export KUBECONFIG=$tmp/kubeconfig KUBECACHEDIR=$tmp/cache XDG_CACHE_HOME=$tmp/cache XDG_CONFIG_HOME=$tmp/config
-export PYTHONDONTWRITEBYTECODE=1
+export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/ci
 
 python3 ci/helm/templates.py "$tmp"
 [ "${1:-}" != --static ] || exit 0

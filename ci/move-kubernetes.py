@@ -16,19 +16,18 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from polling import CALL_ERRORS, TIMEOUT, wait
 
 DIRECTORY, ETCD, QUORATE = sys.argv[1:]
 API_PORT = 6443
 OBJECTS = "/api/v1/namespaces/default/configmaps"
 WRITERS = 4
-TIMEOUT = 180
 # A stopping etcd closes its client port at once, but may wait for open streams for its request timeout of 7 seconds.
 # Writes must not wait for that.
 PAUSE_MAX = 5
-CALL_ERRORS = (OSError, http.client.HTTPException)
 
 
 def connect(port: int, timeout: float = 30) -> http.client.HTTPSConnection:
@@ -59,16 +58,6 @@ def get(port: int, path: str) -> str:
 def total(metrics: str, name: str) -> float:
     """Returns the sum of all series of a metric."""
     return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", metrics, re.MULTILINE)))
-
-
-def wait(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        with contextlib.suppress(*CALL_ERRORS):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.2)
 
 
 def start(name: str, program: str, flags: str) -> subprocess.Popen[bytes]:

@@ -26,5 +26,5 @@ for version; do
   directory=$(mktemp -d -p "$tmp")
   node/deploy/certs.sh "$directory"
   timeout --foreground --signal KILL 900 unshare --net --pid --fork --kill-child --mount-proc \
-    python3 -u ci/move-kubernetes.py "$directory" "$etcd" "$server"
+    python3 -B -u ci/move-kubernetes.py "$directory" "$etcd" "$server"
 done

@@ -18,25 +18,14 @@ from pathlib import Path
 from typing import Any
 
 from kubelet import CORE, NAMESPACE, Api, Kubelet, Pod, run, start_control_plane
+from polling import CALL_ERRORS, TIMEOUT, wait
 
 TMP, SERVER = map(Path, sys.argv[1:])
 CHART = "node/deploy/helm"
 CERTS = TMP / "certs"
-TIMEOUT = 180
 WAIT = ["--wait", f"--timeout={TIMEOUT}s"]
 # With the default bcrypt cost, logins time out in a debug build on a busy machine.
 VALUES = "--set=backup.enabled=true,backup.every=10s,backup.keep=2,extraArgs={--bcrypt-cost=4}"
-CALL_ERRORS = (OSError, http.client.HTTPException, KeyError)
-
-
-def wait(what: str, condition: Callable[[], object], pause: float = 0.3) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        with contextlib.suppress(*CALL_ERRORS):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(pause)
 
 
 def fail() -> None:
