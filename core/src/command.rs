@@ -79,7 +79,7 @@ pub struct Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Command {
-    /// Writes one key. (etcd: Put)
+    /// Writes one key. (etcd: Put) A put of the empty key [carries a v2 command](Command::to_v2) instead.
     Put(PutRequest),
     /// Deletes a range of keys. (etcd: DeleteRange)
     DeleteRange(DeleteRangeRequest),
@@ -127,6 +127,7 @@ impl Command {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Self::Put(_) if self.is_v2() => crate::v2::LEVEL,
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)

@@ -181,4 +181,4 @@ pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 
 /// The highest feature level that this build supports. Increment it when you add a command or a peer message, or change
 /// the meaning of one. See [`Command::level`](crate::command::Command::level).
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(3);
+pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(4);

@@ -10,6 +10,7 @@
 //! | [`replica::Replica`] | Consensus ([`raft`]), request routing, linearizable reads, lease expiry and snapshots. |
 //! | [`store::Store`] | The replicated state. It applies committed entries and serves reads at any retained revision. |
 //! | [`watch::WatchHub`] | Delivers the store's events to watchers, exactly once, in order and with bounded memory. |
+//! | [`v2::State`] | The data of etcd's v2 API, which is a part of the store. |
 //!
 //! [`request`] and [`command`] define the operations, [`rows`] is the interface to the storage engine, and
 //! [`format`](mod@format) contains the write-ahead log format and the codec for stored and sent values.
@@ -179,6 +180,8 @@ pub mod store;
 pub mod time;
 mod tree;
 pub mod types;
+#[cfg(not(feature = "mutants"))]
+pub mod v2;
 #[cfg(not(feature = "mutants"))]
 pub mod watch;
 

@@ -43,11 +43,13 @@ mod publication;
 mod read;
 mod snapshot;
 mod state_hash;
+mod traffic;
 mod waiting;
 
 pub use compactor::AutoCompaction;
 pub use peer::{LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;
+pub use traffic::Traffic;
 
 use compactor::Compactor;
 use etcd::Following;
@@ -373,6 +375,7 @@ pub struct Replica {
     following: Option<Following>,
     /// See [`Replica::set_fenced`].
     is_fenced: bool,
+    traffic: Traffic,
 }
 
 impl Replica {
@@ -418,6 +421,7 @@ impl Replica {
             level: ClusterLevel::default(),
             following: None,
             is_fenced: false,
+            traffic: Traffic::default(),
             config,
         }
     }
@@ -618,7 +622,10 @@ impl Replica {
             return;
         }
         match message {
-            PeerMessage::Raft(message) => self.consensus(raft::Input::Receive { from, message }, out),
+            PeerMessage::Raft(message) => {
+                self.traffic.count_received(from, &message.body);
+                self.consensus(raft::Input::Receive { from, message }, out);
+            }
             PeerMessage::Forward { commands, hops } => self.on_forward(from, commands, hops),
             PeerMessage::ReadIndex { read, boot_id } => {
                 self.on_read_index(from, (read, BootId::from_field(boot_id)), None, out)
@@ -686,6 +693,7 @@ impl Replica {
         for output in outputs.drain(..) {
             match output {
                 raft::Output::Send { to, message } => {
+                    self.traffic.count_sent(&message.body);
                     out.push(Output::Send { to, message: PeerMessage::Raft(message) });
                 }
                 raft::Output::Persist { write, records } => out.push(Output::Persist { write, records }),

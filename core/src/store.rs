@@ -48,6 +48,7 @@ mod revisions;
 mod rows;
 mod select;
 mod txn;
+mod v2;
 mod values;
 mod view;
 
@@ -70,7 +71,7 @@ use crate::rows::{RowWrite, Rows};
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 pub use export::{Change, ChangeSize};
-pub use import::{History, Import, ImportError, Imported, import, import_member};
+pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_v2};
 
 /// The effects of a batch of entries that the [`Replica`](crate::replica::Replica) needs to know about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -238,6 +239,7 @@ pub struct View {
     floor: Revision,
     logical_bytes: u64,
     feature_level: FeatureLevel,
+    v2: Arc<crate::v2::State>,
 }
 
 /// Returns the key-value pair that represents a delete of `key` at revision `main`.
@@ -290,6 +292,7 @@ impl Store {
             floor: Revision(-1),
             logical_bytes: 0,
             feature_level: FeatureLevel(0),
+            v2: Arc::default(),
         };
         Self {
             member,
@@ -387,7 +390,7 @@ impl Store {
 
     /// Updates [`View::logical_bytes`] after keys or leases have changed.
     fn update_logical_bytes(&mut self) {
-        self.view.logical_bytes = self.logical_size.kept() + self.view.leases.bytes();
+        self.view.logical_bytes = self.logical_size.kept() + self.view.leases.bytes() + self.view.v2.bytes();
     }
 
     /// Asserts, in O(1), the invariants that hold after every batch.
@@ -440,5 +443,7 @@ impl Store {
             attached -= 1;
         }
         assert_eq!(attached, 0, "keys name a lease that does not know them");
+        let stored = crate::v2::State::load(rows).unwrap_or_else(|damage| panic!("{damage}"));
+        assert!(stored.rows().eq(self.view.v2.rows()), "the v2 data differs from its rows");
     }
 }

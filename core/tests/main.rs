@@ -28,6 +28,7 @@ mod store_ranges;
 mod store_replies;
 mod store_rows;
 mod store_scenarios;
+mod v2;
 mod value_types;
 mod wal_golden;
 mod watch_model;

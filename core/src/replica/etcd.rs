@@ -15,8 +15,9 @@ use crate::command::{Command, Envelope};
 use crate::entry::{Configuration, Entry, Payload, RecoveryState};
 use crate::format::codec;
 use crate::raft::DeriveIncarnation;
+use crate::request::MemberChange;
 use crate::store::Members;
-use crate::{Blob, ClusterId, Instant, LogIndex};
+use crate::{Blob, ClusterId, Instant, LogIndex, NodeId, v2};
 
 /// The state of a member that has not applied the switch yet.
 #[derive(Debug)]
@@ -42,11 +43,13 @@ impl Members {
 impl Replica {
     /// Makes a member that has not taken a step yet follow etcd, if its log comes from etcd and it has not seen the
     /// switch. `state_hash` is the hash of its applied state.
+    ///
+    /// A member with v2 data never follows etcd, because it could not translate the entries that change this data.
     pub fn follow_etcd(&mut self, state_hash: u64, derive: DeriveIncarnation) {
         let identity = self.raft.identity();
         let is_from_etcd = identity.incarnation == derive(identity.cluster, identity.member)
             && identity.recovery_state == RecoveryState::Normal;
-        if !is_from_etcd || state_hash != 0 || self.is_switch_in_log() {
+        if !is_from_etcd || state_hash != 0 || self.is_switch_in_log() || self.has_v2_data() {
             return;
         }
         self.following = Some(Following { derive, forwarded: 0 });
@@ -159,12 +162,30 @@ impl Replica {
         self.raft.adopt_config(self.applied, config);
     }
 
+    /// Returns whether the log has an entry that removes `member` and is not applied yet.
+    #[must_use]
+    pub fn has_unapplied_removal(&self, member: NodeId) -> bool {
+        let is_removal =
+            |it: &Command| matches!(it, Command::Members(MemberChange::Remove { id, .. }) if *id == member);
+        self.unapplied().any(|(_, envelope)| is_removal(&envelope.command))
+    }
+
     /// Returns the indexes of etcd's changes of members that are in the log and not applied, in ascending order.
     fn unapplied_member_changes(&self) -> Vec<LogIndex> {
+        let is_change = |it: &Envelope| it.origin.is_in_etcd() && matches!(it.command, Command::Members(_));
+        self.unapplied().filter(|(_, envelope)| is_change(envelope)).map(|(index, _)| index).collect()
+    }
+
+    /// Returns whether a state from before the switch has v2 data, or an entry of the log adds some. Only such data raises
+    /// the feature level before the switch.
+    fn has_v2_data(&self) -> bool {
+        self.level.active() >= v2::LEVEL || self.unapplied().any(|(_, envelope)| envelope.command.is_v2())
+    }
+
+    /// Returns the commands that are in the log and not applied, with their indexes.
+    fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Envelope)> {
         let indexes = (self.applied.max(self.raft.log_start()).0 + 1..).map(LogIndex);
-        let entries = indexes.map_while(|index| self.raft.entry(index));
-        let is_change = |it: Envelope| it.origin.is_in_etcd() && matches!(it.command, Command::Members(_));
-        entries.filter(|entry| envelope(entry).is_some_and(is_change)).map(|entry| entry.index).collect()
+        indexes.map_while(|index| self.raft.entry(index)).filter_map(|entry| Some((entry.index, envelope(entry)?)))
     }
 }
 

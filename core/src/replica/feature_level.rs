@@ -40,6 +40,11 @@ impl ClusterLevel {
         self.active = level;
     }
 
+    /// Returns the feature level of the applied state.
+    pub(super) fn active(&self) -> FeatureLevel {
+        self.active
+    }
+
     /// Returns whether every member understands [`super::PeerMessage::FollowersReadIndex`].
     pub(super) fn has_followers_read_index(&self) -> bool {
         self.active >= FOLLOWERS_READ_INDEX

@@ -135,7 +135,9 @@ impl Builder<'_> {
             if origin.is_in_etcd() || self.store.dedup.admit(origin, entry.index) {
                 self.builds_reply = self.store.answers(origin);
                 self.allowance = self.store.reply_limits.allowance(self.reply_bytes);
-                let outcome = if origin.is_in_etcd() {
+                let outcome = if command.is_v2() {
+                    self.v2_command(&command)
+                } else if origin.is_in_etcd() {
                     self.etcd_command(origin, command, &author, entry.index)
                 } else {
                     let allowed = self.store.view.authorize(&author, &Need::Command(&command));

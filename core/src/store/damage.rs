@@ -44,4 +44,6 @@ pub(super) enum Damage {
     ValueSize { key: Blob, main: Revision, sub: u32, bytes: usize },
     #[error("an empty key at revision {main}.{sub}")]
     EmptyKey { main: Revision, sub: u32 },
+    #[error(transparent)]
+    V2(crate::v2::Damaged),
 }

@@ -52,7 +52,9 @@ impl Builder<'_> {
             }
             (command, author) => {
                 view.authorize(author, &Need::Command(&command))?;
-                self.command(command, index)
+                let is_skipped = matches!(&command, Command::Publish(it) if view.members.get(it.id).is_none());
+                let records = if is_skipped { 0 } else { command.v2_records_in_etcd() };
+                self.command(command, index).inspect(|_| self.count_v2_records(records))
             }
         }
     }

@@ -2,7 +2,7 @@
 //! applied entries in the same way have the same hash.
 //!
 //! The hash covers logical effects: records with their metadata and values, leases, members, users and roles, alarms,
-//! the floor, the branches that txns took, the values that compares read, and errors. It does not depend on batching,
+//! v2 data, the floor, the branches that txns took, the values that compares read, and errors. It does not depend on batching,
 //! clocks, sizes on disk or physical compaction.
 
 use alloc::vec::Vec;
@@ -38,6 +38,7 @@ pub(super) enum Effect {
     Downgrade,
     Auth,
     MemberRemoved,
+    V2,
 }
 
 impl StateHasher {

@@ -23,7 +23,7 @@ use super::{LeaseRecord, Members, Store};
 use crate::entry::FEATURE_LEVEL;
 use crate::format::codec;
 use crate::request::Alarm;
-use crate::{Blob, FeatureLevel, LogIndex, NodeId, Revision, Term};
+use crate::{Blob, FeatureLevel, LogIndex, NodeId, Revision, Term, v2};
 
 /// The history to import. It is read several times and must yield the same changes each time.
 pub trait History {
@@ -98,7 +98,7 @@ pub fn import<H: History>(
     import: &Import,
     write: &mut WriteRow<'_, H::Error>,
 ) -> Result<Imported, H::Error> {
-    write_rows(history, import, None, write)
+    import_with_v2(history, import, None, &v2::State::default(), write)
 }
 
 /// Builds the store for a member that takes over from etcd and continues the log of the existing cluster of `members`.
@@ -115,13 +115,19 @@ pub fn import_member<H: History>(
     members: &Members,
     write: &mut WriteRow<'_, H::Error>,
 ) -> Result<Imported, H::Error> {
-    write_rows(history, import, Some(members), write)
+    import_with_v2(history, import, Some(members), &v2::State::default(), write)
 }
 
-fn write_rows<H: History>(
+/// Does the work of [`import_member`] if there are `members`, and otherwise that of [`import`]. The store also gets the
+/// data of the v2 API in `v2`.
+///
+/// # Errors
+/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
+pub fn import_with_v2<H: History>(
     history: &H,
     import: &Import,
     members: Option<&Members>,
+    v2: &v2::State,
     write: &mut WriteRow<'_, H::Error>,
 ) -> Result<Imported, H::Error> {
     let indexed = IndexedHistory::new(history, import)?;
@@ -131,7 +137,7 @@ fn write_rows<H: History>(
         Ok(())
     })?;
     let (logical_size, hash) = builder.finish(&mut |_, _, _| ());
-    let hash = if members.is_some() { 0 } else { hash };
+    let hash = if members.is_some() { 0 } else { hash_with_v2(hash, v2) };
 
     let IndexedHistory { store, floor, revision, detached } = &indexed;
     let totals = Totals {
@@ -141,7 +147,7 @@ fn write_rows<H: History>(
         floor: *floor,
         keys: store.view.index.len(),
         hash,
-        feature_level: FeatureLevel(0),
+        feature_level: if v2.is_unused() { FeatureLevel(0) } else { v2::LEVEL },
         logical_size,
     };
     let mut state_rows = Vec::from([(rows::totals(), codec::encode(&totals))]);
@@ -165,6 +171,7 @@ fn write_rows<H: History>(
         state_rows.push((rows::removed(id), codec::encode(&id)));
     }
     users(&import.auth, &mut state_rows)?;
+    state_rows.extend(v2.rows());
     state_rows.sort();
     state_rows.dedup_by(|a, b| a.0 == b.0);
     for (key, value) in state_rows {
@@ -186,6 +193,15 @@ fn write_rows<H: History>(
     written?;
     values(history, store, write)?;
     Ok(Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() })
+}
+
+/// Adds the v2 data to the state hash `hash`, if there is any.
+fn hash_with_v2(hash: u64, v2: &v2::State) -> u64 {
+    let mut hasher = StateHasher::default();
+    v2.rows().fold(hash, |hash, (key, value)| {
+        hasher.v2_row(&key, Some(&value));
+        hasher.finish(hash)
+    })
 }
 
 /// Adds the rows of users and roles.

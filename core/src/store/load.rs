@@ -13,7 +13,7 @@ use crate::format::codec;
 use crate::parallel::Parallel;
 use crate::request::{Lease, Member};
 use crate::rows::Rows;
-use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId};
+use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, v2};
 
 pub(super) fn load(
     member: NodeId,
@@ -66,6 +66,7 @@ fn load_rows(
         store.compaction = Progress { cursor, ..Progress::default() };
     }
     leases(&mut store, rows)?;
+    store.view.v2 = Arc::new(v2::State::load(rows).map_err(Damage::V2)?);
     store.update_logical_bytes();
     auth(&mut store, rows)?;
     members(&mut store, rows)?;

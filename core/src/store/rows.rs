@@ -14,6 +14,7 @@
 //! | `0a` alarm kind, member ID; if excluded, incarnation | nothing: the row exists while the alarm is active |
 //! | `0b` | the target version of the downgrade in progress |
 //! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
+//! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
 //! | `21` main sub | the value of a put whose key is longer |

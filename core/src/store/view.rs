@@ -173,7 +173,7 @@ impl View {
         self.index.len()
     }
 
-    /// Returns the logical size of the retained history and all leases, in bytes. The quota limits this size.
+    /// Returns the logical size of the retained history, the leases and the v2 data, in bytes. The quota limits this size.
     #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         self.logical_bytes

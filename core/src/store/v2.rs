@@ -1,0 +1,76 @@
+//! Applies the commands of the [v2 API](crate::v2): checks the alarms, and adds their effects to the state hash.
+
+use alloc::sync::Arc;
+
+use super::View;
+use super::apply::Builder;
+use super::hash::{Effect, StateHasher, digest};
+use crate::command::{Command, Outcome};
+use crate::error::Error;
+use crate::request::{AlarmKind, MemberChange};
+use crate::{Blob, FeatureLevel, v2};
+
+impl View {
+    /// Returns the data of the v2 API. The pointer changes only when a v2 command is applied or a store is loaded.
+    #[must_use]
+    pub fn v2(&self) -> &Arc<v2::State> {
+        &self.v2
+    }
+}
+
+impl Command {
+    /// Returns the number of records that etcd 3.4 and 3.5 write to their v2 store when this command succeeds. Each takes
+    /// a v2 index.
+    #[must_use]
+    pub fn v2_records_in_etcd(&self) -> u64 {
+        match self {
+            Self::Members(MemberChange::Remove { .. }) => 2,
+            Self::Members(_) | Self::Publish(_) => 1,
+            _ => 0,
+        }
+    }
+}
+
+impl StateHasher {
+    /// Adds the new content of a row of the v2 state.
+    pub(super) fn v2_row(&mut self, key: &[u8], value: Option<&Blob>) {
+        if v2::is_shared_row(key) {
+            self.effect(Effect::V2).bytes(key).u64(value.map_or(0, |value| digest(value)));
+        }
+    }
+}
+
+impl Builder<'_> {
+    /// Applies the v2 command that `carrier` carries. The member that proposed it has checked the v2 permissions.
+    pub(super) fn v2_command(&mut self, carrier: &Command) -> Result<Outcome, Error> {
+        let command = carrier.to_v2().ok_or(Error::EmptyKey)?;
+        let view = &self.store.view;
+        match command {
+            v2::Command::Write(_) | v2::Command::Tick(_) if view.is_alarmed(AlarmKind::Corrupt) => Err(Error::Corrupt),
+            _ if command.cost() > 0 && view.is_alarmed(AlarmKind::NoSpace) => Err(Error::NoSpace),
+            _ => Ok(self.apply_v2(&command)),
+        }
+    }
+
+    /// Counts the records that etcd wrote to its v2 store for an entry about members.
+    pub(super) fn count_v2_records(&mut self, records: u64) {
+        if records > 0 && !self.store.view.v2.is_empty() {
+            let index = self.store.view.v2.index() + records;
+            self.apply_v2(&v2::Command::Replay { index, effect: v2::Replayed::Nothing });
+        }
+    }
+
+    fn apply_v2(&mut self, command: &v2::Command) -> Outcome {
+        let (view, first) = (&mut self.store.view, self.writes.len());
+        let reply = Arc::make_mut(&mut view.v2).apply(command, &mut self.writes);
+        if let v2::Command::Replay { .. } = command {
+            // Only builds that support v2 take over v2 data, so it needs no entry that raises the level.
+            view.feature_level = if view.v2.is_unused() { FeatureLevel(0) } else { v2::LEVEL };
+        }
+        for row in &self.writes[first..] {
+            self.hasher.v2_row(&row.key, row.value.as_ref());
+        }
+        self.hasher.effect(Effect::V2).encoded(&reply);
+        if self.builds_reply { Outcome::from(&reply) } else { Outcome::Done }
+    }
+}
