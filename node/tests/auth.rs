@@ -79,7 +79,7 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
 }
 
 /// Users as in [`CALLERS`], each with the password `<name>-password`; `a` on lease 7; authentication is on.
-async fn secured(nodes: &[Node]) {
+pub(crate) async fn secured(nodes: &[Node]) {
     let channel = nodes[0].channel().await;
     let mut auth = AuthClient::new(channel.clone());
     for (name, role) in [("root", Some("root")), ("nothing", None), ("reader", Some("r")), ("writer", Some("w"))] {

@@ -204,13 +204,12 @@ fn a_feature_that_does_not_exist_is_refused_by_name() {
             assert!(refusal.contains(&format!("--{name}={value} is not supported")), "{refusal}");
         }
     }
-    for (name, value) in [("enable-v2", "true"), ("experimental-enable-v2v3", "/v2")] {
-        let refusal = parse(Form::Flag, &[(name, value)]).unwrap_err();
-        assert!(refusal.starts_with(&format!("--{name}={value} is not supported")), "{refusal}");
-        for form in [Form::Variable, Form::Key] {
-            let warnings = parse(form, &[(name, value)]).unwrap().warnings.concat();
-            assert!(warnings.contains(&format!("--{name} has no effect: the v2 API is not supported")), "{warnings}");
-        }
+    let (name, value) = ("experimental-enable-v2v3", "/v2");
+    let refusal = parse(Form::Flag, &[(name, value)]).unwrap_err();
+    assert!(refusal.starts_with(&format!("--{name}={value} is not supported")), "{refusal}");
+    for form in [Form::Variable, Form::Key] {
+        let warnings = parse(form, &[(name, value)]).unwrap().warnings.concat();
+        assert!(warnings.contains(&format!("--{name} has no effect: the v2 API is not supported")), "{warnings}");
     }
 }
 
@@ -232,16 +231,12 @@ fn a_flag_and_its_successor_do_not_disagree_silently() {
 fn a_member_serves_with_old_flags_and_logs_one_line_about_them() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(&[
-        "--enable-v2=false",
-        "--experimental-initial-corrupt-check",
-        "--experimental-compaction-batch-limit=7",
-    ]);
+    node.add_flags(&["--proxy=off", "--experimental-initial-corrupt-check", "--experimental-compaction-batch-limit=7"]);
     node.start();
     node.wait_ready(1);
     let log = node.log();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("deprecated") || line.contains("no effect")).collect();
-    assert!(matches!(lines[..], [only] if only.contains("--enable-v2") && only.contains("batch-limit")), "{log}");
+    assert!(matches!(lines[..], [only] if only.contains("--proxy") && only.contains("batch-limit")), "{log}");
     // A member that has data no longer needs the discovery service that it was bootstrapped with.
     node.terminate();
     node.flag("--discovery", "http://127.0.0.1:1/token");

@@ -39,6 +39,7 @@ mod start_scripts;
 mod takeover;
 mod three;
 mod tls;
+mod v2;
 mod websocket;
 
 #[path = "support/authority.rs"]

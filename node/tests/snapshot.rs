@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 use crate::etcd::{Etcd, etcdctl, tool};
 use crate::process::{Node, cluster, real_etcd};
 
-fn started(nodes: &mut [Node], starts: usize) {
+pub(crate) fn started(nodes: &mut [Node], starts: usize) {
     nodes.iter_mut().for_each(Node::start);
     nodes.iter_mut().for_each(|node| node.wait_ready(starts));
 }
@@ -64,7 +64,7 @@ async fn history(node: &Node) -> Vec<Vec<quorate_api::mvccpb::KeyValue>> {
 }
 
 /// Takes a snapshot, checking what goes with it.
-async fn save(node: &Node, path: &Path) {
+pub(crate) async fn save(node: &Node, path: &Path) {
     let mut client = MaintenanceClient::new(node.channel().await);
     let mut stream = client.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     let (mut file, mut messages) = (Vec::new(), Vec::new());
@@ -100,7 +100,7 @@ fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
     }
 }
 
-fn restored(nodes: &[Node], file: &Path) -> Imported {
+pub(crate) fn restored(nodes: &[Node], file: &Path) -> Imported {
     let done: Vec<Imported> = nodes.iter().map(|node| restore(&plan(node, file), &mut go_on).unwrap()).collect();
     assert!(done.iter().all(|other| *other == done[0]), "the same state everywhere, its hash included: {done:?}");
     done[0]

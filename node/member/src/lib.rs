@@ -13,6 +13,7 @@
 //!
 //! [`boot`] recovers a member from its disk, and [`lifecycle`] decides when it starts and stops serving clients. [`proxy`] holds
 //! the state machines of the gRPC proxy. [`budget`] bounds the memory that clients can occupy, and gives them fair turns.
+//! [`v2`] has the handlers of etcd's v2 API.
 
 #[cfg(not(feature = "mutants"))]
 pub mod applier;
@@ -32,6 +33,8 @@ pub mod quorum_info;
 pub mod service;
 pub mod status;
 pub mod url;
+#[cfg(not(feature = "mutants"))]
+pub mod v2;
 #[cfg(not(feature = "mutants"))]
 pub mod wal;
 #[cfg(not(feature = "mutants"))]

@@ -22,9 +22,10 @@ use std::time::{Duration, SystemTime};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
+use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_core::request::Member;
+use quorate_core::request::{Alarm, AlarmKind, Member};
 use quorate_core::rows::Rows;
 use quorate_core::store::{Allowance, Need, View};
 use quorate_core::{LogIndex, Revision, raft};
@@ -149,9 +150,16 @@ impl ServerState<'_> {
 
     /// Whether adding `cost` bytes would exceed the quota. The check uses the logical size, because it is the same on
     /// every member and shrinks immediately when history is compacted.
-    fn is_beyond_quota(&self, cost: u64) -> bool {
+    pub(crate) fn is_beyond_quota(&self, cost: u64) -> bool {
         let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
         cost > 0 && self.view.logical_bytes().saturating_add(cost) >= quota
+    }
+
+    /// Returns the request that raises this member's NOSPACE alarm, unless the alarm is active.
+    pub(crate) fn no_space_alarm(&self) -> Option<Request> {
+        let alarm = Alarm { kind: AlarmKind::NoSpace, member: self.settings.responder.member };
+        let is_raised = self.view.alarms().any(|other| other == alarm);
+        (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm)))
     }
 
     /// Whether this member is a learner.

@@ -92,7 +92,7 @@ impl Authenticator {
     }
 
     /// Whether `password` has this hash. A malformed hash matches nothing.
-    async fn matches(&self, password: String, hash: String) -> bool {
+    pub(crate) async fn matches(&self, password: String, hash: String) -> bool {
         self.run_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 

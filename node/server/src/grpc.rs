@@ -52,6 +52,7 @@ use crate::migration::Migration;
 use crate::runtime::Member;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
+use crate::v2::V2;
 
 /// The state shared by all request handlers.
 pub struct Server<S> {
@@ -71,6 +72,7 @@ pub struct Server<S> {
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
     pub(crate) migration: Arc<Migration>,
+    pub(crate) v2: V2,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }

@@ -30,10 +30,10 @@ pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
 use crate::grpc::{self, Caller, Server};
-use crate::json_gateway;
 use crate::listener::fallback::{get, plain_text};
 use crate::listener::{CommonName, PLAIN, Routes, not_found};
 use crate::migration::Migration;
+use crate::{json_gateway, v2};
 
 /// The version of Quorate itself.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -76,6 +76,9 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     let progress = move || async move { json(it.migration.to_json(&it.member.published().view).to_string()) };
     router = router.route("/migration", get(progress));
     router = router.merge(debug::routes(server, options.debug_pages));
+    if server.v2.is_enabled {
+        router = router.merge(v2::routes(server));
+    }
     if options.has_gateway {
         let gateway = json_gateway::routes(
             grpc::router(Arc::clone(server)),

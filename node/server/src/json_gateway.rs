@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::body::{Body, Bytes, HttpBody as _};
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{Extensions, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
@@ -160,26 +160,15 @@ impl Gateway {
         Exchange::open(&self.grpc, converter, &parts, frame.into()).await
     }
 
-    /// Reads a whole body. Once it turns out to be large, it is charged before more of it is read.
-    async fn read_body(&self, mut body: Body, extensions: &Extensions) -> Result<(Bytes, Option<Charge>), Status> {
-        let (limit, client) = (self.json_bytes_max(), self.resources.client(extensions));
-        let stated = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let (mut text, mut charge) = (Vec::new(), None);
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
-            text.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
-            if text.len() > limit {
-                Limit::RequestBytes.count();
-                let text = format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
-                return Err(Status::new(Code::ResourceExhausted, text));
-            }
-            if charge.is_none() && text.len() as u64 > self.resources.budget.limits().small_bytes {
-                let charged = self.resources.charge_request(client, stated.unwrap_or(limit).min(limit)).await;
-                charge = charged.inspect_err(|status| Limit::count_error(&status.message))?;
-            }
+    /// Reads a whole body.
+    async fn read_body(&self, body: Body, extensions: &Extensions) -> Result<(Bytes, Option<Charge>), Status> {
+        let limit = self.json_bytes_max();
+        let (text, charge) = self.resources.read_body(body, extensions, limit).await?;
+        if text.len() > limit {
+            let text = format!("grpc: received message larger than max ({limit} vs. {})", self.message_bytes_max);
+            return Err(Status::new(Code::ResourceExhausted, text));
         }
-        charge.iter_mut().for_each(Charge::conceal);
-        Ok((text.into(), charge))
+        Ok((text, charge))
     }
 
     fn converter(&self, method: &MethodDescriptor, extensions: &Extensions) -> Converter {

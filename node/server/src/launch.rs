@@ -40,6 +40,7 @@ use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Following, Member, Parts};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
+use crate::v2::{self, V2};
 use crate::{console, http, task};
 
 mod configure;
@@ -233,6 +234,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         this: this.clone(),
         resources,
         migration,
+        v2: V2::new(extras.has_v2, &config.name, &directory),
         member: member.clone(),
         settings,
         metrics,
@@ -246,6 +248,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
+        task::spawn(v2::warn_if_open(Arc::clone(&server))).abort_handle(),
         task::spawn(server.resources.evict_stalled_clients()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
@@ -258,6 +261,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
             task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),
         );
     }
+    servers.spawn(v2::run(Arc::clone(&server)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
     let (mut peer_routes, transport) =
         (peer::router(&server, &directory), Transport::new(&server, &directory, &config.data_dir));

@@ -37,4 +37,5 @@ pub mod runtime;
 mod task;
 pub mod telemetry;
 mod terminal;
+mod v2;
 mod workers;

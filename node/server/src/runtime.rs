@@ -389,6 +389,16 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.status.clone()
     }
 
+    /// Subscribes to the v2 data. A state is published before it arrives here.
+    pub(crate) fn v2_changes(&self) -> tokio::sync::watch::Receiver<Arc<quorate_core::v2::State>> {
+        self.shared.read_side.v2.subscribe()
+    }
+
+    /// Returns the counts of replication messages.
+    pub(crate) fn traffic(&self) -> replica::Traffic {
+        self.shared.driver.with(|worker| worker.driver.replica().traffic().clone())
+    }
+
     /// Subscribes to the [`Gate`], which determines whether clients are served.
     #[must_use]
     pub fn gate(&self) -> tokio::sync::watch::Receiver<Gate> {

@@ -10,6 +10,7 @@ use super::cluster::{Cluster, Program, get, get_json, hash, id, members, retry, 
 use crate::auth::unary;
 use crate::process::{self, Node, TIMEOUT, wait_for};
 use crate::takeover::files;
+use crate::v2::keys;
 
 /// Starts Quorate, and checks that it exits with an error that contains `text`, and changes no file.
 fn assert_refused(node: &mut Node, text: &str) {
@@ -129,4 +130,25 @@ async fn etcd_3_4_is_not_joined_but_is_taken_over_one_member_at_a_time() {
         assert_eq!(retry(node, "", get("two of three")).await.count, 1);
         assert_eq!(hash(node, "", revision).await, expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_v2_data_is_not_joined_but_is_taken_over_one_member_at_a_time() {
+    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
+    let nodes = &mut cluster.nodes;
+    keys(&nodes[0], "PUT /before", "value=1");
+    nodes[0].terminate();
+    nodes[0].start();
+    nodes[0].wait_log("data of the v2 API, which a rolling move does not support");
+    write(&nodes[1], "", "a leader is elected").await;
+    let written = keys(&nodes[1], "PUT /meanwhile", "value=2")["node"].clone();
+
+    nodes[1].terminate();
+    nodes[1].start_and_wait();
+    assert_eq!(keys(&nodes[0], "GET /meanwhile?quorum=true", "")["node"], written);
+    let written = keys(&nodes[0], "PUT /two-of-three", "value=3")["node"].clone();
+    nodes[2].kill();
+    nodes[2].start_and_wait();
+    assert_eq!(keys(&nodes[2], "GET /two-of-three?quorum=true", "")["node"], written);
 }

@@ -10,10 +10,8 @@
 use prost::Message as _;
 use quorate_core::Revision;
 use quorate_core::auth::{AuthRevision, Author};
-use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::store::{Allowance, Need, Shortfall};
 
 use super::authorization::{Authorization, Authorizer, Next};
@@ -322,8 +320,5 @@ fn check_request<M: Method>(
         let (consensus_request, context) = request.prepare(state)?;
         return Ok((consensus_request, Ok(context)));
     }
-    let alarm = Alarm { kind: AlarmKind::NoSpace, member: state.settings.responder.member };
-    let is_raised = state.view.alarms().any(|other| other == alarm);
-    let raise = (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm)));
-    Ok((raise, Err(Error::NoSpace.into())))
+    Ok((state.no_space_alarm(), Err(Error::NoSpace.into())))
 }

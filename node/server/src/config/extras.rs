@@ -15,6 +15,8 @@ pub struct Extras {
     pub budget: MemoryBudget,
     /// Whether the web console is served. (`--enable-console`)
     pub has_console: bool,
+    /// Whether etcd's v2 API is served. (`--enable-v2`)
+    pub has_v2: bool,
     /// Whether the user has chosen the format of the log. (`--log-format`)
     pub has_log_format: bool,
     /// The flags for a move from a running etcd.
@@ -34,6 +36,7 @@ impl Extras {
             forbids_unplanned_switch: flags.bool("forbid-unplanned-switch"),
             learner_serves_all: flags.bool("learner-serves-all"),
         };
-        Ok(Self { budget: MemoryBudget::from_flags(flags)?, has_console, has_log_format, migration })
+        let (budget, has_v2) = (MemoryBudget::from_flags(flags)?, flags.bool("enable-v2"));
+        Ok(Self { budget, has_console, has_v2, has_log_format, migration })
     }
 }

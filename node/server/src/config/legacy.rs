@@ -1,4 +1,5 @@
-//! Maps the flags of etcd 3.4 to 3.6 that etcd 3.7 has removed to their successors, and refuses v2 features.
+//! Maps the flags of etcd 3.4 to 3.6 that etcd 3.7 has removed to their successors, and refuses the v2 features
+//! that Quorate lacks.
 //!
 //! These flags are parsed like any other, from the command line, the environment or the configuration file. [`apply`]
 //! then copies their values to their successors, so no other code has to know the old names.
@@ -10,16 +11,15 @@ use super::definition::Support;
 use super::flags::Flags;
 use super::table::find;
 
-/// The flags that turn on the v2 API.
-const V2_API: [&str; 2] = ["enable-v2", "experimental-enable-v2v3"];
+/// The flag that makes etcd store v2 keys as v3 keys.
+const V2_IN_V3: &str = "experimental-enable-v2v3";
 
-/// Refuses a command line that turns on the v2 API, or that gives a flag and its successor different values.
+/// Refuses a command line that sets [`V2_IN_V3`], or that gives a flag and its successor different values.
 ///
-/// In variables and configuration files, both only cause a warning, as in etcd 3.7. Such settings are often left over
-/// there, because the sample files of etcd 3.4 and 3.5 contain `enable-v2: true`.
+/// In variables and configuration files, both only cause a warning, as in etcd 3.7.
 pub(super) fn check_command_line(flags: &Flags) -> Result<(), ConfigError> {
-    if let Some(name) = V2_API.into_iter().find(|name| asks_for_v2_api(flags, name)) {
-        return Err(unsupported(flags, name, "there is no v2 API; remove the flag if all clients use the v3 API"));
+    if !flags.text(V2_IN_V3).is_empty() {
+        return Err(unsupported(flags, V2_IN_V3, "v2 keys cannot be stored as v3 keys; --enable-v2 keeps them apart"));
     }
     for (old, successor) in given(flags) {
         if let Flag(new) = successor
@@ -70,8 +70,8 @@ pub(super) fn apply(flags: &mut Flags) -> Result<Option<String>, ConfigError> {
                 flags.set("log-level", level).expect("the flag takes any text");
                 format!("is now --log-level={level}")
             }
-            Successor::None if asks_for_v2_api(flags, old) => {
-                "has no effect: the v2 API is not supported, and v2 requests will fail".to_owned()
+            Successor::None if old == V2_IN_V3 && !flags.text(old).is_empty() => {
+                "has no effect: the v2 API is not supported for v3 keys".to_owned()
             }
             Successor::None => "has no effect".to_owned(),
         };
@@ -101,13 +101,6 @@ fn given(flags: &Flags) -> Vec<(&'static str, Successor)> {
 
 fn is_overridden(flags: &Flags, old: &str, new: &str) -> bool {
     flags.is_set(new) && flags.text(new) != flags.text(old)
-}
-
-fn asks_for_v2_api(flags: &Flags, name: &str) -> bool {
-    match name {
-        "enable-v2" => flags.is_set(name) && flags.bool(name),
-        _ => V2_API.contains(&name) && !flags.text(name).is_empty(),
-    }
 }
 
 fn unsupported(flags: &Flags, name: &str, why: &str) -> ConfigError {

@@ -144,6 +144,8 @@ pub(crate) const GROUPS: &[Group] = &[
     group("HTTP", "", &[
         served("enable-grpc-gateway", Bool, "true",
             "Serve the API as JSON under `/v3`."),
+        served("enable-v2", Bool, "false",
+            "Serve etcd's v2 API under `/v2`. See docs/guides/v2.md."),
         served("enable-console", Bool, "false",
             "Serve the web console under `/console/`. Web pages can then call the server only if a member serves them \
              or --cors lists their origin, even if --cors is `*`."),
@@ -343,7 +345,7 @@ pub(crate) const GROUPS: &[Group] = &[
             "Ignored, because pings detect dead connections between members."),
         ignored("v2-deprecation",
             OneOf(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only",
-            "Ignored, because there is no v2 store. etcd has deprecated this flag."),
+            "Ignored, so v2 data is never dropped. etcd has deprecated this flag."),
         obsolete("cluster-active-size"),
         obsolete("cluster-remove-delay"),
         obsolete("cluster-sync-interval"),
@@ -411,13 +413,10 @@ pub(crate) const GROUPS: &[Group] = &[
         removed("proxy-write-timeout", Uint, "Ignored, because there is no v2 proxy."),
     ]),
     group("Refused v2 settings",
-        "Quorate does not have the v2 features of etcd. It refuses to start if you request them, except as noted.", &[
+        "Quorate does not have these v2 features of etcd. It refuses to start if you request them, except as noted.", &[
         removed("discovery", Text,
             "Refused if the member has no data yet, and ignored otherwise. Use --initial-cluster, --discovery-srv \
              or --discovery-token instead."),
-        removed("enable-v2", Bool,
-            "The value `true` is refused on the command line. In a variable or a file it causes only a warning, \
-             because etcd's sample files contain it."),
         removed("experimental-enable-v2v3", Text,
             "A non-empty value is refused on the command line. In a variable or a file it causes only a warning."),
         removed("proxy", OneOf(&["off", "on", "readonly"]),

@@ -48,6 +48,11 @@ impl Caller {
         }
     }
 
+    /// Returns a caller without credentials on the connection that `extensions` describe.
+    pub(crate) fn anonymous(extensions: &Extensions) -> Self {
+        Self { common_name: None, ..Self::of(&MetadataMap::new(), extensions) }
+    }
+
     /// Reads the credentials from `request`.
     #[must_use]
     pub fn from<T>(request: &tonic::Request<T>) -> Self {

@@ -100,7 +100,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     /// Runs `work` on the thread pool, in a turn of `caller`.
-    pub(super) async fn offload<T: Send + 'static>(
+    pub(crate) async fn offload<T: Send + 'static>(
         &self,
         caller: &Caller,
         cost: Cost,
@@ -255,7 +255,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     /// Submits a command of about `bytes` to consensus when it is the turn of `caller`.
-    async fn propose(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
+    pub(crate) async fn propose(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
         let _pending = GaugeGuard::new(&self.metrics.proposals_pending);
         let charge = match self.resources.budget.admit_proposal(self.client(caller), bytes as u64)? {
             Admission::Immediate(charge) => charge,

@@ -34,7 +34,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     ///
     /// # Errors
     /// The gate's refusal, or [`Error::Unhealthy`] if the call has waited too long. Clients retry elsewhere after that.
-    pub(super) async fn pass_gate(&self, wants_leader: bool) -> Result<(), Error> {
+    pub(crate) async fn pass_gate(&self, wants_leader: bool) -> Result<(), Error> {
         let decide = move |gate: Gate| match gate.admit(wants_leader) {
             Admission::Serve => Some(Ok(())),
             Admission::Refuse(error) => Some(Err(error)),
@@ -52,7 +52,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     /// Waits until a stream must be closed, and returns the reason.
-    pub(super) async fn interrupted(&self, kind: StreamKind, wants_leader: bool) -> Error {
+    pub(crate) async fn interrupted(&self, kind: StreamKind, wants_leader: bool) -> Error {
         self.catch_up.decided(|gate| gate.interruption(kind, wants_leader)).await.unwrap_or(Error::Stopped)
     }
 }

@@ -6,17 +6,20 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
+use http_body_util::BodyExt as _;
 use quorate_core::Instant;
 use quorate_core::store::ReplyLimits;
 use quorate_member::applier::Applier;
 use quorate_member::backend::Backends;
 use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
-use quorate_member::status::Status;
+use quorate_member::status::{Code, Status};
 
 use super::format::Format;
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::refusals::Limit;
 use crate::workers::Workers;
 
 /// A member's memory budget and thread pool. Clones share them.
@@ -63,6 +66,32 @@ impl Resources {
         };
         charge.expose(charge.bytes());
         Ok(Some(charge))
+    }
+
+    /// Reads an HTTP body to its end, or until it is longer than `limit`. Once it turns out to be large, it is charged
+    /// before more of it is read.
+    pub(crate) async fn read_body(
+        &self,
+        mut body: Body,
+        extensions: &Extensions,
+        limit: usize,
+    ) -> Result<(Bytes, Option<Charge>), Status> {
+        let stated = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+        let (mut text, mut charge) = (Vec::new(), None);
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
+            text.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+            if text.len() > limit {
+                Limit::RequestBytes.count();
+                break;
+            }
+            if charge.is_none() && text.len() as u64 > self.budget.limits().small_bytes {
+                let charged = self.charge_request(self.client(extensions), stated.unwrap_or(limit).min(limit)).await;
+                charge = charged.inspect_err(|status| Limit::count_error(&status.message))?;
+            }
+        }
+        charge.iter_mut().for_each(Charge::conceal);
+        Ok((text.into(), charge))
     }
 
     /// Returns a future that drives the budget's timeouts. It never completes.

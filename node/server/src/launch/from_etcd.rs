@@ -1,6 +1,7 @@
 //! The steps of a start that concern a running etcd cluster: checking it before a takeover, joining it without data,
 //! and creating the adapter that follows it.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -71,7 +72,11 @@ pub(super) async fn await_takeover(
     let (mut urls, mut reminder) = (other_urls(config), Reminder::default());
     urls.extend(others.iter().flat_map(peer_urls));
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
-    while let Some(obstacles) = takeover_obstacles(config, flags, &surveyor, &mut urls).await {
+    // This reads etcd's log, so it is checked only once, and only if the cluster still runs.
+    let has_v2_data = LazyCell::new(|| takeover::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
+    while let Some(mut obstacles) = takeover_obstacles(config, flags, &surveyor, &mut urls).await {
+        obstacles.extend(has_v2_data.then_some(Obstacle::V2Data));
+        let Some(obstacles) = describe(obstacles) else { break };
         if flags.forbids_unplanned_switch {
             return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
@@ -113,13 +118,13 @@ fn is_own(config: &Config, member: &Member) -> bool {
 /// Returns the obstacles in this member's cluster, and adds the members that it finds to `urls`.
 ///
 /// If etcd has no running majority, the outage has begun, and waiting would only prolong it. The obstacles are then
-/// ignored, unless unplanned switches are forbidden.
+/// ignored and the result is `None`, unless unplanned switches are forbidden.
 async fn takeover_obstacles(
     config: &Config,
     flags: MigrationFlags,
     surveyor: &Surveyor,
     urls: &mut BTreeSet<Url>,
-) -> Option<String> {
+) -> Option<Vec<Obstacle>> {
     let is_own = |member: &Member| is_own(config, member);
     loop {
         let mut etcds = surveyor.witnesses(urls).await;
@@ -137,7 +142,7 @@ async fn takeover_obstacles(
             return None;
         }
         let is_learner = members.iter().any(|member| is_own(member) && member.is_learner);
-        return describe(obstacles(&surveyor.survey(&etcds, members).await, is_learner));
+        return Some(obstacles(&surveyor.survey(&etcds, members).await, is_learner));
     }
 }
 

@@ -135,7 +135,7 @@ impl Dial {
                 // The peer sends nothing more: the next message is the end of the stream.
                 let end = tokio::select! {
                     end = incoming.message() => end,
-                    never = probe(channel, directory.round_trip(to)), if *kind == Kind::Urgent => match never {},
+                    never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
                 };
                 match end {
                     Ok(_) => "the peer closed the stream".to_owned(),

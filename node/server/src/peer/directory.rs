@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use prometheus::{Histogram, IntCounter, IntGauge};
+use prometheus::{IntCounter, IntGauge};
 use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
@@ -18,7 +18,8 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 use super::{Identity, Lane, REMOVED, Refusal, dial};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, observe};
+use crate::v2::RoundTrips;
 
 /// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
 const CLOSE_DELAY: Duration = Duration::from_secs(5);
@@ -39,6 +40,7 @@ pub struct Directory {
     opened: broadcast::Sender<NodeId>,
     /// While this member follows etcd, the peers that run Quorate. Only those are dialled.
     quorate_peers: watch::Sender<Option<BTreeSet<NodeId>>>,
+    round_trips: Mutex<BTreeMap<NodeId, RoundTrips>>,
 }
 
 #[derive(Default)]
@@ -81,6 +83,7 @@ impl Directory {
             is_removed: watch::Sender::new(false),
             opened: broadcast::Sender::new(OPENED_MAX),
             quorate_peers: watch::Sender::new(None),
+            round_trips: Mutex::default(),
         })
     }
 
@@ -314,9 +317,15 @@ impl Directory {
         }
     }
 
-    /// Returns the histogram of round-trip times to `id`.
-    pub(super) fn round_trip(&self, id: NodeId) -> Histogram {
-        self.metrics.peer_round_trip.with_label_values(&[&format!("{:x}", id.0)])
+    /// Records the round-trip time of a request to member `id`.
+    pub(super) fn note_round_trip(&self, id: NodeId, time: Duration) {
+        observe(&self.metrics.peer_round_trip.with_label_values(&[&format!("{:x}", id.0)]), time);
+        self.round_trips.lock().expect("no holder panics").entry(id).or_default().add(time);
+    }
+
+    /// Returns the summary of the round-trip times to member `id`.
+    pub(crate) fn round_trips(&self, id: NodeId) -> RoundTrips {
+        self.round_trips.lock().expect("no holder panics").get(&id).copied().unwrap_or_default()
     }
 
     /// Returns the gauge that shows whether `id` belongs to the cluster.

@@ -5,25 +5,22 @@ use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use axum::http;
-use prometheus::Histogram;
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tower_service::Service as _;
-
-use crate::telemetry::metrics::observe;
 
 /// The interval between probes. It is short enough for dashboards that show the last few minutes.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Periodically requests `/version` on the stream's own connection and records the round-trip time. Errors are ignored,
 /// because the stream detects a failed connection itself.
-pub(super) async fn probe(mut channel: Channel, round_trip: Histogram) -> Infallible {
+pub(super) async fn probe(mut channel: Channel, record: impl Fn(Duration)) -> Infallible {
     loop {
         let request = http::Request::get("/version").body(Body::empty()).expect("the request is well-formed");
         if poll_fn(|context| channel.poll_ready(context)).await.is_ok() {
             let began = Instant::now();
             if channel.call(request).await.is_ok() {
-                observe(&round_trip, began.elapsed());
+                record(began.elapsed());
             }
         }
         tokio::time::sleep(INTERVAL).await;

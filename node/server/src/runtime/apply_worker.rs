@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use quorate_core::rows::Rows;
-use quorate_core::{Revision, StreamId, watch};
+use quorate_core::{Revision, StreamId, v2, watch};
 use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Output, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::driver::Event;
@@ -27,6 +27,8 @@ pub(super) struct ReadSide<S> {
     pub(super) watchers: Mutex<watch::Counts>,
     /// No row below this revision is left on disk.
     pub(super) compacted: tokio::sync::watch::Sender<Revision>,
+    /// The v2 data of the published state.
+    pub(super) v2: tokio::sync::watch::Sender<Arc<v2::State>>,
     /// Callers waiting for the next verification.
     pub(super) verifying: Mutex<Vec<oneshot::Sender<Result<(), BackendError>>>>,
     /// Callers waiting for the next defragmentation.
@@ -45,6 +47,7 @@ impl<S> ReadSide<S> {
             streams: Mutex::new(HashMap::new()),
             watchers: Mutex::new(applier.watchers()),
             compacted: tokio::sync::watch::Sender::new(Revision(-1)),
+            v2: tokio::sync::watch::Sender::new(Arc::clone(applier.published().view.v2())),
             verifying: Mutex::default(),
             defragmenting: Mutex::default(),
         }
@@ -114,7 +117,11 @@ where
         for applied in effects.outputs() {
             match applied {
                 Output::Publish(published) => {
+                    let v2 = Arc::clone(published.view.v2());
                     let old = mem::replace(&mut *read_side.published.write().expect("no holder panics"), published);
+                    if !Arc::ptr_eq(old.view.v2(), &v2) {
+                        read_side.v2.send_replace(v2);
+                    }
                     retired.push(old);
                     read_side.disk_bytes.store(applier.backend().disk_bytes(), Ordering::Relaxed);
                 }

@@ -22,7 +22,6 @@ use super::Transport;
 use super::client::{QUORATE, hex, within};
 use crate::peer::Lane;
 use crate::peer::dial::chain;
-use crate::telemetry::metrics::observe;
 
 /// A stream or a request is given up after this long without a byte. (etcd: ConnReadTimeout)
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -91,7 +90,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         if question == Question::Version {
             match &answer {
                 Ok(_) if self.directory.runs_quorate(to) => {} // The native stream has its own probe.
-                Ok(_) => observe(&self.directory.round_trip(to), began.elapsed()),
+                Ok(_) => self.directory.note_round_trip(to, began.elapsed()),
                 // If the program is known, the failure of its stream is logged instead.
                 Err(_) if self.server.migration.status().programs.contains_key(&to) => {}
                 // A member that has just started learns the URLs from its log, or from the peer's first request.

@@ -1,0 +1,235 @@
+//! One request from its arrival to its reply: authentication, the quota, consensus.
+
+use std::mem;
+use std::time::Duration;
+
+use quorate_core::error::Error;
+use quorate_core::replica::{self, Response};
+use quorate_core::v2::{self, AuthChange, User, Watch};
+
+use super::reply::Failure;
+use super::route::{Need, Operation, Report, Route};
+use super::{Credentials, Reply, Request, keys, users};
+use crate::service::{ServerState, check_not_diverged};
+use crate::status::Status;
+use crate::wire::Limits;
+
+/// A new cluster raises its feature level shortly after it begins to serve. A write waits for that this many times.
+const PAUSES_MAX: u32 = 40;
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The action that a [`Call`] needs next.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Send this to consensus, and report [`Event::Answered`].
+    Request(replica::Request),
+    /// Compare the password with the hash, and report [`Event::PasswordChecked`].
+    CheckPassword {
+        /// The password that the client sent.
+        password: String,
+        /// The stored hash.
+        hash: String,
+    },
+    /// Hash this password, and report [`Event::Hashed`].
+    HashPassword(String),
+    /// Wait this long, and report [`Event::Resumed`].
+    Pause(Duration),
+    /// Answer with this page. The call is over.
+    Report(Report),
+    /// Send this reply. The call is over.
+    Reply(Reply),
+}
+
+/// The result of the last [`Step`].
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The request has arrived.
+    Received,
+    /// Consensus has answered.
+    Answered(Result<Response, Status>),
+    /// Whether the password matches the hash.
+    PasswordChecked(bool),
+    /// The hash of the password.
+    Hashed(Result<String, Status>),
+    /// The pause is over.
+    Resumed,
+}
+
+/// The purpose of the step that the call waits for.
+#[derive(Clone, Debug)]
+enum Awaited {
+    /// The read index of a linearizable read.
+    Read,
+    /// The comparison of the password with this user's.
+    Password(User),
+    /// A read index, because the member's state may be older than the deletions that made room.
+    Quota,
+    /// The NOSPACE alarm.
+    Alarm,
+    /// The operation's own request.
+    Result,
+}
+
+/// A request of the v2 API. As in etcd, only the member that receives it checks the client's permissions.
+#[derive(Clone, Debug)]
+pub struct Call {
+    route: Route,
+    credentials: Credentials,
+    wall_clock: i64,
+    awaited: Awaited,
+    pauses: u32,
+}
+
+impl Call {
+    /// Parses `request`. The work is linear in its size.
+    #[must_use]
+    pub fn new(request: Request, limits: &Limits) -> Self {
+        let (route, Request { credentials, wall_clock, .. }) = (Route::of(&request, limits), request);
+        Self { route, credentials, wall_clock, awaited: Awaited::Result, pauses: 0 }
+    }
+
+    /// Returns whether the request reads keys, and is not a watch.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self.route.operation, Operation::Keys(keys::Operation::Read { .. }))
+    }
+
+    /// Handles `event`, and returns the next step. `state` is the member's state after the event.
+    pub fn step(&mut self, event: Event, state: &ServerState<'_>) -> Step {
+        match self.advance(event, state).unwrap_or_else(|status| Step::Reply(self.failed(&status))) {
+            Step::Reply(reply) if self.route.names_cluster => {
+                Step::Reply(reply.with("x-etcd-cluster-id", format!("{:x}", state.settings.responder.cluster.0)))
+            }
+            step => step,
+        }
+    }
+
+    /// Returns the reply for a member that cannot serve the call, for the reason in `status`.
+    #[must_use]
+    pub fn failed(&self, status: &Status) -> Reply {
+        match self.route.operation {
+            Operation::Keys(_) => Reply::unavailable(&status.message),
+            _ => Reply::error(500, &status.message),
+        }
+    }
+
+    fn advance(&mut self, event: Event, state: &ServerState<'_>) -> Result<Step, Status> {
+        match (event, mem::replace(&mut self.awaited, Awaited::Result)) {
+            (Event::Received, _) => match self.route.operation {
+                Operation::Keys(keys::Operation::Read { is_linearizable: true, .. }) => {
+                    Ok(self.ask(replica::Request::ReadIndex, Awaited::Read))
+                }
+                _ => self.authenticate(state),
+            },
+            (Event::Answered(answer), Awaited::Read) => answer.and_then(|_| self.authenticate(state)),
+            (Event::PasswordChecked(true), Awaited::Password(user)) => self.authorize(Some(&user), state),
+            (Event::PasswordChecked(_), _) => Ok(self.deny()),
+            (Event::Hashed(hash), _) => {
+                if let Operation::ChangeUsers(AuthChange::PutUser { password, .. }) = &mut self.route.operation {
+                    *password = Some(hash?);
+                }
+                self.propose(false, state)
+            }
+            (Event::Resumed, _) => self.propose(false, state),
+            (Event::Answered(answer), Awaited::Quota) => answer.and_then(|_| self.propose(true, state)),
+            (Event::Answered(_), Awaited::Alarm) => Err(Error::NoSpace.into()),
+            (Event::Answered(answer), _) => self.finish(answer, state).map(Step::Reply),
+        }
+    }
+
+    fn ask(&mut self, request: replica::Request, awaited: Awaited) -> Step {
+        self.awaited = awaited;
+        Step::Request(request)
+    }
+
+    fn authenticate(&mut self, state: &ServerState<'_>) -> Result<Step, Status> {
+        let auth = state.view.v2().auth();
+        match &self.credentials {
+            _ if !auth.is_enabled() || matches!(self.route.need, Need::Nothing) => self.start(state),
+            Credentials::None => self.authorize(None, state),
+            Credentials::Certificate(name) => self.authorize(auth.user(name).ok().as_ref(), state),
+            Credentials::Basic(name, password) => {
+                let Ok(user) = auth.user(name) else { return Ok(self.deny()) };
+                let step = Step::CheckPassword { password: password.clone(), hash: user.password.clone() };
+                self.awaited = Awaited::Password(user);
+                Ok(step)
+            }
+            Credentials::Malformed => Ok(self.deny()),
+        }
+    }
+
+    fn authorize(&mut self, user: Option<&User>, state: &ServerState<'_>) -> Result<Step, Status> {
+        let is_allowed = match &self.route.need {
+            Need::Nothing => true,
+            Need::Root => user.is_some_and(User::is_root),
+            Need::Keys(access) => state.view.v2().auth().allows(user, access),
+        };
+        if is_allowed { self.start(state) } else { Ok(self.deny()) }
+    }
+
+    fn deny(&mut self) -> Step {
+        const TEXT: &str = "Insufficient credentials";
+        self.route.names_cluster = matches!(self.route.need, Need::Keys(_));
+        Step::Reply(if self.route.names_cluster { Failure::new(110, TEXT).into() } else { Reply::error(401, TEXT) })
+    }
+
+    /// Begins the operation of an authorized client.
+    fn start(&mut self, state: &ServerState<'_>) -> Result<Step, Status> {
+        check_not_diverged(state.status)?;
+        Ok(Step::Reply(match &mut self.route.operation {
+            Operation::Refuse(reply) => reply.clone(),
+            Operation::Report(report) => return Ok(Step::Report(*report)),
+            Operation::Members(query) => query.reply(state),
+            Operation::Users(query) => query.reply(state.view.v2().auth()),
+            Operation::Keys(keys::Operation::Read { path, is_recursive, .. }) => {
+                keys::read(path, *is_recursive, self.wall_clock, state)
+            }
+            Operation::Keys(keys::Operation::Watch { path, is_recursive, from, is_stream }) => {
+                keys::watch(Watch::new(state.view.v2(), path.clone(), *is_recursive, *from), *is_stream, state)
+            }
+            Operation::ChangeMembers(change) => return change.prepare(state).map(Step::Request),
+            Operation::ChangeUsers(AuthChange::PutUser { password: Some(password), .. }) => {
+                return Ok(Step::HashPassword(mem::take(password)));
+            }
+            Operation::ChangeUsers(_) | Operation::Keys(keys::Operation::Write { .. }) => {
+                return self.propose(false, state);
+            }
+        }))
+    }
+
+    /// Proposes the operation's command, unless it exceeds the quota. `is_current` says that a read index has confirmed
+    /// `state`.
+    fn propose(&mut self, is_current: bool, state: &ServerState<'_>) -> Result<Step, Status> {
+        if state.view.feature_level() < v2::LEVEL && self.pauses < PAUSES_MAX {
+            self.pauses += 1;
+            return Ok(Step::Pause(PAUSE));
+        }
+        let command = match &self.route.operation {
+            Operation::ChangeUsers(change) => v2::Command::Auth(change.clone()),
+            Operation::Keys(keys::Operation::Write { write, .. }) => v2::Command::Write(write.clone()),
+            other => unreachable!("{other:?} has no command"),
+        };
+        if !state.is_beyond_quota(command.cost()) {
+            return Ok(Step::Request(replica::Request::Command((&command).into())));
+        }
+        if !is_current {
+            return Ok(self.ask(replica::Request::ReadIndex, Awaited::Quota));
+        }
+        Ok(self.ask(state.no_space_alarm().ok_or(Error::NoSpace)?, Awaited::Alarm))
+    }
+
+    /// Returns the reply for the answer to the operation's own request.
+    fn finish(&self, answer: Result<Response, Status>, state: &ServerState<'_>) -> Result<Reply, Status> {
+        if let Operation::ChangeMembers(change) = &self.route.operation {
+            return Ok(change.reply(answer.map(drop), state));
+        }
+        let Response::Outcome(outcome) = answer? else { unreachable!("a command has an outcome") };
+        match (outcome.to_v2(), &self.route.operation) {
+            (Some(v2::Reply::Auth(result)), _) => Ok(users::changed(result)),
+            (Some(v2::Reply::Written(result, index)), Operation::Keys(keys::Operation::Write { hides_nodes, .. })) => {
+                Ok(keys::written((result, index), *hides_nodes, self.wall_clock, state))
+            }
+            (reply, _) => unreachable!("consensus answered another request: {reply:?}"),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Connects the [handlers of the v2 API](quorate_member::v2) to HTTP. (etcd: `--enable-v2`)
+
+mod background;
+mod passwords;
+mod statistics;
+mod watch;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::body::{Body as HttpBody, Bytes};
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, header};
+use axum::response::Response;
+use axum::routing::any;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::{StreamExt as _, stream};
+use quorate_core::replica;
+use quorate_core::rows::Rows;
+use quorate_member::budget::Cost;
+use quorate_member::status::Status;
+use quorate_member::v2::{self, Body, Call, Credentials, Event, ListingBody, Reply, Step};
+
+pub(crate) use self::background::{run, warn_if_open};
+use self::passwords::Passwords;
+pub(crate) use self::statistics::RoundTrips;
+use self::statistics::Statistics;
+use self::watch::Watches;
+use crate::grpc::{Caller, Server};
+use crate::listener::{CommonName, fallback, not_found};
+use crate::peer::Directory;
+use crate::telemetry::metrics::refusals::Limit;
+
+/// The state of the v2 API that belongs to this process.
+pub(crate) struct V2 {
+    /// Whether the routes are served. Keys expire regardless, because other members may serve them.
+    pub(crate) is_enabled: bool,
+    watches: Watches,
+    passwords: Passwords,
+    statistics: Statistics,
+}
+
+impl V2 {
+    /// `name` is the member's name.
+    pub(crate) fn new(is_enabled: bool, name: &str, directory: &Arc<Directory>) -> Self {
+        let statistics = Statistics::new(name, directory);
+        Self { is_enabled, watches: Watches::new(), passwords: Passwords::default(), statistics }
+    }
+}
+
+/// Returns the routes under `/v2`.
+pub(crate) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
+    Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(server))
+}
+
+async fn serve<S: Rows + Send + Sync + 'static>(State(server): State<Arc<Server<S>>>, request: Request) -> Response {
+    if let Some(redirect) = fallback::redirect(request.method(), request.uri()) {
+        return redirect;
+    }
+    if !v2::is_route(request.uri().path()) {
+        return not_found(request).await;
+    }
+    let reply = answer(&server, request).await.unwrap_or_else(|status| Reply::unavailable(&status.message));
+    respond(server, reply)
+}
+
+/// Reads `request`, and performs the steps of its call.
+async fn answer<S: Rows + Send + Sync + 'static>(server: &Server<S>, request: Request) -> Result<Reply, Status> {
+    let ((parts, body), limits) = (request.into_parts(), server.settings.limits);
+    let caller = Caller::anonymous(&parts.extensions);
+    let (body, _charge) = server.resources.read_body(body, &parts.extensions, v2::body_bytes_max(&limits)).await?;
+    let bytes = body.len() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len());
+    let is_large = bytes as u64 > server.resources.budget.limits().small_bytes;
+    let parse = move || Call::new(convert(&parts, body), &limits);
+    let mut call = if is_large { server.offload(&caller, Cost::Short, |_, _| parse()).await } else { parse() };
+    if let Err(error) = server.pass_gate(false).await {
+        return Ok(call.failed(&error.into()));
+    }
+    let mut event = Event::Received;
+    loop {
+        let step = call.step(event, &server.snapshot().state());
+        event = match step {
+            Step::Request(request @ replica::Request::ReadIndex) => Event::Answered(server.request(request).await),
+            Step::Request(request) => {
+                let answer = server.propose(&caller, request, bytes).await;
+                Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))
+            }
+            Step::CheckPassword { password, hash } => {
+                Event::PasswordChecked(server.v2.passwords.matches(&server.authenticator, password, hash).await)
+            }
+            Step::HashPassword(password) => Event::Hashed(server.authenticator.hash(&password).await),
+            Step::Pause(duration) => {
+                tokio::time::sleep(duration).await;
+                Event::Resumed
+            }
+            Step::Report(report) => return Ok(statistics::page(report, server)),
+            Step::Reply(reply) => {
+                if call.is_read() {
+                    server.v2.statistics.count_read(reply.status);
+                }
+                return Ok(reply);
+            }
+        };
+    }
+}
+
+fn convert(parts: &Parts, body: Bytes) -> v2::Request {
+    let text = |name: HeaderName| parts.headers.get(name).map_or_else(String::new, |it| v2::lossy(it.as_bytes()));
+    let authorization = text(header::AUTHORIZATION);
+    let credentials = match parts.extensions.get::<CommonName>() {
+        _ if !authorization.is_empty() => basic_credentials(&authorization).unwrap_or(Credentials::Malformed),
+        Some(name) => Credentials::Certificate(name.0.clone()),
+        None => Credentials::None,
+    };
+    v2::Request {
+        method: parts.method.to_string(),
+        path: parts.uri.path().to_owned(),
+        query: parts.uri.query().unwrap_or_default().to_owned(),
+        content_type: text(header::CONTENT_TYPE),
+        body,
+        credentials,
+        wall_clock: wall_clock(),
+    }
+}
+
+fn basic_credentials(authorization: &str) -> Option<Credentials> {
+    let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = v2::lossy(&BASE64_STANDARD.decode(encoded).ok()?);
+    decoded.split_once(':').map(|(name, password)| Credentials::Basic(name.to_owned(), password.to_owned()))
+}
+
+fn respond<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, reply: Reply) -> Response {
+    let Reply { status, headers, body } = reply;
+    let body = match body {
+        Body::Text(text) => text.into(),
+        Body::Listing(listing) => listing_body(*listing),
+        Body::Watch(body) => match watch::body(Arc::clone(&server), body) {
+            Some(body) => body,
+            None => return respond(server, Reply::unavailable("too many watches on this member")),
+        },
+    };
+    let response =
+        headers.into_iter().fold(Response::builder(), |response, (name, value)| response.header(name, value));
+    response.status(status).body(body).expect("the status and the headers are valid")
+}
+
+/// Returns a body that builds each further piece of a long listing when the client has read the previous one.
+fn listing_body(mut listing: ListingBody) -> HttpBody {
+    let first = listing.next().unwrap_or_default();
+    if listing.is_finished() {
+        return first.into();
+    }
+    HttpBody::from_stream(stream::iter([first].into_iter().chain(listing)).then(async |piece| {
+        tokio::task::yield_now().await;
+        Ok::<_, Infallible>(piece)
+    }))
+}
+
+/// Returns the system's time in Unix nanoseconds.
+fn wall_clock() -> i64 {
+    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX)
+}

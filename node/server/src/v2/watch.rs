@@ -1,0 +1,100 @@
+//! Sends the events of v2 watches.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use axum::body::Body;
+use futures_util::stream;
+use quorate_core::rows::Rows;
+use quorate_core::v2::{State, Watch, Watchers};
+use quorate_member::lifecycle::StreamKind;
+use quorate_member::v2::{WatchBody, WatchProgress};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::wall_clock;
+use crate::grpc::Server;
+
+/// The most v2 watches that a member serves at once.
+const WATCHES_MAX: usize = 100_000;
+
+/// The v2 watches of this member.
+pub(super) struct Watches {
+    waiting: Mutex<Watchers<oneshot::Sender<Watch>>>,
+    /// Each open watch holds one permit.
+    room: Arc<Semaphore>,
+    next_id: AtomicU64,
+}
+
+impl Watches {
+    pub(super) fn new() -> Self {
+        Self { waiting: Mutex::default(), room: Arc::new(Semaphore::new(WATCHES_MAX)), next_id: AtomicU64::new(0) }
+    }
+
+    /// Returns the number of open watches.
+    pub(super) fn count(&self) -> usize {
+        WATCHES_MAX - self.room.available_permits()
+    }
+
+    /// Wakes the watches that have something to send in `state`.
+    pub(super) fn advance(&self, state: &State) {
+        let woken = self.waiting().advance(state);
+        woken.into_iter().for_each(wake);
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Watchers<oneshot::Sender<Watch>>> {
+        self.waiting.lock().expect("no holder panics")
+    }
+}
+
+fn wake((watch, client): (Watch, oneshot::Sender<Watch>)) {
+    let _ = client.send(watch); // The client may have gone.
+}
+
+/// An open watch. Dropping it cancels the watch.
+struct Open<S> {
+    server: Arc<Server<S>>,
+    id: u64,
+    body: WatchBody,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<S: Rows + Send + Sync + 'static> Open<S> {
+    /// Returns the next text, and whether more may follow. A member that stops ends the body, and the client asks again.
+    async fn next(&mut self) -> (String, bool) {
+        let server = &self.server;
+        while server.catch_up.gate().interruption(StreamKind::Endless, false).is_none() {
+            match self.body.poll(server.member.published().view.v2(), wall_clock()) {
+                WatchProgress::Send(line) => return (line, true),
+                WatchProgress::End(text) => return (text, false),
+                WatchProgress::Wait => {}
+            }
+            let (client, woken) = oneshot::channel();
+            server.v2.watches.waiting().wait(self.id, self.body.watch.clone(), client).into_iter().for_each(wake);
+            tokio::select! {
+                Ok(watch) = woken => self.body.watch = watch,
+                _ = server.interrupted(StreamKind::Endless, false) => break,
+            }
+        }
+        (String::new(), false)
+    }
+}
+
+impl<S> Drop for Open<S> {
+    fn drop(&mut self) {
+        self.server.v2.watches.waiting().cancel(self.body.watch.path(), self.id);
+    }
+}
+
+/// Returns the HTTP body of a watch, or `None` if the member has too many watches.
+pub(super) fn body<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, body: WatchBody) -> Option<Body> {
+    let watches = &server.v2.watches;
+    let permit = Arc::clone(&watches.room).try_acquire_owned().ok()?;
+    let id = watches.next_id.fetch_add(1, Ordering::Relaxed);
+    let open = Open { server, id, body, _permit: permit };
+    Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open<S>>| {
+        let mut open = open?;
+        let (text, continues) = open.next().await;
+        (!text.is_empty()).then(|| (Ok::<_, Infallible>(text), continues.then_some(open)))
+    })))
+}

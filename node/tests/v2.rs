@@ -1,0 +1,139 @@
+//! Tests the v2 API on real processes: crashes, backups, the quota and the limits. The differential test compares its
+//! replies with etcd's.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+
+use quorate_api::etcdserverpb as pb;
+use serde_json::Value;
+
+use crate::auth::{secured, unary};
+use crate::etcd::tool;
+use crate::process::{Node, TIMEOUT, cluster, real_etcd, wait_for};
+use crate::snapshot::{restored, save, started};
+
+/// Sends a request such as `PUT /v2/keys/a`. HTTP/1.0 makes the response's body end with the connection.
+fn send(node: &Node, request: &str, form: &str) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let headers = format!("Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}", form.len());
+    stream.write_all(format!("{request} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n\r\n{form}").as_bytes()).unwrap();
+    let mut response = BufReader::new(stream);
+    response.by_ref().lines().find(|line| line.as_ref().unwrap().is_empty()).unwrap().unwrap();
+    response
+}
+
+/// Returns the body of the reply to a request for keys, such as `PUT /a`.
+pub(crate) fn keys(node: &Node, request: &str, form: &str) -> Value {
+    serde_json::from_reader(send(node, &request.replacen(" /", " /v2/keys/", 1), form)).unwrap()
+}
+
+fn with_v2(mut nodes: Vec<Node>, flags: &[&str]) -> Vec<Node> {
+    nodes.iter_mut().for_each(|node| node.add_flags(&[&["--enable-v2"], flags].concat()));
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_events_and_timers_survive_a_crash_of_all_members() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 3), &[]);
+    started(&mut nodes, 1);
+    let kept = keys(&nodes[0], "PUT /d/kept", "value=1");
+    assert_eq!(kept["node"]["modifiedIndex"], 4);
+    keys(&nodes[1], "PUT /d/brief", "value=2&ttl=3");
+    nodes.iter_mut().for_each(Node::kill);
+    started(&mut nodes, 2);
+
+    let events = send(&nodes[2], "GET /v2/keys/d?wait=true&recursive=true&stream=true&waitIndex=4", "").lines();
+    let mut events = events.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    assert_eq!(events.next(), Some(kept));
+    assert_eq!(events.by_ref().take(2).map(|it| it["action"].clone()).collect::<Vec<_>>(), ["set", "expire"]);
+    assert_eq!(keys(&nodes[0], "GET /d/brief?quorum=true", "")["errorCode"], 100);
+    assert_eq!(nodes[2].terminate().0, Some(0));
+    assert_eq!(events.next(), None, "a stop ends the stream");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_the_v2_data() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [mut original, mut ours, mut theirs] = folders.each_ref().map(|it| with_v2(cluster(it.path(), 1), &[]));
+    started(&mut original, 1);
+    for number in 0..5 {
+        keys(&original[0], &format!("PUT /d/{number}"), &format!("value={}", "x".repeat(50_000)));
+    }
+    keys(&original[0], "PUT /_hidden", "value=1&ttl=5000");
+    let (listing, file) = (keys(&original[0], "GET /?recursive=true", ""), folders[0].path().join("backup.db"));
+    assert_eq!(listing["node"]["nodes"][0]["nodes"].as_array().unwrap().len(), 5);
+    save(&original[0], &file).await;
+    let check = |nodes: &mut [Node]| {
+        started(nodes, 1);
+        assert_eq!(keys(&nodes[0], "GET /?recursive=true", ""), listing);
+        assert!((4900..=5000).contains(&keys(&nodes[0], "GET /_hidden", "")["node"]["ttl"].as_u64().unwrap()));
+        assert_eq!(keys(&nodes[0], "PUT /next", "")["node"]["createdIndex"], 10);
+    };
+    restored(&ours, &file);
+    check(&mut ours);
+
+    if real_etcd("etcdutl").is_some() {
+        let (node, file) = (&theirs[0], file.to_str().unwrap());
+        let (data_dir, name, url) = (node.data_dir().display().to_string(), &node.name, node.peer_url());
+        let flags = format!("--name={name} --initial-cluster={name}={url} --initial-advertise-peer-urls={url}");
+        let words = ["snapshot", "restore", file, "--data-dir", &data_dir].into_iter().chain(flags.split(' '));
+        assert!(tool("etcdutl", &["snapshot", "status", file]).0 && tool("etcdutl", &words.collect::<Vec<_>>()).0);
+        check(&mut theirs);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limits_and_the_quota_refuse_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=15000", "--max-request-bytes=10000"]);
+    started(&mut nodes, 1);
+    let (node, value) = (&nodes[0], |bytes| format!("value={}", "x".repeat(bytes)));
+    let error = |request: &str, form: &str| keys(node, request, form)["errorCode"].as_u64();
+    assert_eq!(error("PUT /a", &value(10_001)), Some(210));
+    assert_eq!(error(&format!("PUT {}", "/d".repeat(61)), ""), Some(209));
+    assert_eq!(error(&format!("PUT /{}", "n".repeat(4096)), ""), Some(209));
+    assert_eq!(error("PUT /a", &value(10_000)), None);
+    assert_eq!(keys(node, "PUT /b", &value(5000))["cause"], "etcdserver: mvcc: database space exceeded");
+
+    let alarms = unary(node.channel().await, "", pb::AlarmRequest::default()).await.unwrap().alarms;
+    let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
+    assert_eq!(alarms.iter().map(|it| it.alarm).collect::<Vec<_>>(), [alarm]);
+    assert_eq!(error("DELETE /a", ""), None);
+    unary(node.channel().await, "", pb::AlarmRequest { action, member_id: alarms[0].member_id, alarm }).await.unwrap();
+    assert_eq!(error(&format!("PUT {}", "/d".repeat(60)), &value(5000)), None);
+    assert_eq!(keys(node, "GET /?recursive=true", "")["action"], "get", "a common parser reads the deepest listing");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_whose_client_has_gone_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
+    started(&mut nodes, 1);
+    let watchers =
+        || serde_json::from_reader::<_, Value>(send(&nodes[0], "GET /v2/stats/store", "")).unwrap()["watchers"].clone();
+    let watch = send(&nodes[0], "GET /v2/keys/a?wait=true", "");
+    assert_eq!(watchers(), 1);
+    drop(watch);
+    wait_for("the watch is kept", &nodes[0], async || watchers() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v3_authentication_does_not_protect_v2_and_the_log_says_so() {
+    const WARNING: &str = "the v2 API is open to all clients";
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 1), &["--bcrypt-cost=4"]);
+    started(&mut nodes, 1);
+    secured(&nodes).await;
+    assert!(!nodes[0].log().contains(WARNING));
+    nodes[0].terminate();
+    started(&mut nodes, 2);
+    nodes[0].wait_log(WARNING);
+    assert_eq!(keys(&nodes[0], "PUT /a", "value=1")["action"], "set");
+
+    // The members are shared, so v2 must not be a way around v3's authentication.
+    let mut refusal = String::new();
+    send(&nodes[0], "DELETE /v2/members/1", "").read_to_string(&mut refusal).unwrap();
+    assert!(refusal.contains("user name is empty"), "{refusal}");
+}
