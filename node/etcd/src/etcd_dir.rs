@@ -21,14 +21,17 @@ mod request;
 mod roster;
 mod rules;
 mod txn;
+mod v2_replay;
+mod v2_store;
 mod wal_reader;
 
 pub use followed::{Rules, translate};
-pub use members::{SnapshotContents, parse_member, snapshot_contents, snapshot_learners};
+pub use members::{SnapshotContents, parse_member, snapshot_cluster, snapshot_contents, snapshot_learners};
 pub(crate) use members::{parse_learners, parse_members};
 pub use received::{ReceivedError, received_members};
 pub use request::Hash;
 pub(crate) use rules::Release;
+pub use v2_replay::V2Store;
 pub use wal_reader::{LogError, LogReader, RawEntry, WrittenLog, sequence};
 
 use std::collections::BTreeSet;
@@ -38,7 +41,7 @@ use quorate_core::entry::{Entry, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::request::{Alarm, Lease};
 use quorate_core::store::{AuthState, Members};
-use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, Ttl};
+use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, Ttl, v2};
 use sha2::{Digest as _, Sha256};
 
 use self::access::Access;
@@ -120,11 +123,45 @@ pub fn takeover(
 /// Combines the contents of etcd's files. `snapshot` is the snapshot file that the log refers to, if any.
 ///
 /// # Errors
-/// The data uses a feature that Quorate does not support, or the files contradict each other.
+/// The data uses a feature that Quorate does not support, or the files contradict each other. An entry that writes v2
+/// data needs [`takeover_with_v2`].
 pub fn takeover_with(
     database: &DatabaseInfo,
     log: WrittenLog,
     snapshot: SnapshotContents,
+    replay: Replay,
+    hash: &Hash<'_>,
+) -> Result<Takeover, Unsupported> {
+    convert(database, log, (snapshot, None), replay, hash)
+}
+
+/// Does the work of [`takeover_with`] for an etcd that may have v2 data. `v2` is the v2 store in the snapshot file.
+/// Also returns the v2 data at the entry after which the new log starts.
+///
+/// # Errors
+/// As [`takeover_with`].
+pub fn takeover_with_v2(
+    database: &DatabaseInfo,
+    log: WrittenLog,
+    (snapshot, mut v2): (SnapshotContents, V2Store),
+    replay: Replay,
+    hash: &Hash<'_>,
+) -> Result<(Takeover, v2::State), Unsupported> {
+    if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.writes_v2_data() {
+        return Err(Unsupported(format!(
+            "the snapshot file of entry {}, which has the v2 data, is missing",
+            log.snapshot.0
+        )));
+    }
+    let takeover = convert(database, log, (snapshot, Some(&mut v2)), replay, hash)?;
+    Ok((takeover, v2.state().clone()))
+}
+
+/// Builds a takeover. Advances `v2_at_start` to the entry after which the new log starts.
+fn convert(
+    database: &DatabaseInfo,
+    log: WrittenLog,
+    (snapshot, mut v2_at_start): (SnapshotContents, Option<&mut V2Store>),
     replay: Replay,
     hash: &Hash<'_>,
 ) -> Result<Takeover, Unsupported> {
@@ -160,6 +197,7 @@ pub fn takeover_with(
 
     let (mut members, mut committed) = (roster.members().clone(), None);
     let (mut version, mut entries) = (snapshot.version, Vec::new());
+    let mut v2_in_log = None;
     for raw in &log.entries {
         version = request::cluster_version(raw).unwrap_or(version);
         let index = LogIndex(raw.index);
@@ -169,17 +207,29 @@ pub fn takeover_with(
         // A version that is too old is refused below, unless the cluster was upgraded later.
         let release = Release::parse("cluster", &version).unwrap_or(Some(Release::V3_4)).unwrap_or(undecided);
         let refused = |error: EntryError| error.in_takeover(raw.index);
-        let Decoded { command, author, proposer } = request::decode(raw, release, Some(hash)).map_err(refused)?;
+        let Decoded { command, author, proposer } = match request::decode(raw, release, Some(hash)) {
+            Err(EntryError::V2Key { .. }) if v2_at_start.is_some() => Decoded::nothing(),
+            decoded => decoded.map_err(refused)?,
+        };
+        let v2 = match v2_at_start.as_deref_mut() {
+            Some(at_start) if index > start_index => Some(v2_in_log.get_or_insert_with(|| at_start.clone())),
+            at_start => at_start,
+        };
+        if index <= start_index && is_listed {
+            roster.confirm(&command);
+        }
+        let (command, records) = match index <= start_index && is_listed {
+            true => (request::nothing(), 0),
+            false => roster.decide_and_count(command, release),
+        };
+        let v2_command = v2.map(|v2| v2.entry(raw, records, release)).transpose().map_err(refused)?.flatten();
         if index <= start_index {
-            if is_listed {
-                roster.confirm(&command);
-            } else {
-                roster.decide(command, release);
-            }
             members.clone_from(roster.members());
             continue;
         }
-        let command = match roster.decide(command, release) {
+        let command = match command {
+            // The store counts the v2 records of a change of members itself.
+            command if command == request::nothing() => v2_command.as_ref().map_or(command, Command::from),
             Command::LeaseGrant(Lease { id, ttl }) => Command::LeaseGrant(Lease { id, ttl: ttl.max(replay.ttl_min) }),
             command => command,
         };

@@ -46,6 +46,8 @@ mod names {
     pub(super) const KEY: &[u8] = b"key";
     pub(super) const LEASE: &[u8] = b"lease";
     pub(super) const META: &[u8] = b"meta";
+    /// The rows of Quorate's v2 data. etcd ignores this bucket.
+    pub(super) const V2: &[u8] = b"quorate_v2";
     pub(super) const MEMBERS: &[u8] = b"members";
     pub(super) const MEMBERS_REMOVED: &[u8] = b"members_removed";
     pub(super) const CONF_STATE: &[u8] = b"confState";

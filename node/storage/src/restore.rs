@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_core::entry::RESTORED_LOG_START;
-use quorate_core::store::{Imported, import};
+use quorate_core::store::{Imported, import_with_v2};
 use quorate_core::{ClusterId, Incarnation};
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::InitialCluster;
@@ -167,7 +167,7 @@ fn make(
     plan.bump = options.bump;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(boot.generation())?;
     let mut written = 0;
-    let imported = import(file, &plan, &mut |key, value| {
+    let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
         if progress(written, file.bytes()).is_break() {
             return Err(SnapshotError::Write("interrupted".to_owned()));

@@ -26,11 +26,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
 use quorate_core::request::Member;
-use quorate_core::store::{Change, History, Import, import_member};
+use quorate_core::store::{Change, History, Import, import_with_v2};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_etcd::etcd_dir::{
-    DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, WrittenLog, sequence,
-    snapshot_contents, snapshot_learners, takeover_with,
+    DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, V2Store, WrittenLog, sequence,
+    snapshot_cluster, snapshot_learners, takeover_with_v2,
 };
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
@@ -118,8 +118,8 @@ const MARK: &str = "taken-over";
 /// The longest file of etcd's log. etcd begins a new file after the write that passes 64 MB.
 const LOG_FILE_BYTES_MAX: u64 = 2 << 30;
 
-/// The longest snapshot file (`*.snap`). Without keys of API version 2 it holds only the members, in a few kB.
-const SNAPSHOT_FILE_BYTES_MAX: u64 = 256 << 20;
+/// The longest snapshot file (`*.snap`). It holds the members and the v2 data.
+const SNAPSHOT_FILE_BYTES_MAX: u64 = 2 << 30;
 
 const MARK_TEXT: &str =
     "Quorate has taken over this data directory of etcd. docs/guides/migration.md says how to go back.\n";
@@ -177,13 +177,28 @@ pub async fn take_over_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -
 /// cannot be read.
 #[must_use]
 pub fn peer_urls(path: &Path) -> Vec<Member> {
-    let listed = || {
-        // Without a lock, a running etcd may change a page while it is read. The reader then returns an error.
-        let file = DiskFile::of(fs::File::open(path.join("member/snap/db")).ok()?).ok()?;
-        Some(EtcdFile::open(file).ok()?.info().ok()?.members.iter().cloned().collect())
-    };
-    let is_waiting = is_etcd(path) && !path.join("member").join(MARK).exists();
-    is_waiting.then(listed).flatten().unwrap_or_default()
+    peek(path).map(|info| info.members.iter().cloned().collect()).unwrap_or_default()
+}
+
+/// Reads the metadata of etcd's database without locking it, if the directory is waiting for a takeover.
+fn peek(path: &Path) -> Option<DatabaseInfo> {
+    if !is_etcd(path) || path.join("member").join(MARK).exists() {
+        return None;
+    }
+    // A running etcd may change a page while it is read. The reader then returns an error.
+    let file = DiskFile::of(fs::File::open(path.join("member/snap/db")).ok()?).ok()?;
+    EtcdFile::open(file).ok()?.info().ok()
+}
+
+/// Returns whether etcd's data directory at `path` has v2 keys, users or roles in its last snapshot file, or writes some in
+/// the log after it. The directory is not changed. It is false if the directory cannot be read, which a takeover reports.
+#[must_use]
+pub fn has_v2_data(path: &Path, wal_dir: Option<&Path>) -> bool {
+    let paths = Paths::of(path, wal_dir);
+    // Only the databases of etcd 3.6 and later name a version, and those have no v2 API.
+    let info = peek(path).filter(|info| info.storage_version.is_empty());
+    let Some(log) = info.and_then(|info| paths.read_log(info.applied).ok()) else { return false };
+    log.writes_v2_data() || paths.read_snapshot(log.snapshot).is_ok_and(|((_, v2), _)| !v2.state().is_empty())
 }
 
 /// Returns whether a running etcd has locked its database in the data directory at `path`.
@@ -296,7 +311,11 @@ impl Paths {
             hash.map_or_else(|_| String::new(), |hash| hash.format_for_version(bcrypt::Version::TwoA))
         };
         let (last, is_restored) = (log.last, log.is_restored());
-        let Takeover { members, log } = takeover_with(&info, log, snapshot, replay, &hash)?;
+        let (Takeover { members, log }, mut v2) = takeover_with_v2(&info, log, snapshot, replay, &hash)?;
+        // etcdutl keeps the v2 data of a backup in the database. It is outdated once etcd has run on that database.
+        if is_restored && v2.is_unused() {
+            v2 = database.v2()?;
+        }
         info!(
             data_dir = self.data_dir.display().to_string(),
             cluster_id = format!("{:x}", log.identity.cluster.0),
@@ -315,7 +334,7 @@ impl Paths {
             let plan = database.import_member(index, term)?;
             let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(generation)?;
             let history = Counted { database, changes };
-            let imported = import_member(&history, &plan, &members, &mut |key, value| {
+            let imported = import_with_v2(&history, &plan, Some(&members), &v2, &mut |key, value| {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
             })?;
             filling.finish()?;
@@ -374,10 +393,16 @@ impl Paths {
     }
 
     /// The contents of the snapshot file at this position, and its learners; nothing if there is no such file.
-    fn read_snapshot(&self, (index, term): (LogIndex, Term)) -> Result<(SnapshotContents, BTreeSet<NodeId>), Reason> {
+    fn read_snapshot(
+        &self,
+        (index, term): (LogIndex, Term),
+    ) -> Result<((SnapshotContents, V2Store), BTreeSet<NodeId>), Reason> {
         let path = self.member.join(format!("snap/{:016x}-{:016x}.snap", term.0, index.0));
         match read_bounded(&path, SNAPSHOT_FILE_BYTES_MAX) {
-            Ok(bytes) => Ok((snapshot_contents(bytes.clone())?, snapshot_learners(bytes)?)),
+            Ok(bytes) => {
+                let contents = (snapshot_cluster(bytes.clone())?, V2Store::of_snapshot(bytes.clone())?);
+                Ok((contents, snapshot_learners(bytes)?))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
             Err(error) => Err(error.into()),
         }

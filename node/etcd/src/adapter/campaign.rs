@@ -5,14 +5,10 @@
 
 use std::time::Duration;
 
-use quorate_core::command::{Command, Envelope};
-use quorate_core::entry::Payload;
-use quorate_core::format::codec;
 use quorate_core::raft::Role;
 use quorate_core::replica::Replica;
-use quorate_core::request::MemberChange;
 use quorate_core::rng::Rng;
-use quorate_core::{Instant, LogIndex, NodeId, Term};
+use quorate_core::{Instant, NodeId, Term};
 
 use super::{Adapter, Output, Turn};
 use crate::peer::{Kind, Message};
@@ -120,7 +116,7 @@ impl Adapter {
     /// removed itself never returns, and may not have told anybody that the entry is committed.
     fn is_etcd_gone(&self, leader: Option<NodeId>, turn: &Turn<'_>) -> bool {
         let mut voters = turn.replica().status().config.voters.keys().copied();
-        let is_leaving = |id| self.config.forbids_unplanned_switch && has_unapplied_removal(turn.replica(), id);
+        let is_leaving = |id| self.config.forbids_unplanned_switch && turn.replica().has_unapplied_removal(id);
         voters.all(|id| id == turn.own() || Some(id) == leader || self.peers.is_quorate(id) || is_leaving(id))
     }
 
@@ -209,14 +205,4 @@ impl Adapter {
         let now = turn.now;
         turn.with_replica(|replica, out| replica.campaign_for_switch(now, is_transfer, out));
     }
-}
-
-/// Returns whether the log has an entry that removes `member` and is not applied yet.
-fn has_unapplied_removal(replica: &Replica, member: NodeId) -> bool {
-    let mut entries = (replica.applied_index().0 + 1..).map_while(|index| replica.raft().entry(LogIndex(index)));
-    entries.any(|entry| {
-        let Payload::Command(bytes) = &entry.payload else { return false };
-        let command = codec::decode::<Envelope>(bytes.0.clone()).map(|envelope| envelope.command);
-        matches!(command, Ok(Command::Members(MemberChange::Remove { id, .. })) if id == member)
-    })
 }

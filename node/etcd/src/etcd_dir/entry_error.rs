@@ -21,8 +21,10 @@ pub(super) enum EntryError {
     Member(#[from] MalformedMember),
     #[error("{0:?} does not contain a valid member ID")]
     MemberPath(String),
-    #[error("{method} {path:?} of API version 2 is not supported")]
+    #[error("{method} {path:?} of API version 2 is not supported in a rolling move")]
     V2Key { method: String, path: String },
+    #[error("{0}")]
+    V2(String),
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -48,7 +50,7 @@ impl EntryError {
     /// Converts this error to the public error of a takeover, for the entry at `index`.
     pub(super) fn in_takeover(self, index: u64) -> Unsupported {
         let advice = match self {
-            Self::V2Key { .. } => {
+            Self::V2Key { .. } | Self::V2(_) => {
                 ": remove the v2 keys first, then restart etcd once with --snapshot-count=1 so that its log no longer \
                  needs this entry"
             }

@@ -7,10 +7,12 @@ use prost::Message as _;
 use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
+use quorate_core::v2::DEPTH_MAX;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Unsupported;
+use super::v2_store::{KEYS, Node, Store};
 use crate::peer::{ConfState, Snapshot};
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
@@ -112,32 +114,6 @@ fn wrong(reason: String) -> Unsupported {
     Unsupported(format!("etcd's snapshot file is damaged: {reason}"))
 }
 
-#[derive(Debug, Deserialize)]
-struct Store {
-    #[serde(rename = "Root")]
-    root: Node,
-}
-
-/// A directory or a key of API version 2.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Node {
-    #[serde(rename = "Value")]
-    value: String,
-    #[serde(rename = "Children")]
-    children: Option<BTreeMap<String, Node>>,
-}
-
-impl Node {
-    fn child(&self, name: &str) -> Option<&Self> {
-        self.children.as_ref()?.get(name)
-    }
-
-    fn children(&self) -> impl Iterator<Item = (&String, &Self)> {
-        self.children.iter().flatten()
-    }
-}
-
 /// The contents of a snapshot file (`member/snap/*.snap`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotContents {
@@ -147,47 +123,62 @@ pub struct SnapshotContents {
     pub version: String,
 }
 
-/// Reads a snapshot file.
+/// Reads the members and the version in a snapshot file.
 ///
 /// # Errors
-/// It is damaged, or holds keys of API version 2.
+/// It is damaged, or holds v2 data. [`super::V2Store`] and [`snapshot_cluster`] read a file that may have some.
 pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
-    v2_contents(&snapshot(file)?.data).map_err(|error| match error {
-        V2Error::Damaged(reason) => wrong(reason),
-        V2Error::Keys(unsupported) => unsupported,
-    })
+    let store = v2_store(file)?;
+    check_no_v2_data(&store)?;
+    cluster(&store).map_err(wrong)
 }
 
-/// The reason why the JSON of a v2 store is refused.
-pub(super) enum V2Error {
-    /// It is malformed, for this reason.
-    Damaged(String),
-    /// It has keys.
-    Keys(Unsupported),
+/// Does the work of [`snapshot_contents`], but ignores v2 data.
+///
+/// # Errors
+/// The file is damaged.
+pub fn snapshot_cluster(file: Bytes) -> Result<SnapshotContents, Unsupported> {
+    cluster(&v2_store(file)?).map_err(wrong)
 }
 
-/// Reads the JSON of a v2 store, which is the data of etcd's Raft snapshots.
-pub(super) fn v2_contents(data: &[u8]) -> Result<SnapshotContents, V2Error> {
-    if data.is_empty() {
-        return Ok(SnapshotContents::default());
-    }
-    let Store { root } = serde_json::from_slice(data).map_err(|error| V2Error::Damaged(error.to_string()))?;
-    if let Some((name, _)) = root.child("1").and_then(|keys| keys.children().next()) {
-        return Err(V2Error::Keys(Unsupported(format!(
-            "etcd has keys of API version 2, such as {name:?}, which Quorate does not support: remove them first"
-        ))));
-    }
+/// Returns the v2 store in a snapshot file.
+pub(super) fn v2_store(file: Bytes) -> Result<Store, Unsupported> {
+    parse_v2_store(&snapshot(file)?.data).map_err(wrong)
+}
+
+/// Parses the JSON of a v2 store, which is the data of etcd's Raft snapshots.
+pub(super) fn parse_v2_store(data: &[u8]) -> Result<Store, String> {
+    let explain = |error: serde_json::Error| match error.to_string() {
+        text if text.starts_with("recursion limit") => format!("a v2 key is deeper than {DEPTH_MAX} levels"),
+        text => text,
+    };
+    if data.is_empty() { Ok(Store::default()) } else { serde_json::from_slice(data).map_err(explain) }
+}
+
+/// Refuses a v2 store with keys, users or roles, which a member cannot keep while it follows etcd.
+pub(super) fn check_no_v2_data(store: &Store) -> Result<(), Unsupported> {
+    let key = store.root.child(&KEYS[1..]).and_then(|keys| keys.children().next());
+    let data = match key {
+        Some((name, _)) => format!("keys of API version 2, such as {name:?}"),
+        None if store.state().is_ok_and(|state| state.is_empty()) => return Ok(()),
+        None => "users or roles of API version 2".to_owned(),
+    };
+    Err(Unsupported(format!(
+        "etcd has {data}, which a rolling move does not support: remove them first, or use a takeover"
+    )))
+}
+
+/// Returns the members and the version in a v2 store.
+pub(super) fn cluster(Store { root, .. }: &Store) -> Result<SnapshotContents, String> {
     let Some(cluster) = root.child("0") else { return Ok(SnapshotContents::default()) };
     let folder = |name: &str| cluster.child(name).into_iter().flat_map(Node::children);
-    let id = |text: &str| {
-        u64::from_str_radix(text, 16).map(NodeId).map_err(|_| V2Error::Damaged(format!("member {text:?}")))
-    };
+    let id = |text: &str| u64::from_str_radix(text, 16).map(NodeId).map_err(|_| format!("member {text:?}"));
     let mut members = Vec::new();
     for (name, node) in folder("members") {
         let record = |name: &str| node.child(name).map_or(Ok(Record::default()), |it| parse(it.value.as_bytes()));
         let (raft, attributes) = (
-            record("raftAttributes").map_err(|error| V2Error::Damaged(error.to_string()))?,
-            record("attributes").map_err(|error| V2Error::Damaged(error.to_string()))?,
+            record("raftAttributes").map_err(|error| error.to_string())?,
+            record("attributes").map_err(|error| error.to_string())?,
         );
         let (peer_urls, is_learner) = (raft.peer_urls, raft.is_learner);
         members.push(Member { id: id(name)?, ..Record { peer_urls, is_learner, ..attributes }.into() });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_core::NodeId;
 use quorate_core::store::Members;
 
-use super::members::{V2Error, v2_contents};
+use super::members::{check_no_v2_data, cluster, parse_v2_store};
 use super::roster::Roster;
 use super::{DatabaseInfo, Unsupported};
 use crate::peer::{ConfState, Version};
@@ -32,10 +32,9 @@ pub fn received_members(
     configuration: &ConfState,
 ) -> Result<Members, ReceivedError> {
     check_version("database", &database.storage_version)?;
-    let contents = v2_contents(v2_store).map_err(|error| match error {
-        V2Error::Damaged(reason) => ReceivedError::Damaged(reason),
-        V2Error::Keys(unsupported) => unsupported.into(),
-    })?;
+    let store = parse_v2_store(v2_store).map_err(ReceivedError::Damaged)?;
+    check_no_v2_data(&store)?;
+    let contents = cluster(&store).map_err(ReceivedError::Damaged)?;
     check_version("cluster", &contents.version)?;
     // The database lists the members reliably since 3.6, which is also the first version that it names.
     let listed = contents.members.filter(|_| database.storage_version.is_empty());

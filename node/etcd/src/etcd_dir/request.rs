@@ -8,6 +8,7 @@ use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
 use quorate_core::command::{Command, Origin};
 use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange, RequestOp, TxnRequest};
 use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Ttl};
+use quorate_member::v2::lossy;
 use quorate_member::wire::{Limits, request};
 use sha2::{Digest as _, Sha256};
 
@@ -44,13 +45,38 @@ struct Outline {
 
 /// A request of API version 2, with which etcd 3.4 and 3.5 also replicate names of members. (etcd: etcdserverpb.Request)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-struct V2Request {
+pub(super) struct V2Request {
     #[prost(string, tag = "2")]
-    method: String,
-    #[prost(string, tag = "3")]
-    path: String,
-    #[prost(string, tag = "4")]
-    value: String,
+    pub(super) method: String,
+    // Go's strings need not be valid UTF-8.
+    #[prost(bytes = "bytes", tag = "3")]
+    path: bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) value: bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub(super) is_directory: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub(super) previous_value: bytes::Bytes,
+    #[prost(uint64, tag = "7")]
+    pub(super) previous_index: u64,
+    #[prost(bool, optional, tag = "8")]
+    pub(super) must_exist: Option<bool>,
+    /// In Unix nanoseconds, or 0.
+    #[prost(int64, tag = "9")]
+    pub(super) expiration: i64,
+    #[prost(bool, tag = "12")]
+    pub(super) is_recursive: bool,
+    /// The leader's time in a `SYNC`.
+    #[prost(int64, tag = "15")]
+    pub(super) time: i64,
+    #[prost(bool, tag = "17")]
+    pub(super) is_refresh: bool,
+}
+
+impl V2Request {
+    pub(super) fn path(&self) -> String {
+        lossy(&self.path)
+    }
 }
 
 /// (etcd: raftpb.ConfChange)
@@ -81,6 +107,13 @@ pub(super) struct Decoded {
     pub(super) author: Author,
     /// The entry's origin, if a Quorate member proposed it.
     pub(super) proposer: Option<Origin>,
+}
+
+impl Decoded {
+    /// Returns a request that changes nothing.
+    pub(super) fn nothing() -> Self {
+        Self { command: nothing(), author: Author::Member, proposer: None }
+    }
 }
 
 /// Returns the request in `entry` as a command. Without `hash`, a plaintext password is an error.
@@ -134,7 +167,7 @@ pub(super) fn is_about_cluster(entry: &RawEntry) -> bool {
 /// The cluster's version, if the entry sets it.
 pub(super) fn cluster_version(entry: &RawEntry) -> Option<String> {
     match parse(entry).ok().filter(|_| entry.kind == NORMAL)? {
-        Request::V2(V2Request { path, value, .. }) => (path == CLUSTER_VERSION).then_some(value),
+        Request::V2(request) => (request.path() == CLUSTER_VERSION).then(|| lossy(&request.value)),
         Request::V3(request) => request.cluster_version.map(|set| set.version),
     }
 }
@@ -147,6 +180,19 @@ pub(super) fn publisher(entry: &RawEntry) -> Option<NodeId> {
             _ => None,
         },
         Request::V3(request) => request.member_attributes.map(|set| NodeId(set.id)),
+    }
+}
+
+/// Whether the entry writes v2 keys, users or roles.
+pub(super) fn writes_v2_data(entry: &RawEntry) -> bool {
+    v2_request(entry).is_some_and(|request| matches!(v2(&request), Err(EntryError::V2Key { .. })))
+}
+
+/// The request of API version 2 in the entry, if it has one.
+pub(super) fn v2_request(entry: &RawEntry) -> Option<V2Request> {
+    match parse(entry).ok().filter(|_| entry.kind == NORMAL)? {
+        Request::V2(request) => Some(request),
+        Request::V3(_) => None,
     }
 }
 
@@ -175,16 +221,16 @@ pub(super) fn nothing() -> Command {
 }
 
 fn v2(request: &V2Request) -> Result<Command, EntryError> {
-    let V2Request { method, path, value } = request;
+    let (method, path) = (&request.method, request.path());
     if let Some(id) = path.strip_prefix("/0/members/").and_then(|rest| rest.strip_suffix("/attributes")) {
         let id = u64::from_str_radix(id, 16).map_err(|_| EntryError::MemberPath(path.clone()))?;
-        return Ok(Command::Publish(parse_attributes(NodeId(id), value)?));
+        return Ok(Command::Publish(parse_attributes(NodeId(id), &lossy(&request.value))?));
     }
     let is_read = matches!(&method[..], "GET" | "QGET" | "SYNC");
     if is_read || path == CLUSTER_VERSION {
         return Ok(nothing());
     }
-    Err(EntryError::V2Key { method: method.clone(), path: path.clone() })
+    Err(EntryError::V2Key { method: method.clone(), path })
 }
 
 fn membership(change: &ConfChange) -> Result<Command, EntryError> {

@@ -42,8 +42,18 @@ impl Roster {
         &self.members
     }
 
+    /// Does the work of [`Roster::decide`]. Also returns the number of records that etcd writes to its v2 store.
+    pub(super) fn decide_and_count(&mut self, command: Command, release: Release) -> (Command, u64) {
+        let is_same_update = matches!(&command, Command::Members(MemberChange::Update { id, peer_urls })
+            if self.listed.get(*id).is_some_and(|member| member.peer_urls == *peer_urls));
+        let is_skipped = matches!(&command, Command::Publish(member) if self.members.get(member.id).is_none());
+        let command = self.decide(command, release);
+        let records = if is_skipped { 0 } else { command.v2_records_in_etcd().max(is_same_update.into()) };
+        (command, records)
+    }
+
     /// Applies the next command. Returns it, or a command without effect if it is a change that etcd refused.
-    pub(super) fn decide(&mut self, command: Command, release: Release) -> Command {
+    fn decide(&mut self, command: Command, release: Release) -> Command {
         if let Command::Members(change) = &command {
             let before = self.listed.clone();
             self.listed.apply(&Command::Members(self.limited(change.clone(), release)));

@@ -52,6 +52,11 @@ impl Release {
         self == Self::V3_4
     }
 
+    /// Whether `prevExist=true` can change the TTL of a v2 directory. In later versions the request fails.
+    pub(super) fn updates_v2_directories(self) -> bool {
+        self == Self::V3_4
+    }
+
     /// Whether the top-level ranges of a txn are checked by a member that has no client waiting for the reply. Older
     /// versions drop them, so a range at a compacted or future revision does not stop the txn's writes.
     pub(crate) fn checks_ranges_in_txns(self) -> bool {

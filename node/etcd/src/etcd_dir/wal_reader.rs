@@ -15,7 +15,7 @@ use prost::Message as _;
 use quorate_core::entry::HardState;
 use quorate_core::{ClusterId, LogIndex, NodeId, Term};
 
-use super::request::is_about_cluster;
+use super::request::{is_about_cluster, writes_v2_data};
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
@@ -111,6 +111,12 @@ pub struct WrittenLog {
 }
 
 impl WrittenLog {
+    /// Returns whether an entry after the snapshot writes v2 keys, users or roles.
+    #[must_use]
+    pub fn writes_v2_data(&self) -> bool {
+        self.entries.iter().any(|entry| entry.index > self.snapshot.0.0 && writes_v2_data(entry))
+    }
+
     /// Whether `etcdutl snapshot restore` created this log and no leader has been elected since. The first leader has
     /// term 2.
     #[must_use]

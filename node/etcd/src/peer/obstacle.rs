@@ -33,6 +33,8 @@ pub enum Obstacle {
     Downgrade,
     #[error("too few voters: the cluster has {0}, and needs {VOTERS_MIN} to keep its quorum while one is replaced")]
     TooFewVoters(usize),
+    #[error("etcd has data of the v2 API, which a rolling move does not support")]
+    V2Data,
 }
 
 impl Survey {

@@ -154,6 +154,9 @@ fn buckets(view: &View, position: &RaftPosition) -> Buckets {
     auth(view, &mut buckets);
     buckets.insert(names::ALARM, alarms(view));
     buckets.insert(names::LEASE, leases(view));
+    if !view.v2().is_unused() {
+        buckets.insert(names::V2, view.v2().rows().map(|(key, value)| (key.to_vec(), value.to_vec())).collect());
+    }
 
     let voters = position.voters.iter().map(|voter| voter.0.to_string()).collect::<Vec<_>>().join(",");
     let mut meta = BTreeMap::new();

@@ -89,6 +89,18 @@ impl<S: Source> EtcdFile<S> {
         Ok(plan)
     }
 
+    /// Returns the v2 data in a backup that Quorate wrote. etcd's own files have none.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn v2(&self) -> Result<quorate_core::v2::State, SnapshotError> {
+        let mut state = quorate_core::v2::State::default();
+        self.each(names::V2, |key, value| {
+            state.add_row(key, value).map_err(|damage| malformed(names::V2, key, damage.to_string()))
+        })?;
+        Ok(state)
+    }
+
     /// The learners of etcd's Raft configuration. etcd 3.4 does not store it here.
     ///
     /// # Errors
