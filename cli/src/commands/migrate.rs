@@ -7,6 +7,7 @@ mod output;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hyper::StatusCode;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{self as pb, DowngradeRequest};
 use quorate_etcd::peer::Version;
@@ -48,6 +49,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
         leader: cluster.leader().map(|(leader, _)| leader).filter(|leader| *leader != 0),
         cluster_version,
         is_downgrading: is_downgrading(&client, &cluster, &members).await,
+        has_v2_data: has_v2_data(client.config(), &members, &http_endpoints).await,
         alarms: cluster.alarms_in_status().into_iter().collect(),
         hashes: hashes::compare(&client, &members, context.args.is_given("command-timeout")).await,
         members,
@@ -146,6 +148,22 @@ fn lag(member: &doctor::Member, latest: u64) -> std::result::Result<u64, Cause> 
         )),
         Err(cause) => Err(cause.clone()),
     }
+}
+
+/// Returns whether an etcd member lists v2 keys, or refuses to because v2 authentication is enabled. This does not find
+/// hidden keys, or the data of members that run without `--enable-v2`.
+async fn has_v2_data(config: &Config, members: &[Member], http_endpoints: &BTreeMap<u64, String>) -> bool {
+    for member in members.iter().filter(|member| member.runs_etcd() && member.lag.is_ok()) {
+        let url = http_endpoints.get(&member.id).unwrap_or(&member.endpoint);
+        for status in [StatusCode::OK, StatusCode::UNAUTHORIZED] {
+            let Ok(page) = web::fetch_with_status(config, url, "/v2/keys/", status).await else { continue };
+            let json: Value = serde_json::from_str(&page.text).unwrap_or_default();
+            if json["node"]["nodes"][0].is_object() || json["errorCode"] == 110 {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Returns whether a downgrade is in progress. etcd 3.5 does not report that in its status. But it refuses to validate

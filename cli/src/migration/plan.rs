@@ -79,7 +79,10 @@ impl<'a> Plan<'a> {
     pub(crate) fn new(facts: &'a Facts) -> Self {
         let survey = survey(facts);
         let mut problems = health_problems(facts);
-        let is_healthy = problems.is_empty();
+        if facts.has_v2_data && !facts.has_switched() {
+            problems.push(obstacle(&Obstacle::V2Data));
+        }
+        let allows_learner = problems.is_empty() && survey.obstacles_for_learner().is_empty();
         if !facts.has_switched() {
             problems.extend(survey.obstacles_for_voter().iter().map(obstacle));
         }
@@ -95,7 +98,7 @@ impl<'a> Plan<'a> {
             stage,
             next,
             problems,
-            suggests_canary: stage == Stage::Etcd && is_healthy && survey.obstacles_for_learner().is_empty(),
+            suggests_canary: stage == Stage::Etcd && allows_learner,
             risks_unplanned_switch: stage == Stage::Mixed && risks_unplanned_switch(facts, next),
             back: way_back(facts),
         }
@@ -157,6 +160,7 @@ fn obstacle(obstacle: &Obstacle) -> Problem {
         Obstacle::TooOld { .. } | Obstacle::OldCluster(_) => "too-old",
         Obstacle::TooNew { .. } => "too-new",
         Obstacle::Downgrade => "downgrade",
+        Obstacle::V2Data => "v2-data",
         Obstacle::TooFewVoters(_) => "too-few-voters",
     };
     Problem { kind, text: obstacle.to_string() }

@@ -30,6 +30,7 @@ fn cluster(words: &str) -> Facts {
         leader: words().find(|(word, _)| word.starts_with(char::is_uppercase)).map(|(_, id)| id),
         cluster_version: Some(Version::new(3, 6, 0)),
         is_downgrading: Ok(false),
+        has_v2_data: false,
         alarms: Vec::new(),
         hashes: Hashes::Compared { revision: 9, by_member: vec![(1, 5), (2, 5)] },
     }
@@ -69,6 +70,13 @@ fn learners_are_replaced_first_and_the_leader_last() {
     ] {
         assert_eq!(summary(&cluster(members)), expected, "{members}");
     }
+}
+
+#[test]
+fn v2_data_rules_out_a_rolling_move_and_a_canary() {
+    let facts = Facts { has_v2_data: true, ..cluster("E e e") };
+    assert_eq!(summary(&facts), "Etcd, v2-data, Unneeded");
+    assert!(!Plan::new(&facts).suggests_canary);
 }
 
 #[test]
