@@ -38,6 +38,12 @@ use std::collections::BTreeMap;
 pub use global::{GLOBAL_FLAGS, environment};
 pub use program::{Program, Section, Tool};
 
+pub(crate) use find::{Found, lookup};
+pub(crate) use global::{config, variable_of};
+pub(crate) use help::FLAG as HELP_FLAG;
+pub(crate) use kv::read_value;
+pub(crate) use member::parse_peer_urls;
+
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tokio::runtime::Handle;
 
@@ -47,7 +53,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::terminal::{self, Colour};
-use find::{Found, find};
+use find::find;
 
 /// The definition of a command.
 #[derive(Clone, Copy, Debug)]
@@ -477,10 +483,13 @@ impl From<Failure> for Failed {
 
 /// Runs the command line `args` as the program `name`, with the environment variables `vars`. Prints any error to
 /// stderr and returns the exit code.
-pub async fn run(name: &str, args: Vec<Word>, vars: BTreeMap<String, String>) -> u8 {
+pub async fn run(name: &str, args: Vec<Word>, mut vars: BTreeMap<String, String>) -> u8 {
     let program = Program::named(name);
     if program.tool == Tool::Quoratectl {
         terminal::enable();
+    }
+    if let Some(code) = crate::v2::run(&program, &args, &mut vars).await {
+        return code;
     }
     let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
     if let Some(message) = failure.message {

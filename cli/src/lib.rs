@@ -25,6 +25,7 @@ pub mod session;
 pub mod signals;
 pub mod table;
 pub mod terminal;
+mod v2;
 pub mod watcher;
 pub mod web;
 pub mod words;

@@ -4,6 +4,8 @@
 //! `QUORATE_ETCD` names the directory with `etcd` and `etcdctl` 3.5. If it is not set, `PATH` is searched. Without
 //! these programs, the tests are skipped, or fail if `QUORATE_CI=1`.
 
+mod v2;
+
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -303,6 +305,10 @@ struct Outcome {
 }
 
 fn run(binary: &Path, endpoint: &str, line: &str) -> Outcome {
+    run_with(&[], binary, endpoint, line)
+}
+
+fn run_with(vars: &[(&str, &str)], binary: &Path, endpoint: &str, line: &str) -> Outcome {
     let (words, stdin) = match line.split_once(" < ") {
         Some((words, stdin)) => (words, quorate_cli::go::unquote(stdin).unwrap()),
         None => (line, Vec::new()),
@@ -312,6 +318,7 @@ fn run(binary: &Path, endpoint: &str, line: &str) -> Outcome {
         command.env_remove(name);
     }
     let mut child = command
+        .envs(vars.iter().copied())
         .arg("--endpoints")
         .arg(endpoint)
         .args(quorate_cli::words::split(words).into_iter().map(OsString::from_vec))

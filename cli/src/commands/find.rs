@@ -10,7 +10,7 @@ use crate::go;
 
 /// The command that a command line names.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// A runnable command.
     Command(&'static Command),
     /// A command group without a subcommand, such as `lease`.
@@ -21,7 +21,7 @@ pub(super) enum Found {
 
 impl Found {
     /// The accepted flags, not including the global flags.
-    pub(super) fn flags(&self) -> &'static [Flag] {
+    pub(crate) fn flags(&self) -> &'static [Flag] {
         match self {
             Self::Command(command) => command.flags,
             Self::Group(group) => help::group_flags(group),
@@ -30,8 +30,16 @@ impl Found {
     }
 }
 
-/// Finds the command in `raw`, and returns the other words.
-pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
+/// Finds the command in `raw`, and returns the other words. Prints a usage error if the command is unknown.
+pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
+    lookup(program, raw).map_err(|typed| {
+        let more = format!("Run '{} --help' for usage.", program.name);
+        program.refuse(&unknown(program, &typed), &more)
+    })
+}
+
+/// Finds the command in `raw`, and returns the other words. The error is the word that is not a command.
+pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), String> {
     let flags: Vec<&Flag> = program.global_flags().iter().collect();
     // As in cobra, `--help` is known to take no value only before the first word.
     let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
@@ -39,10 +47,7 @@ pub(super) fn find(program: &Program, mut raw: Vec<Word>) -> Result<(Found, Vec<
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
     // `s` is short for `snapshot` in etcd's tools, so `status` must not make it ambiguous.
     let older = unique(&typed, program.first_words().filter(|word| *word != "status"));
-    let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else {
-        let more = format!("Run '{} --help' for usage.", program.name);
-        return Err(program.refuse(&unknown(program, &typed), &more));
-    };
+    let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else { return Err(typed) };
     let own = program.commands().find(|command| command.name == first);
     // `migrate` is also a command, which ignores its arguments. So its flags take precedence over a subcommand.
     let is_own = |word: &Word| word.starts_with(b"--data-dir");

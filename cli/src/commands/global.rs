@@ -79,7 +79,7 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
 }
 
 /// Returns the environment variable that sets `flag`.
-pub(super) fn variable_of(flag: &Flag) -> String {
+pub(crate) fn variable_of(flag: &Flag) -> String {
     format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_"))
 }
 
@@ -106,7 +106,7 @@ fn show(args: &Args) {
 ///
 /// # Errors
 /// The flags are invalid, a TLS file cannot be loaded, or SRV discovery fails.
-pub(super) fn config(tool: Tool, args: &Args) -> Result<Config> {
+pub(crate) fn config(tool: Tool, args: &Args) -> Result<Config> {
     if args.bool("debug") {
         show(args);
     }

@@ -8,7 +8,7 @@ use crate::flags::{Flag, help_lines};
 use crate::print::write_stdout;
 
 /// `--help`, which every command accepts.
-pub(super) const FLAG: Flag = Flag::bool("help", "show this help").or('h');
+pub(crate) const FLAG: Flag = Flag::bool("help", "show this help").or('h');
 
 /// The help for a command, a command group or the program.
 pub(super) fn text(program: &Program, found: &Found) -> String {

@@ -50,18 +50,18 @@ pub(super) const DEL_FLAGS: &[Flag] = &[
 
 /// `put`.
 pub(super) async fn put(context: &Context) -> Result<()> {
-    let request = put_request(&context.args, || read_value(&context.args))?;
+    let limit = context.args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
+    let request = put_request(&context.args, || read_value(limit))?;
     warn_of_extra_arguments(&context.args);
     let response = context.client()?.put(request).await?;
     context.printer.show(&response)
 }
 
-/// Reads a value from stdin.
-fn read_value(args: &Args) -> Result<Vec<u8>> {
+/// Reads a value of at most `limit` bytes from stdin.
+pub(crate) fn read_value(limit: u64) -> Result<Vec<u8>> {
     if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
         eprintln!("Type the value, then press Ctrl-D on an empty line to finish.");
     }
-    let limit = args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
     let mut value = Vec::new();
     let read = std::io::stdin().take(limit + 1).read_to_end(&mut value);
     read.map_err(|error| Failure::bad_args(format!("cannot read the value: {}", go::system_error(&error))))?;

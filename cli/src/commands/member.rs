@@ -82,6 +82,11 @@ fn peer_urls(context: &Context) -> Result<Vec<String>> {
     if given.is_empty() {
         return Err(Failure::bad_args("member peer urls not provided"));
     }
+    parse_peer_urls(given)
+}
+
+/// Splits a comma-separated list of peer URLs, and checks each URL.
+pub(crate) fn parse_peer_urls(given: &str) -> Result<Vec<String>> {
     let urls: Vec<String> = given.split(',').map(str::to_owned).collect();
     for url in &urls {
         url.trim().parse::<Url>().map_err(Failure::error)?;

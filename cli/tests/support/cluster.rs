@@ -10,7 +10,18 @@ use quorate_server::launch::launch;
 /// Runs a member until it is killed, in a process that [`Cluster::start`] has started. Does nothing in a normal test run.
 #[test]
 fn member() {
-    let Some(flags) = test_program::member_arguments() else { return };
+    serve(&[]);
+}
+
+/// Runs a member that serves API v2, in a process that [`Cluster::start_with_v2`] has started.
+#[test]
+fn member_with_v2() {
+    serve(&["--enable-v2".to_owned()]);
+}
+
+fn serve(more_flags: &[String]) {
+    let Some(mut flags) = test_program::member_arguments() else { return };
+    flags.extend_from_slice(more_flags);
     let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -30,8 +41,17 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a cluster and waits until every member serves.
     pub(crate) fn start(size: usize) -> Self {
+        Self::start_as("cluster::member", size)
+    }
+
+    /// Starts a cluster with `--enable-v2` and waits until every member serves.
+    pub(crate) fn start_with_v2(size: usize) -> Self {
+        Self::start_as("cluster::member_with_v2", size)
+    }
+
+    fn start_as(test: &str, size: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = test_program::start_cluster("cluster::member", directory.path(), size).unwrap();
+        let cluster = test_program::start_cluster(test, directory.path(), size).unwrap();
         Self { endpoints: cluster.endpoints(), members: cluster.processes, _directory: directory }
     }
 }

@@ -1,0 +1,81 @@
+//! A v2 client for several endpoints. It fails over to the next endpoint when a retry is safe.
+
+use std::time::Duration;
+
+use hyper::{Method, StatusCode};
+use tokio::time::timeout;
+
+use super::error::{EndpointError, Error, Stage};
+use super::http::{self, Reply, Request};
+use super::members;
+use super::settings::Settings;
+
+/// Sends all requests to the same endpoint until that endpoint fails.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) settings: Settings,
+    /// The endpoints in the order in which they are tried.
+    endpoints: Vec<String>,
+}
+
+impl Client {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self { endpoints: settings.config.endpoints.clone(), settings }
+    }
+
+    /// Replaces the endpoints with the client URLs that the members advertise.
+    pub(super) async fn sync(&mut self) -> Result<(), Error> {
+        let members = members::fetch(self).await?;
+        let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
+        if advertised.is_empty() {
+            return Err(Error::NoEndpoints);
+        }
+        // Differs from etcd, which picks a random member: start with the member that has just responded.
+        advertised.sort_by_key(|url| !url.ends_with(self.endpoints[0].trim_end_matches('/')));
+        self.endpoints = advertised;
+        Ok(())
+    }
+
+    /// Sends `request` to each endpoint in turn until one responds.
+    pub(super) async fn send(&mut self, request: &Request) -> Result<Reply, Error> {
+        let limit = if request.is_watch { Duration::MAX } else { self.settings.total_timeout };
+        if limit.is_zero() {
+            return Err(Error::TimedOut);
+        }
+        timeout(limit, self.fail_over(request)).await.unwrap_or(Err(Error::TimedOut))
+    }
+
+    async fn fail_over(&mut self, request: &Request) -> Result<Reply, Error> {
+        let mut errors = Vec::new();
+        for _ in 0..self.endpoints.len() {
+            let endpoint = &self.endpoints[0];
+            let error = match http::send(&self.settings, endpoint, request).await.and_then(|it| check(endpoint, it)) {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            self.endpoints.rotate_left(1);
+            // Differs from etcd, which repeats most writes and so can apply them twice.
+            let is_final = error.stage == Stage::Sent && request.method != Method::GET;
+            errors.push(error);
+            if is_final {
+                break;
+            }
+        }
+        let has = |stage| errors.iter().any(|error| error.stage == stage);
+        Err(if has(Stage::Disabled) && !has(Stage::Sent) { Error::Disabled } else { Error::Cluster(errors) })
+    }
+}
+
+/// Rejects a reply that reports a problem of the endpoint instead of the result of the request.
+fn check(endpoint: &str, reply: Reply) -> Result<Reply, EndpointError> {
+    let fail = |stage: Stage, problem: &str| Err(stage.error(format!("client: etcd member {endpoint} {problem}")));
+    match reply.status {
+        // The v2 API reports a missing key, member, user or role in JSON.
+        StatusCode::NOT_FOUND if reply.json().is_err() => fail(Stage::Disabled, "runs without --enable-v2"),
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE => fail(Stage::Sent, "has no leader"),
+        status if status.is_server_error() => {
+            fail(Stage::Sent, &format!("returns server error [{}]", status.canonical_reason().unwrap_or_default()))
+        }
+        _ => Ok(reply),
+    }
+}

@@ -1,0 +1,73 @@
+//! The connection settings that the v2 global flags and their environment variables produce.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::client::Config;
+use crate::commands::{GLOBAL_FLAGS, Tool, config, variable_of};
+use crate::failure::{Failure, Result};
+use crate::flags::Args;
+use crate::{go, prompt};
+
+const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
+
+/// The settings of a v2 client.
+#[derive(Debug)]
+pub(super) struct Settings {
+    /// The endpoints, the TLS settings and the response size limit.
+    pub(super) config: Config,
+    /// `name:password` for HTTP Basic authentication.
+    pub(super) credentials: Option<String>,
+    /// The timeout for one endpoint to accept the connection and send the response headers.
+    pub(super) header_timeout: Duration,
+    /// The timeout for one request on all endpoints.
+    pub(super) total_timeout: Duration,
+    /// Whether requests are logged to stderr.
+    pub(super) debug: bool,
+}
+
+/// Builds the settings. A flag takes precedence over its variable.
+///
+/// The TLS settings default to the variables of v3, such as `ETCDCTL_CACERT`. Otherwise a script that sets them could
+/// not reach the server to find out that its command must run as v3.
+pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>) -> Result<Settings> {
+    let variable = |name: &str| vars.get(name).map(String::as_str).filter(|value| !value.is_empty());
+    let setting = |name: &str| {
+        let flag = super::commands::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
+        Some(flags.string(name)).filter(|value| !value.is_empty()).or_else(|| variable(&variable_of(flag)))
+    };
+    let mut v3 = Args::parse(GLOBAL_FLAGS, &[""; 0]).map_err(Failure::error)?;
+    for flag in GLOBAL_FLAGS {
+        let inherited = variable(&variable_of(flag));
+        let value = match flag.name {
+            "cacert" => setting("ca-file").or(inherited),
+            "cert" => setting("cert-file").or(inherited),
+            "key" => setting("key-file").or(inherited),
+            "discovery-srv" => setting("discovery-srv"),
+            "discovery-srv-name" => inherited,
+            "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting).or(Some(DEFAULT_ENDPOINTS)),
+            "insecure-discovery" if flags.bool("insecure-discovery") || inherited.is_some() => Some("true"),
+            "insecure-discovery" => Some("false"),
+            "insecure-skip-tls-verify" | "insecure-transport" => {
+                inherited.map(str::trim).filter(|value| go::parse_bool(value).is_ok())
+            }
+            _ => None,
+        };
+        if let Some(value) = value {
+            v3.set(flag, value.to_owned()).map_err(Failure::error)?;
+        }
+    }
+    let config = config(tool, &v3).map_err(|failure| Failure { code: 1, ..failure })?;
+    let credentials = match setting("username") {
+        Some(name) if !name.contains(':') => Some(format!("{name}:{}", prompt::password("Password: ")?)),
+        both => both.filter(|both| !both.starts_with(':')).map(str::to_owned),
+    };
+    Ok(Settings {
+        config,
+        credentials,
+        // 0 is no limit.
+        header_timeout: Some(flags.duration("timeout")).filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX),
+        total_timeout: flags.duration("total-timeout"),
+        debug: flags.bool("debug"),
+    })
+}

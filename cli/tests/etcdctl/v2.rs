@@ -1,0 +1,84 @@
+//! Tests the commands that `ETCDCTL_API=2` selects.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener};
+use std::path::Path;
+
+use super::{Outcome, find, run, run_with, skip};
+use crate::cluster::{Cluster, quoratectl};
+
+/// Command lines in the format of [`super::COMMANDS`]. Their output does not depend on the cluster's addresses.
+const COMMANDS: &str = include_str!("v2.txt");
+
+/// Command lines that change nothing, and whose output has member IDs or addresses.
+const MEMBER_COMMANDS: [&str; 2] = ["member list", "cluster-health"];
+
+/// These flags keep a busy machine from causing timeouts.
+const LONG_TIMEOUTS: &str = "--timeout 1m --total-timeout 1m";
+
+fn run_v2(binary: &Path, endpoints: &str, line: &str) -> Outcome {
+    run_with(&[("ETCDCTL_API", "2")], binary, endpoints, line)
+}
+
+fn url(cluster: &Cluster) -> String {
+    format!("http://{}", cluster.endpoints[0])
+}
+
+#[test]
+fn quoratectl_prints_what_etcdctl_prints() {
+    let Some(etcdctl) = find("etcdctl") else { return skip("no etcdctl in QUORATE_ETCD or PATH to compare with") };
+    let version = run(&etcdctl, "127.0.0.1:1", "version").stdout;
+    if !version.starts_with("etcdctl version: 3.5.") {
+        return skip(&format!("the comparison needs etcdctl 3.5: {version}"));
+    }
+    let clusters = [Cluster::start_with_v2(1), Cluster::start_with_v2(1)];
+    let [theirs, ours] = clusters.each_ref().map(url);
+    let lines = COMMANDS.lines().map(|line| (line, &theirs)).chain(MEMBER_COMMANDS.map(|line| (line, &ours)));
+    let mut different = Vec::new();
+    for (line, theirs) in lines {
+        let line = format!("{LONG_TIMEOUTS} {line}");
+        let (expected, actual) = (run_v2(&etcdctl, theirs, &line), run_v2(quoratectl(), &ours, &line));
+        if expected != actual {
+            different.push(format!("{line}\n  etcdctl:    {expected:?}\n  quoratectl: {actual:?}"));
+        }
+    }
+    assert!(different.is_empty(), "{} differences:\n{}", different.len(), different.join("\n"));
+}
+
+#[test]
+fn v3_command_lines_keep_working_on_a_server_without_v2() {
+    let cluster = Cluster::start(1);
+    let ctl = |line| run_v2(quoratectl(), &cluster.endpoints[0], line);
+    assert_eq!(ctl("put k v").stdout, r"OK\n");
+    let get = ctl("get k");
+    assert_eq!((get.code, get.stdout.as_str()), (Some(0), r"k\nv\n"));
+    assert!(get.error.starts_with("Warning: ETCDCTL_API=2 is ignored"), "{get:?}");
+    for line in ["ls", "--no-sync get k", "member add m http://127.0.0.1:1"] {
+        let outcome = ctl(line);
+        assert!(outcome.code == Some(4) && outcome.error.contains("--enable-v2"), "{line}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_write_fails_over_only_if_it_was_not_sent() {
+    let cluster = Cluster::start_with_v2(1);
+    // This endpoint redirects the first request to the cluster, and drops the others after receiving them.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("http://127.0.0.1:1,http://{},{}", listener.local_addr().unwrap(), url(&cluster));
+    let redirect = format!("HTTP/1.1 307 \r\nLocation: {}/v2/keys/k\r\nContent-Length: 0\r\n\r\n", url(&cluster));
+    let server = std::thread::spawn(move || {
+        for response in [redirect.as_str(), "", ""] {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+            stream.write_all(response.as_bytes()).unwrap();
+            // Closing a socket with unread data would reset the connection.
+            stream.shutdown(Shutdown::Write).unwrap();
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+    });
+    let ctl = |line| run_v2(quoratectl(), &endpoints, &format!("--no-sync {LONG_TIMEOUTS} {line}"));
+    assert_eq!(ctl("set k first").stdout, r"first\n");
+    assert_eq!(ctl("set k second").code, Some(4));
+    assert_eq!(ctl("get k").stdout, r"first\n");
+    server.join().unwrap();
+}
