@@ -21,6 +21,7 @@
 //! | M | moving from a running etcd |
 //! | J | the checkers of `quorate-jepsen` |
 //! | O | the simulator's oracles |
+//! | V | the v2 API |
 //!
 //! J and O mutants make a checker miss violations. `plant_in_checker` switches on such a mutant in addition to a mutant in
 //! the product.

@@ -32,7 +32,7 @@ pub use self::listing::{Item, Listing};
 pub use self::node::{Expiry, NodeInfo, TTL_MAX};
 pub use self::path::{DEPTH_MAX, PATH_BYTES_MAX, Path, PathError};
 pub(crate) use self::rows::is_shared_row;
-pub use self::rows::{Damaged, is_row};
+pub use self::rows::{Damaged, Loader, is_row};
 pub use self::watch::{Watch, Watchers};
 
 use self::history::History;
@@ -102,7 +102,20 @@ impl Command {
     pub fn cost(&self) -> u64 {
         match self {
             Self::Write(write) => write.cost(),
-            Self::Tick(_) | Self::Auth(_) | Self::Replay { .. } => 0,
+            Self::Auth(change) => change.cost(),
+            Self::Tick(_) | Self::Replay { .. } => 0,
+        }
+    }
+}
+
+impl Reply {
+    /// Returns the size of the values and texts in the reply.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Written(Ok(event), _) => event.bytes(),
+            Self::Written(Err(KeyError::CompareFailed(text)), _) => text.len() as u64,
+            Self::Auth(result) => crate::format::codec::encoded_len(result) as u64,
+            _ => 0,
         }
     }
 }
@@ -180,10 +193,16 @@ impl State {
         self.totals.index
     }
 
+    /// Returns whether there is any key or directory.
+    #[must_use]
+    pub fn has_keys(&self) -> bool {
+        self.node_bytes > 0
+    }
+
     /// Returns whether there are no keys, directories, users or roles.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.nodes.range(&[], None).next().is_none() && self.auth.is_empty()
+        !self.has_keys() && self.auth.is_empty()
     }
 
     /// Returns whether the state has nothing that is worth storing: it is empty, and no key was ever written.
@@ -196,6 +215,13 @@ impl State {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.node_bytes + self.auth.bytes()
+    }
+
+    /// Returns the size of the paths and values in the history. It does not count against the quota, because deleting keys
+    /// does not reduce it.
+    #[must_use]
+    pub fn history_bytes(&self) -> u64 {
+        self.history.bytes
     }
 
     /// Returns the users and roles.

@@ -13,8 +13,8 @@ use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
 use quorate_core::v2::{
-    AuthChange, Command, EVENTS_MAX, Expiry, Item, KeyError, LEVEL, Listing, Method, Path, Replayed, Reply, State,
-    Tick, Ticker, Watch, Watchers, Write,
+    AuthChange, Command, EVENTS_MAX, Expiry, Item, KeyError, LEVEL, Listing, Loader, Method, Path, Replayed, Reply,
+    State, Tick, Ticker, Watch, Watchers, Write,
 };
 use quorate_core::{FeatureLevel, Incarnation, Instant, NodeId, Term};
 
@@ -116,9 +116,10 @@ fn the_stored_form_does_not_change() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let rows: Vec<String> = state.rows().map(|(key, value)| format!("{} {}", hex(&key), hex(&value))).collect();
     let expected = [
-        "0d00 01040701",
+        "0d00 0104070183",
         "0e00 01000100000000000000000000000000",
-        "0d01012f6b 01022f6b010176010002fd07f2052a01000000040404",
+        "0d01012f6b 01022f6b0100010002fd07f2052a01000000040404",
+        "0d05012f6b 76",
         "0d0375 0101017501016800",
         "0e010000000000000004 0100022f6b0101760001000105040400",
     ];
@@ -134,16 +135,23 @@ fn rows_that_contradict_each_other_are_refused() {
     let mut rows: Vec<_> = state.rows().collect();
     rows.sort();
     let load = |skipped: usize| {
-        let mut loaded = State::default();
-        rows.iter()
-            .enumerate()
-            .filter(|(at, _)| *at != skipped)
-            .try_for_each(|(_, (key, value))| loaded.add_row(key, value))
+        let (mut loader, mut rows) = (Loader::default(), rows.iter().enumerate().filter(|(at, _)| *at != skipped));
+        rows.try_for_each(|(_, (key, value))| loader.add(key, value)).and_then(|()| loader.finish()).is_ok()
     };
-    assert!(load(usize::MAX).is_ok());
-    assert!(load(0).is_err(), "without the index");
-    assert!(load(1).is_err(), "without the parent");
-    assert!(State::default().add_row(b"\x0d\x03x", &rows[1].1).is_err());
+    assert!(load(usize::MAX));
+    // These are the rows of the totals, the parent, the key and its value.
+    assert_eq!([0, 1, 2, 3].map(load), [false; 4]);
+    assert!(Loader::default().add(b"\x0d\x03x", &rows[1].1).is_err());
+}
+
+#[test]
+fn a_refresh_and_a_tick_do_not_write_the_value_again() {
+    let (mut state, mut writes) = (State::default(), Vec::new());
+    write(&mut state, Write { value: "x".repeat(100_000).into(), ..set("/k") });
+    state.apply(&Command::Write(Write { is_refresh: true, ..expiring("/k", 5) }), &mut writes);
+    state.apply(&Command::Tick(next_tick(&state, 0)), &mut writes);
+    assert!(writes.iter().filter_map(|row| row.value.as_ref()).all(|value| value.len() < 100));
+    assert_eq!(state.get(&path("/k")).unwrap().value.unwrap().len(), 100_000);
 }
 
 #[test]
@@ -264,6 +272,8 @@ fn nospace_blocks_only_writes_that_may_grow_and_corrupt_blocks_all() {
     member.write(set("/k"));
     member.apply(command::Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member: NodeId(1) }));
     assert_eq!(member.write(set("/k")), Some(Error::NoSpace));
+    let role = Command::Auth(AuthChange::CreateRole("r".into(), Default::default()));
+    assert_eq!(member.apply((&role).into()), Some(Error::NoSpace));
     assert_eq!(member.write(Write { is_refresh: true, ..expiring("/k", 5) }), None);
     assert_eq!(member.write(delete("/k")), None);
     member.apply(command::Command::RaiseAlarm(Alarm { kind: AlarmKind::Corrupt, member: NodeId(1) }));

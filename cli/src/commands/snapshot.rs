@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::status as read;
-use quorate_storage::offline;
 use quorate_storage::restore::{Restore, RestoreError, restore as make};
+use quorate_storage::{offline, takeover};
 
 use crate::commands::offline::{TIMEOUT, open, when_free};
 use crate::commands::{Context, Tool};
@@ -72,6 +72,12 @@ pub(super) fn restore(context: &Context) -> Result<()> {
         eprintln!("Warning: only the applied state is read, not the write-ahead log, so recent writes may be missing.");
     } else if is_etcd_folder(&file) {
         eprintln!("{FOLDER_WARNING}");
+    }
+    if takeover::has_v2_data(&file, None) {
+        eprintln!(
+            "Warning: etcd's v2 data is not restored. To keep it, start quorate on a copy of the directory, with \
+             --force-new-cluster."
+        );
     }
     // Scripts wait for these lines.
     let is_logged = context.program.tool != Tool::Quoratectl;

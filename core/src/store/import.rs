@@ -137,7 +137,7 @@ pub fn import_with_v2<H: History>(
         Ok(())
     })?;
     let (logical_size, hash) = builder.finish(&mut |_, _, _| ());
-    let hash = if members.is_some() { 0 } else { hash_with_v2(hash, v2) };
+    let hash = if members.is_some() { 0 } else { hash ^ v2.digest() };
 
     let IndexedHistory { store, floor, revision, detached } = &indexed;
     let totals = Totals {
@@ -193,15 +193,6 @@ pub fn import_with_v2<H: History>(
     written?;
     values(history, store, write)?;
     Ok(Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() })
-}
-
-/// Adds the v2 data to the state hash `hash`, if there is any.
-fn hash_with_v2(hash: u64, v2: &v2::State) -> u64 {
-    let mut hasher = StateHasher::default();
-    v2.rows().fold(hash, |hash, (key, value)| {
-        hasher.v2_row(&key, Some(&value));
-        hasher.finish(hash)
-    })
 }
 
 /// Adds the rows of users and roles.

@@ -4,11 +4,11 @@ use alloc::sync::Arc;
 
 use super::View;
 use super::apply::Builder;
-use super::hash::{Effect, StateHasher, digest};
+use super::hash::{Effect, digest};
 use crate::command::{Command, Outcome};
 use crate::error::Error;
 use crate::request::{AlarmKind, MemberChange};
-use crate::{Blob, FeatureLevel, v2};
+use crate::{FeatureLevel, v2};
 
 impl View {
     /// Returns the data of the v2 API. The pointer changes only when a v2 command is applied or a store is loaded.
@@ -27,15 +27,6 @@ impl Command {
             Self::Members(MemberChange::Remove { .. }) => 2,
             Self::Members(_) | Self::Publish(_) => 1,
             _ => 0,
-        }
-    }
-}
-
-impl StateHasher {
-    /// Adds the new content of a row of the v2 state.
-    pub(super) fn v2_row(&mut self, key: &[u8], value: Option<&Blob>) {
-        if v2::is_shared_row(key) {
-            self.effect(Effect::V2).bytes(key).u64(value.map_or(0, |value| digest(value)));
         }
     }
 }
@@ -67,10 +58,10 @@ impl Builder<'_> {
             // Only builds that support v2 take over v2 data, so it needs no entry that raises the level.
             view.feature_level = if view.v2.is_unused() { FeatureLevel(0) } else { v2::LEVEL };
         }
-        for row in &self.writes[first..] {
-            self.hasher.v2_row(&row.key, row.value.as_ref());
+        self.hasher.effect(Effect::V2);
+        for row in self.writes[first..].iter().filter(|row| v2::is_shared_row(&row.key)) {
+            self.hasher.bytes(&row.key).u64(row.value.as_deref().map_or(0, digest));
         }
-        self.hasher.effect(Effect::V2).encoded(&reply);
-        if self.builds_reply { Outcome::from(&reply) } else { Outcome::Done }
+        if self.builds_reply && self.allowance.take(reply.bytes()) { Outcome::from(&reply) } else { Outcome::Done }
     }
 }

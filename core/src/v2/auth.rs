@@ -1,5 +1,6 @@
 //! The users and roles of the v2 API. They are separate from those of the v3 API.
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -87,7 +88,7 @@ pub enum AuthRecord {
     Role(String, Option<Permissions>),
 }
 
-/// The reason why a request about users or roles failed. The texts are etcd's, except for [`AuthError::TooLarge`].
+/// The reason why a request about users or roles failed. The texts are etcd's, except for those about sizes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 #[allow(missing_docs)]
 pub enum AuthError {
@@ -129,6 +130,8 @@ pub enum AuthError {
     WriteGranted(String),
     #[error("the user or role would be larger than {RECORD_BYTES_MAX} bytes")]
     TooLarge,
+    #[error("the roles in the reply would be too large; read them one at a time")]
+    ReplyTooLarge,
 }
 
 impl Item for Arc<AuthRecord> {}
@@ -177,6 +180,19 @@ impl User {
     }
 }
 
+impl AuthChange {
+    /// See [`super::Command::cost`]. Changes that only take permissions away are free.
+    pub(super) fn cost(&self) -> u64 {
+        let grows = match self {
+            Self::PutUser { grant, revoke, .. } => !grant.is_empty() || revoke.is_empty(),
+            Self::UpdateRole { grant, .. } => grant.as_ref().is_some_and(|grant| !grant.is_empty()),
+            Self::CreateRole(..) => true,
+            Self::Enable | Self::Disable | Self::DeleteUser(_) | Self::DeleteRole(_) => false,
+        };
+        if grows { codec::encoded_len(self) as u64 } else { 0 }
+    }
+}
+
 impl AuthRecord {
     /// Returns whether the record has no row.
     pub(super) fn is_absent(&self) -> bool {
@@ -189,6 +205,12 @@ impl Auth {
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.records.get(&rows::auth_key(&AuthRecord::Enabled(true))).is_some()
+    }
+
+    /// Returns whether a client without credentials has access to any key.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        !self.is_enabled() || self.role(GUEST).is_ok_and(|guest| !guest.is_empty())
     }
 
     /// Returns the user with this name.
@@ -206,10 +228,10 @@ impl Auth {
     ///
     /// # Errors
     /// [`AuthError::RoleNotFound`].
-    pub fn role(&self, name: &str) -> Result<Permissions, AuthError> {
+    pub fn role(&self, name: &str) -> Result<Cow<'_, Permissions>, AuthError> {
         match self.records.get(&rows::auth_key(&AuthRecord::Role(name.into(), None))).map(Arc::as_ref) {
-            _ if name == ROOT => Ok(Permissions::all()),
-            Some(AuthRecord::Role(_, Some(permissions))) => Ok(permissions.clone()),
+            _ if name == ROOT => Ok(Cow::Owned(Permissions::all())),
+            Some(AuthRecord::Role(_, Some(permissions))) => Ok(Cow::Borrowed(permissions)),
             _ => Err(AuthError::RoleNotFound(name.into())),
         }
     }
@@ -300,7 +322,7 @@ impl Auth {
             CreateRole(name, _) if self.role(name).is_ok() => Err(AuthError::RoleExists(name.clone())),
             CreateRole(name, permissions) => Ok((AuthRecord::Role(name.clone(), Some(permissions.clone())), true)),
             UpdateRole { name, grant, revoke } => {
-                let permissions = updated_role(&self.role(name)?, grant.as_ref(), revoke.as_ref())?;
+                let permissions = updated_role(&*self.role(name)?, grant.as_ref(), revoke.as_ref())?;
                 changed(AuthRecord::Role(name.clone(), Some(permissions)))
             }
             DeleteRole(name) if self.role(name).is_err() => Err(AuthError::NoRoleToDelete(name.clone())),

@@ -50,13 +50,17 @@ impl From<&Reply> for Outcome {
 }
 
 impl Outcome {
+    /// Returns whether this outcome carries a [v2 reply](Reply).
+    #[must_use]
+    pub fn is_v2(&self) -> bool {
+        matches!(self, Self::Put(PutResult { prev_kv: Some(it), .. }) if it.key.is_empty())
+    }
+
     /// Returns the reply, if this is the outcome of a v2 command.
     #[must_use]
     pub fn to_v2(&self) -> Option<Reply> {
         match self {
-            Self::Put(PutResult { prev_kv: Some(it), .. }) if it.key.is_empty() => {
-                codec::decode_copying(&it.value).ok()
-            }
+            Self::Put(PutResult { prev_kv: Some(it), .. }) if self.is_v2() => codec::decode_copying(&it.value).ok(),
             _ => None,
         }
     }

@@ -83,7 +83,7 @@ impl Event {
         self.node.modified
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         let bytes = |node: &NodeInfo| node.path.as_str().len() + node.value.as_deref().map_or(0, str::len);
         (bytes(&self.node) + self.previous.as_ref().map_or(0, bytes)) as u64
     }
@@ -96,7 +96,7 @@ impl crate::tree::Item for Arc<Event> {}
 pub(super) struct History {
     /// The events by their big-endian index.
     events: Tree<Arc<Event>>,
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The history is complete only after this index.
     pub(super) cleared: u64,
 }

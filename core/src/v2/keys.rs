@@ -90,7 +90,8 @@ impl Write {
         if self.method == Method::Delete || self.refreshes() {
             return 0;
         }
-        NODE_BYTES + (self.path.as_str().len() + self.value.len()) as u64
+        // Every parent may be missing.
+        (self.path.depth() as u64 + 1) * (NODE_BYTES + self.path.as_str().len() as u64) + self.value.len() as u64
     }
 
     /// Checks that `node` is a key that meets the conditions.

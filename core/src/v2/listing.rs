@@ -31,7 +31,9 @@ impl Listing {
     /// node's own children are listed.
     #[must_use]
     pub fn new(state: &State, node: NodeInfo, is_recursive: bool) -> (Item, Self) {
-        let mut listing = Self { state: state.clone(), is_recursive, open: vec![] };
+        // A slow client must not keep the history or the users in memory.
+        let state = State { totals: state.totals, nodes: state.nodes.clone(), ..State::default() };
+        let mut listing = Self { state, is_recursive, open: vec![] };
         (listing.visit(node, true), listing)
     }
 

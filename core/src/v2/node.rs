@@ -87,9 +87,14 @@ impl Node {
         self.value.is_none()
     }
 
+    /// Returns the value, or an empty text for a directory.
+    pub(super) fn text(&self) -> &str {
+        self.value.as_deref().unwrap_or_default()
+    }
+
     /// Returns the size that counts against the quota.
     pub(super) fn bytes(&self) -> u64 {
-        NODE_BYTES + (self.path.as_str().len() + self.value.as_deref().map_or(0, str::len)) as u64
+        NODE_BYTES + (self.path.as_str().len() + self.text().len()) as u64
     }
 
     /// Returns the key that orders the timers: first by kind, and then in the order in which ticks handle them.
@@ -161,6 +166,11 @@ impl State {
     /// Adds `node`, or replaces the node at its path.
     pub(super) fn store(&mut self, node: Node, writes: &mut Vec<RowWrite>) {
         writes.push(rows::node(&node.path, Some(&node)));
+        // A refresh keeps the same pointer, so it does not compare the whole value.
+        let (old, new) = (self.node(&node.path).map_or("", Node::text), node.text());
+        if !core::ptr::eq(old, new) && old != new {
+            writes.push(rows::value(&node.path, new));
+        }
         self.insert(node);
     }
 
@@ -186,6 +196,7 @@ impl State {
         self.nodes.remove(&node.path.sort_key());
         self.forget(node);
         writes.push(rows::node(&node.path, None));
+        writes.extend((!node.text().is_empty()).then(|| rows::value(&node.path, "")));
     }
 
     /// Drops the size and the timer of a node that is no longer in the tree.

@@ -2,22 +2,27 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `0d 00` | the index, the clock and the number of ticks |
-//! | `0d 01` depth, path | a node |
+//! | `0d 00` | the index, the clock, the number of ticks and the total size of the nodes |
+//! | `0d 01` depth, path | a node, with an empty value if it is a key |
 //! | `0d 02` | a record that exists while authentication is enabled |
 //! | `0d 03` name | a user |
 //! | `0d 04` name | a role |
+//! | `0d 05` depth, path | the value of a key, unless it is empty |
 //! | `0e 00` | the last index that the history lacks, and the statistics |
 //! | `0e 01` index | an event |
+//!
+//! A value has its own row, so that a refresh or a tick does not copy it.
 //!
 //! The `0e` rows are not part of the state hash, because members that take over from etcd may find different ones.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use bincode::{Decode, Encode};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::node::Node;
 use super::{AuthRecord, Event, NodeInfo, Path, State};
@@ -34,6 +39,7 @@ const NODE: [u8; 2] = [SHARED, 1];
 const ENABLED: [u8; 2] = [SHARED, 2];
 const USER: [u8; 2] = [SHARED, 3];
 const ROLE: [u8; 2] = [SHARED, 4];
+const VALUE: [u8; 2] = [SHARED, 5];
 const RECENT: [u8; 2] = [LOCAL, 0];
 const EVENT: [u8; 2] = [LOCAL, 1];
 
@@ -58,7 +64,13 @@ fn row<T: Encode>(key: Vec<u8>, value: Option<&T>) -> RowWrite {
 }
 
 pub(super) fn node(path: &Path, node: Option<&Node>) -> RowWrite {
-    row([&NODE[..], &path.sort_key()].concat(), node)
+    let stored = node.map(|node| Node { value: node.value.as_ref().map(|_| Arc::default()), ..node.clone() });
+    row([&NODE[..], &path.sort_key()].concat(), stored.as_ref())
+}
+
+pub(super) fn value(path: &Path, value: &str) -> RowWrite {
+    let value = (!value.is_empty()).then(|| Blob::copy(value.as_bytes()));
+    RowWrite { key: [&VALUE[..], &path.sort_key()].concat().into(), value }
 }
 
 pub(super) fn event(index: u64, event: Option<&Event>) -> RowWrite {
@@ -81,67 +93,36 @@ impl State {
     /// Returns the two rows that every command rewrites.
     pub(super) fn summary_rows(&self) -> impl Iterator<Item = RowWrite> + use<> {
         let recent = (self.history.cleared, &self.statistics);
-        [row(TOTALS.into(), Some(&self.totals)), row(RECENT.into(), Some(&recent))].into_iter()
+        [row(TOTALS.into(), Some(&(self.totals, self.node_bytes))), row(RECENT.into(), Some(&recent))].into_iter()
     }
 
     /// Returns the keys and values of all rows, in no particular order. An [unused](State::is_unused) state has none.
     pub fn rows(&self) -> impl Iterator<Item = (Blob, Blob)> {
-        let nodes = self.nodes.range(&[], None).map(|(_, it)| node(&it.path, Some(it)));
+        let nodes =
+            self.nodes.range(&[], None).flat_map(|(_, it)| [node(&it.path, Some(it)), value(&it.path, it.text())]);
         let events = self.history.since(0).map(|it| event(it.index(), Some(it)));
         let all = self.summary_rows().chain(nodes).chain(self.auth.records().map(auth)).chain(events);
         all.filter_map(|row| Some((row.key, row.value?))).take(if self.is_unused() { 0 } else { usize::MAX })
     }
 
+    /// Returns a digest of the rows that are the same on all members. It is 0 for an unused state.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let shared = self.rows().filter(|(key, _)| is_shared_row(key));
+        shared.fold(0, |digest, (key, value)| xxh3_64_with_seed(&value, xxh3_64_with_seed(&key, digest)))
+    }
+
     /// Reads the state from the rows of a store.
     ///
     /// # Errors
-    /// A row is malformed, or contradicts another row.
+    /// A row is missing or malformed, or contradicts another row.
     pub fn load(rows: &dyn Rows) -> Result<Self, Damaged> {
-        let (mut state, mut result) = (Self::default(), Ok(()));
+        let (mut loader, mut result) = (Loader::default(), Ok(()));
         rows.scan(&[SHARED], &[LOCAL + 1], &mut |key, value| {
-            result = state.add_row(key, &value);
+            result = loader.add(key, &value);
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        result.map(|()| state)
-    }
-
-    /// Adds one row to a state that is being loaded. The rows must come in ascending key order.
-    ///
-    /// # Errors
-    /// The row is malformed, or contradicts an earlier row.
-    pub fn add_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), Damaged> {
-        let own_key = match key.first_chunk().copied() {
-            Some(TOTALS) => {
-                self.totals = decode(value)?;
-                check(self.totals.index.max(self.totals.ticks) < 1 << 63, "the index is out of range")?;
-                TOTALS.to_vec()
-            }
-            Some(RECENT) => {
-                (self.history.cleared, self.statistics) = decode(value)?;
-                check(self.history.cleared <= self.index(), "the history begins after the index")?;
-                RECENT.to_vec()
-            }
-            Some(NODE) => {
-                let stored: Node = decode(value)?;
-                let own_key = node(&stored.path, None).key.to_vec();
-                self.add_node(stored)?;
-                own_key
-            }
-            Some(EVENT) => {
-                let stored: Event = decode(value)?;
-                let own_key = event(stored.index(), None).key.to_vec();
-                self.add_event(stored)?;
-                own_key
-            }
-            Some(ENABLED | USER | ROLE) => {
-                let record: AuthRecord = decode(value)?;
-                let own_key = auth_key(&record);
-                self.auth.insert(record);
-                own_key
-            }
-            _ => Vec::new(),
-        };
-        check(!key.is_empty() && key == own_key, "a row has the wrong key")
+        result.and_then(|()| loader.finish())
     }
 
     /// Builds the state that an etcd had at `index`. `nodes` must list each directory before its children, and `events`
@@ -184,6 +165,63 @@ impl State {
         Ok(())
     }
 }
+
+/// Builds a [`State`] from its rows.
+#[derive(Debug, Default)]
+pub struct Loader {
+    state: State,
+    /// The total size that the nodes must have.
+    node_bytes: u64,
+}
+
+impl Loader {
+    /// Adds one row. The rows must come in ascending key order.
+    ///
+    /// # Errors
+    /// The row is malformed, or contradicts an earlier row.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), Damaged> {
+        let state = &mut self.state;
+        match key.split_first_chunk() {
+            Some((&TOTALS, [])) => {
+                (state.totals, self.node_bytes) = decode(value)?;
+                check(state.totals.index.max(state.totals.ticks) < 1 << 63, "the index is out of range")
+            }
+            Some((&RECENT, [])) => {
+                (state.history.cleared, state.statistics) = decode(value)?;
+                check(state.history.cleared <= state.index(), "the history begins after the index")
+            }
+            Some((&NODE, sort_key)) => {
+                let node: Node = decode(value)?;
+                check(sort_key == node.path.sort_key(), WRONG_KEY).and_then(|()| state.add_node(node))
+            }
+            Some((&VALUE, sort_key)) => {
+                let key = state.nodes.get(sort_key).filter(|node| !node.is_directory()).cloned();
+                let value = str::from_utf8(value).map_err(|error| Damaged(error.to_string()))?;
+                state.insert(Node { value: Some(value.into()), ..key.ok_or_else(|| Damaged(WRONG_KEY.into()))? });
+                Ok(())
+            }
+            Some((&EVENT, index)) => {
+                let event: Event = decode(value)?;
+                check(index == event.index().to_be_bytes(), WRONG_KEY).and_then(|()| state.add_event(event))
+            }
+            Some((&(ENABLED | USER | ROLE), _)) => {
+                let record: AuthRecord = decode(value)?;
+                check(key == auth_key(&record), WRONG_KEY).map(|()| state.auth.insert(record))
+            }
+            _ => check(false, WRONG_KEY),
+        }
+    }
+
+    /// Returns the state.
+    ///
+    /// # Errors
+    /// The row of a node or of a value is missing.
+    pub fn finish(self) -> Result<State, Damaged> {
+        check(self.state.node_bytes == self.node_bytes, "a node or a value is missing").map(|()| self.state)
+    }
+}
+
+const WRONG_KEY: &str = "a row has the wrong key";
 
 fn check(is_valid: bool, otherwise: &str) -> Result<(), Damaged> {
     if is_valid { Ok(()) } else { Err(Damaged(otherwise.into())) }

@@ -69,6 +69,9 @@ fn removes_directory(event: &Event) -> bool {
     event.action.removes() && event.node.is_directory
 }
 
+/// A watch's path, whether it is recursive, and its ID.
+type Position = (String, bool, u64);
+
 /// The watches of one member that wait for an event. Each event is compared only with the watches on related paths.
 ///
 /// The caller identifies a watch by a unique ID, and stores a `T` with it, such as a channel to its client.
@@ -76,7 +79,7 @@ fn removes_directory(event: &Event) -> bool {
 pub struct Watchers<T> {
     /// No waiting watch has an event in this state.
     state: State,
-    waiting: BTreeMap<(String, u64), (Watch, T)>,
+    waiting: BTreeMap<Position, (Watch, T)>,
 }
 
 impl<T> Default for Watchers<T> {
@@ -91,13 +94,15 @@ impl<T> Watchers<T> {
         if watch.clone().poll(&self.state) != Ok(None) {
             return Some((watch, client));
         }
-        self.waiting.insert((watch.path.as_str().into(), id), (watch, client));
+        self.waiting.insert((watch.path.as_str().into(), watch.is_recursive, id), (watch, client));
         None
     }
 
     /// Drops the watch with this path and ID, because its client has gone.
     pub fn cancel(&mut self, path: &Path, id: u64) {
-        self.waiting.remove(&(path.as_str().into(), id));
+        [false, true]
+            .into_iter()
+            .for_each(|is_recursive| drop(self.waiting.remove(&(path.as_str().into(), is_recursive, id))));
     }
 
     /// Moves on to a newer state. Removes and returns the watches that must be [polled](Watch::poll) in it.
@@ -112,20 +117,21 @@ impl<T> Watchers<T> {
                 break;
             }
             let path = &event.node.path;
-            for watched in path.parents().chain([Path::default(), path.clone()]) {
-                self.wake(event, watched.as_str().into(), format!("{watched}\0"), &mut woken);
+            for parent in path.parents().chain([Path::default()]) {
+                self.wake(event, (parent.as_str().into(), true), format!("{parent}\0"), &mut woken);
             }
+            self.wake(event, (path.as_str().into(), false), format!("{path}\0"), &mut woken);
             if removes_directory(event) {
-                self.wake(event, format!("{path}/"), format!("{path}0"), &mut woken);
+                self.wake(event, (format!("{path}/"), false), format!("{path}0"), &mut woken);
             }
         }
         woken
     }
 
-    /// Moves the watches that match `event` and have a path in `from..to` to `woken`.
-    fn wake(&mut self, event: &Event, from: String, to: String, woken: &mut Vec<(Watch, T)>) {
+    /// Moves the watches that match `event` to `woken`, from the position `from` until the path `to`.
+    fn wake(&mut self, event: &Event, from: (String, bool), to: String, woken: &mut Vec<(Watch, T)>) {
         let is_due = |watch: &Watch| watch.next <= event.index() && watch.matches(event);
-        let due = self.waiting.range((from, 0)..(to, 0)).filter(|(_, (watch, _))| is_due(watch));
+        let due = self.waiting.range((from.0, from.1, 0)..(to, false, 0)).filter(|(_, (watch, _))| is_due(watch));
         for key in due.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             woken.extend(self.waiting.remove(&key).map(|it| resume_at(event.index(), it)));
         }

@@ -147,6 +147,13 @@ pub fn takeover_with_v2(
     replay: Replay,
     hash: &Hash<'_>,
 ) -> Result<(Takeover, v2::State), Unsupported> {
+    // etcd 3.6 has no v2 API, so its members need not agree on leftover v2 data.
+    if !database.storage_version.is_empty() {
+        if v2.state().has_keys() {
+            return Err(members::not_kept("keys of API version 2"));
+        }
+        return Ok((takeover_with(database, log, snapshot, replay, hash)?, v2::State::default()));
+    }
     if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.writes_v2_data() {
         return Err(Unsupported(format!(
             "the snapshot file of entry {}, which has the v2 data, is missing",

@@ -477,7 +477,7 @@ impl<B: Backends> Applier<B> {
     fn usage(&self) -> Usage {
         Usage {
             disk_bytes: self.backend.disk_bytes(),
-            logical_bytes: self.published.view.logical_bytes(),
+            logical_bytes: self.published.view.logical_bytes() + self.published.view.v2().history_bytes(),
             slack_bytes: self.backend.slack_bytes(),
         }
     }
@@ -496,7 +496,7 @@ impl<B: Backends> Applier<B> {
     }
 
     fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
-        let floor = self.published.view.compacted();
+        let (floor, v2_index) = (self.published.view.compacted(), self.published.view.v2().index());
         self.store.limit_replies((self.reply_limits)());
         let batch = self.store.apply(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
@@ -512,6 +512,7 @@ impl<B: Backends> Applier<B> {
         self.publish(effects);
         let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
         self.compacting |= compacted > floor;
+        self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
         effects.figures.add(&batch.events);
         if let Some(reported) = &mut effects.changes {
             reported.extend_from_slice(&batch.events);

@@ -312,7 +312,7 @@ impl Paths {
         };
         let (last, is_restored) = (log.last, log.is_restored());
         let (Takeover { members, log }, mut v2) = takeover_with_v2(&info, log, snapshot, replay, &hash)?;
-        // etcdutl keeps the v2 data of a backup in the database. It is outdated once etcd has run on that database.
+        // etcdutl keeps the v2 data of a backup in the database.
         if is_restored && v2.is_unused() {
             v2 = database.v2()?;
         }
@@ -344,7 +344,8 @@ impl Paths {
         if is_restored {
             let mut log = restored(log, Incarnation(getrandom::u64().map_err(io::Error::from)?));
             let revision = fill(RESTORED_LOG_START, log.generation)?;
-            let (own, awaited) = (log.identity.member, awaited(log.identity.cluster, revision.0.cast_unsigned()));
+            let (own, awaited) =
+                (log.identity.member, awaited(log.identity.cluster, revision.0.cast_unsigned() ^ v2.digest()));
             log.config.voters.iter_mut().filter(|(id, _)| **id != own).for_each(|(_, named)| *named = awaited);
             return Ok(create_log_of(data_dir.wal()?, wal::Options::default(), &log)?);
         }
@@ -392,6 +393,15 @@ impl Paths {
         log
     }
 
+    /// Returns whether the newest snapshot file has v2 data, which would be lost without the missing file of entry `index`.
+    fn has_other_v2_data(&self, index: LogIndex) -> bool {
+        let paths = fs::read_dir(self.member.join("snap")).into_iter().flatten().flatten().map(|entry| entry.path());
+        let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max();
+        let file =
+            newest.filter(|_| index > LogIndex(0)).and_then(|it| read_bounded(&it, SNAPSHOT_FILE_BYTES_MAX).ok());
+        file.and_then(|file| V2Store::of_snapshot(file).ok()).is_some_and(|v2| !v2.state().is_empty())
+    }
+
     /// The contents of the snapshot file at this position, and its learners; nothing if there is no such file.
     fn read_snapshot(
         &self,
@@ -403,7 +413,9 @@ impl Paths {
                 let contents = (snapshot_cluster(bytes.clone())?, V2Store::of_snapshot(bytes.clone())?);
                 Ok((contents, snapshot_learners(bytes)?))
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.has_other_v2_data(index) => {
+                Ok(Default::default())
+            }
             Err(error) => Err(error.into()),
         }
     }

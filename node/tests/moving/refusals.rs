@@ -152,3 +152,17 @@ async fn a_cluster_with_v2_data_is_not_joined_but_is_taken_over_one_member_at_a_
     nodes[2].start_and_wait();
     assert_eq!(keys(&nodes[2], "GET /two-of-three?quorum=true", "")["node"], written);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_v2_data_does_not_stop_the_etcds_before_the_switch() {
+    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
+    let nodes = &mut cluster.nodes;
+    keys(&nodes[0], "PUT /before", "value=1");
+    nodes.iter_mut().for_each(Node::kill);
+    nodes[0].start();
+    nodes[0].wait_log("serving peer traffic");
+    nodes[1..].iter_mut().for_each(|node| node.start_etcd(&program.path));
+    write(&nodes[1], "", "the etcds still serve").await;
+    assert!(nodes[1..].iter_mut().all(|node| !node.has_ended()));
+}

@@ -21,7 +21,7 @@ pub(super) enum EntryError {
     Member(#[from] MalformedMember),
     #[error("{0:?} does not contain a valid member ID")]
     MemberPath(String),
-    #[error("{method} {path:?} of API version 2 is not supported in a rolling move")]
+    #[error("{method} {path:?} of API version 2 is not supported")]
     V2Key { method: String, path: String },
     #[error("{0}")]
     V2(String),

@@ -126,10 +126,10 @@ pub struct SnapshotContents {
 /// Reads the members and the version in a snapshot file.
 ///
 /// # Errors
-/// It is damaged, or holds v2 data. [`super::V2Store`] and [`snapshot_cluster`] read a file that may have some.
+/// It is damaged, or holds v2 keys. [`super::V2Store`] and [`snapshot_cluster`] read a file that may have some.
 pub fn snapshot_contents(file: Bytes) -> Result<SnapshotContents, Unsupported> {
     let store = v2_store(file)?;
-    check_no_v2_data(&store)?;
+    check_no_v2_keys(&store)?;
     cluster(&store).map_err(wrong)
 }
 
@@ -155,17 +155,20 @@ pub(super) fn parse_v2_store(data: &[u8]) -> Result<Store, String> {
     if data.is_empty() { Ok(Store::default()) } else { serde_json::from_slice(data).map_err(explain) }
 }
 
+fn check_no_v2_keys(store: &Store) -> Result<(), Unsupported> {
+    let key = store.root.child(&KEYS[1..]).and_then(|keys| keys.children().next());
+    key.map_or(Ok(()), |(name, _)| Err(not_kept(&format!("keys of API version 2, such as {name:?}"))))
+}
+
 /// Refuses a v2 store with keys, users or roles, which a member cannot keep while it follows etcd.
 pub(super) fn check_no_v2_data(store: &Store) -> Result<(), Unsupported> {
-    let key = store.root.child(&KEYS[1..]).and_then(|keys| keys.children().next());
-    let data = match key {
-        Some((name, _)) => format!("keys of API version 2, such as {name:?}"),
-        None if store.state().is_ok_and(|state| state.is_empty()) => return Ok(()),
-        None => "users or roles of API version 2".to_owned(),
-    };
-    Err(Unsupported(format!(
-        "etcd has {data}, which a rolling move does not support: remove them first, or use a takeover"
-    )))
+    check_no_v2_keys(store)?;
+    let is_empty = store.state().is_ok_and(|state| state.is_empty());
+    if is_empty { Ok(()) } else { Err(not_kept("users or roles of API version 2")) }
+}
+
+pub(super) fn not_kept(data: &str) -> Unsupported {
+    Unsupported(format!("etcd has {data}, which only a takeover of a stopped etcd 3.4 or 3.5 keeps: remove them first"))
 }
 
 /// Returns the members and the version in a v2 store.

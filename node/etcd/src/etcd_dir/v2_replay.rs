@@ -75,7 +75,7 @@ impl V2Store {
         match key_path(&path)? {
             Some(path) => self.write(method, path, request, release),
             None if path.starts_with(AUTH) => self.write_auth(method, path.trim_end_matches('/'), request),
-            None => Ok(None),
+            None => Err(format!("v2 key {path:?} is outside the keys that clients can read")),
         }
     }
 

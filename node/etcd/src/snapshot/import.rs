@@ -7,7 +7,7 @@ use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{AuthRevision, local_hash};
 use quorate_core::request::{Alarm, AlarmKind, KeyValue, Lease, Member};
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, LeaseRecord, Members, User};
-use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, v2};
 use quorate_member::wire::request;
 
 use super::{LeaseValue, names, parse_revision_key, revision_key};
@@ -91,14 +91,22 @@ impl<S: Source> EtcdFile<S> {
 
     /// Returns the v2 data in a backup that Quorate wrote. etcd's own files have none.
     ///
+    /// etcd keeps the bucket with that data if it runs on the backup, but does not update it. It is therefore ignored in a
+    /// file that has a cluster version, which only a running etcd writes.
+    ///
     /// # Errors
     /// It is malformed.
-    pub fn v2(&self) -> Result<quorate_core::v2::State, SnapshotError> {
-        let mut state = quorate_core::v2::State::default();
-        self.each(names::V2, |key, value| {
-            state.add_row(key, value).map_err(|damage| malformed(names::V2, key, damage.to_string()))
+    pub fn v2(&self) -> Result<v2::State, SnapshotError> {
+        let (mut loader, mut is_outdated) = (v2::Loader::default(), false);
+        self.each(b"cluster", |key, _| {
+            is_outdated |= key == b"clusterVersion";
+            Ok(())
         })?;
-        Ok(state)
+        let damaged = |key: &[u8], damage: v2::Damaged| malformed(names::V2, key, damage.to_string());
+        if !is_outdated {
+            self.each(names::V2, |key, value| loader.add(key, value).map_err(|damage| damaged(key, damage)))?;
+        }
+        loader.finish().map_err(|damage| damaged(b"", damage))
     }
 
     /// The learners of etcd's Raft configuration. etcd 3.4 does not store it here.

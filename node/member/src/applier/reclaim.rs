@@ -54,6 +54,12 @@ impl Reclaim {
         self.is_check_due = true;
     }
 
+    /// Notes that the v2 index has advanced. The v2 history is a queue that needs no compaction, so the usage is checked
+    /// after every thousand changes instead.
+    pub(super) fn v2_changed(&mut self, before: u64, after: u64) {
+        self.is_check_due |= before / 1000 != after / 1000;
+    }
+
     /// Notices the end of a job or of a pause.
     pub(super) fn advance(&mut self, now: Instant) {
         self.now = now;

@@ -10,7 +10,7 @@ use quorate_core::v2::{self, AuthChange, User, Watch};
 use super::reply::Failure;
 use super::route::{Need, Operation, Report, Route};
 use super::{Credentials, Reply, Request, keys, users};
-use crate::service::{ServerState, check_not_diverged};
+use crate::service::{ServerState, check_not_diverged, write_reply_too_large};
 use crate::status::Status;
 use crate::wire::Limits;
 
@@ -229,6 +229,7 @@ impl Call {
             (Some(v2::Reply::Written(result, index)), Operation::Keys(keys::Operation::Write { hides_nodes, .. })) => {
                 Ok(keys::written((result, index), *hides_nodes, self.wall_clock, state))
             }
+            (None, _) => Err(write_reply_too_large()),
             (reply, _) => unreachable!("consensus answered another request: {reply:?}"),
         }
     }

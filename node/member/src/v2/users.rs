@@ -1,5 +1,6 @@
 //! Requests for `/v2/auth`.
 
+use quorate_core::format::codec;
 use quorate_core::v2::{Auth, AuthChange, AuthError, AuthRecord, Permissions};
 use serde::{Deserialize, Serialize};
 
@@ -75,26 +76,53 @@ struct UserWithRoles<'a> {
 
 impl Query {
     pub(super) fn reply(&self, auth: &Auth) -> Reply {
-        let role = |name: &str| auth.role(name).map(|permissions| Role::new(name, permissions));
-        let roles_of = |name: &str| auth.user(name).map(|user| user.roles.unwrap_or_default());
+        let mut roles = Roles { auth, bytes: 0 };
         let list = |name: &str, json: String| Reply::json(200, format!("{{\"{name}\":{json}}}\n"));
         let reply = match self {
             Self::Enabled => Ok(list("enabled", auth.is_enabled().to_string())),
-            Self::Role(name) => role(name).map(|role| Reply::line(200, &role)),
-            Self::Roles => {
-                Ok(list("roles", json::encode(&auth.roles().into_iter().flat_map(role).collect::<Vec<_>>())))
-            }
+            Self::Role(name) => roles.get(name).map(|role| Reply::line(200, &role)),
+            Self::Roles => roles.all(auth.roles(), false).map(|all| list("roles", json::encode(&all))),
             // As in etcd, a role that does not exist is an error for one user, and is left out in the list.
-            Self::User(user) => roles_of(user)
-                .and_then(|names| names.iter().map(|name| role(name)).collect())
-                .map(|roles| Reply::line(200, &UserWithRoles { user, roles })),
-            Self::Users => {
-                let roles = |user| roles_of(user).into_iter().flatten().flat_map(|name| role(&name)).collect();
-                let users: Vec<_> = auth.users().map(|user| UserWithRoles { user, roles: roles(user) }).collect();
-                Ok(list("users", json::encode(&Some(users).filter(|users| !users.is_empty()))))
-            }
+            Self::User(name) => roles.of_user(name, false).map(|user| Reply::line(200, &user)),
+            Self::Users => (auth.users().map(|name| roles.of_user(name, true)).collect::<Result<Vec<_>, _>>())
+                .map(|users| list("users", json::encode(&Some(users).filter(|users| !users.is_empty())))),
         };
         reply.unwrap_or_else(|error| failed(&error))
+    }
+}
+
+/// Copies roles into one reply. Their size is limited, because a reply repeats a role for each user who has it.
+struct Roles<'a> {
+    auth: &'a Auth,
+    bytes: usize,
+}
+
+impl Roles<'_> {
+    fn get(&mut self, name: &str) -> Result<Role, AuthError> {
+        const BYTES_MAX: usize = 16 << 20;
+        /// The size of a role's JSON, apart from its name and patterns.
+        const OVERHEAD: usize = 64;
+        let permissions = self.auth.role(name)?;
+        self.bytes += OVERHEAD + name.len() + codec::encoded_len(&*permissions);
+        if self.bytes > BYTES_MAX {
+            Err(AuthError::ReplyTooLarge)
+        } else {
+            Ok(Role::new(name, permissions.into_owned()))
+        }
+    }
+
+    fn all<'n>(
+        &mut self,
+        names: impl IntoIterator<Item = &'n str>,
+        skips_missing: bool,
+    ) -> Result<Vec<Role>, AuthError> {
+        let roles = names.into_iter().map(|name| self.get(name));
+        roles.filter(|role| !(skips_missing && matches!(role, Err(AuthError::RoleNotFound(_))))).collect()
+    }
+
+    fn of_user<'n>(&mut self, user: &'n str, skips_missing: bool) -> Result<UserWithRoles<'n>, AuthError> {
+        let names = self.auth.user(user)?.roles.unwrap_or_default();
+        Ok(UserWithRoles { user, roles: self.all(names.iter().map(String::as_str), skips_missing)? })
     }
 }
 
@@ -142,7 +170,7 @@ pub(super) fn changed(result: Result<(AuthRecord, bool), AuthError>) -> Reply {
 fn failed(error: &AuthError) -> Reply {
     use AuthError as E;
     let status = match error {
-        E::EmptyPassword(_) | E::UserUnchanged | E::RoleUnchanged | E::TooLarge => 400,
+        E::EmptyPassword(_) | E::UserUnchanged | E::RoleUnchanged | E::TooLarge | E::ReplyTooLarge => 400,
         E::RootUserIsNeeded | E::RootRoleIsFixed => 403,
         E::UserNotFound(_) | E::NoUserToDelete(_) | E::RoleNotFound(_) | E::NoRoleToDelete(_) => 404,
         E::AlreadyEnabled | E::AlreadyDisabled | E::NoRootUser | E::UserExists(_) | E::RoleExists(_) => 409,

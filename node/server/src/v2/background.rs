@@ -52,10 +52,10 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>)
 pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
     server.member.reached(Phase::Serving).await;
     let published = server.member.published();
-    if server.v2.is_enabled && published.view.auth().is_enabled() && !published.view.v2().auth().is_enabled() {
+    if server.v2.is_enabled && published.view.auth().is_enabled() && published.view.v2().auth().is_open() {
         warn!(
-            "the v2 API is open to all clients, because it has its own users and only v3 authentication is enabled; \
-             run `ETCDCTL_API=2 quoratectl auth enable`, or remove --enable-v2"
+            "the v2 API is open to clients without credentials, although v3 authentication is enabled; enable v2 \
+             authentication and remove its role `guest` as docs/guides/v2.md shows, or remove --enable-v2"
         );
     }
 }

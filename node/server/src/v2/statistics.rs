@@ -17,7 +17,7 @@ use super::wall_clock;
 use crate::grpc::Server;
 use crate::peer::Directory;
 
-/// The figures that only this process knows. Times are in Unix nanoseconds.
+/// The statistics that only this process knows. Times are in Unix nanoseconds.
 pub(super) struct Statistics {
     name: String,
     started: i64,

@@ -34,6 +34,7 @@ const FAILED: usize = KINDS.len() - 1;
 /// Returns the index of a result in [`KINDS`]. An error does not identify its request, so all errors share one kind.
 fn kind(result: &Result<Outcome, Error>) -> usize {
     match result {
+        Ok(outcome) if outcome.is_v2() => 7,
         Ok(Outcome::Put(_)) => 0,
         Ok(Outcome::DeleteRange(_)) => 1,
         Ok(Outcome::Txn(_)) => 2,

@@ -101,7 +101,13 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             return Err((StatusCode::PRECONDITION_FAILED, "both members run Quorate"));
         }
         if !self.server.migration.follows_etcd() {
-            return Err(after_switch);
+            // A member with v2 data never follows etcd, but must not stop an etcd before the switch is committed.
+            let has_switched = self.server.member.published().hash != 0;
+            return Err(if has_switched {
+                after_switch
+            } else {
+                (StatusCode::SERVICE_UNAVAILABLE, "not following etcd")
+            });
         }
         // An etcd tells a removed member so. This member may lag, or may have applied a change differently.
         let is_peer =
