@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Runs the programs of docs/guides/programs.md on three members, and kills the leader while they work. The versions and
 # the configuration files come from that page, and the scenarios are in ci/apps/.
-#   ci/apps.sh [patroni|coredns|traefik|vault|kubeadm ...]     the default is all programs
+#   ci/apps.sh [patroni|patroni-v2|coredns|traefik|vault|kubeadm ...]     the default is all programs
 #   QUORATE_BIN: the server, with quoratectl beside it (default: a release build). To find out whether a failure also
-#                occurs without Quorate, name etcd, with etcdctl beside it.
+#                occurs without Quorate, name etcd, with etcdctl beside it. patroni-v2 needs etcd 3.5 for that.
 # The programs are installed under target/. Each scenario runs in its own namespaces, so it cannot reach the network and
 # leaves no process behind. A scenario that lacks a tool is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . ci/tools.sh
 
-all=(patroni coredns traefik vault kubeadm)
+all=(patroni patroni-v2 coredns traefik vault kubeadm)
 [ $# -gt 0 ] || set -- "${all[@]}"
 for program; do
   if [[ " ${all[*]} " != *" $program "* ]]; then
@@ -79,10 +79,10 @@ run() {
     export KUBERNETES_VERSION QUORATE_BIN=$server
     exec ci/kubeadm.sh --failover
   fi
-  local isolated=(unshare --map-root-user --net --mount --pid --fork --kill-child --mount-proc)
   "${isolated[@]}" true || skip "permission to create namespaces"
   case $1 in
     patroni) from_conda postgresql postgres; install_patroni ;;
+    patroni-v2) from_conda postgresql postgres; install_patroni; PATH=$(realpath "$(ci/etcd.sh 3.5 etcd)"):$PATH ;;
     coredns) need dig bind9-dnsutils; from_conda coredns coredns ;;
     *) from_conda "$1" "$1" ;;
   esac

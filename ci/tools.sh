@@ -1,6 +1,10 @@
 # shellcheck shell=bash
 # Functions for the scripts that need programs from outside this repository. Source it from the repository's root.
 
+# Put this before a command to give it its own network and processes. All of them are killed when the command exits.
+# shellcheck disable=SC2034 # The calling script uses this variable.
+isolated=(unshare --map-root-user --net --mount --pid --fork --kill-child --mount-proc)
+
 # skip REQUIREMENT: exits the script because the requirement is missing. With QUORATE_CI=1, that is a failure.
 skip() {
   echo "skipped: this needs $1"

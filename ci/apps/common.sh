@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Source this file to begin a scenario. It starts three members, and changes to a temporary directory that contains the
 # files of docs/guides/programs.md. The arguments are the server, its client, and a directory for the logs of a failure.
+# Further arguments are flags for the members.
 set -euo pipefail
 if [ $$ -ne 1 ]; then
   echo "run this scenario through ci/apps.sh, because it needs its own namespaces" >&2
@@ -12,7 +13,7 @@ ip link set lo up
 . ci/members.sh
 # These are the client ports of `quorate dev`, so the manual's examples work with it too.
 port_step=10
-three_members "$1" apps 2379
+three_members "$1" apps 2379 "${@:4}"
 awk -v directory="$tmp" '
   /^<!-- test: file / { file = directory "/" $4; getline; next }
   /^```$/ { file = "" }
