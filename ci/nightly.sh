@@ -46,7 +46,7 @@ part env QUORATE_CI=1 ci/differential.sh "$((day * 1000))..$((day * 1000 + 100))
 part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh routes
 part ci/takeover.sh "$((day * 1000))..$((day * 1000 + 120))"
 part ci/move.sh "$((day * 30))..$((day * 30 + 30))"
-part ci/move.sh pause
+part ci/move.sh pause 3.7 -- --snapshot-catchup-entries 100000
 # `.ci/run` runs these tests only with etcd 3.5.
 for version in 3.6 3.7; do
   part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version" etcd)" cargo test --locked -p quorate-node --test all moving::
@@ -77,6 +77,7 @@ part env QUORATE_CI=1 ci/suites.sh
 part env QUORATE_CI=1 ci/kubernetes.sh
 part env QUORATE_CI=1 ci/move-kubernetes.sh
 part env QUORATE_CI=1 ci/apps.sh
+part env QUORATE_CI=1 ci/python-etcd.sh
 part ci/bench.sh
 part ci/bench.sh production
 part ci/bench.sh neighbours
