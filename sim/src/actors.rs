@@ -16,6 +16,7 @@ use self::key_clients::KeyClients;
 use self::lock_clients::LockClients;
 use self::operators::Operators;
 use self::proxy::Proxy;
+use self::v2_clients::V2Clients;
 use self::watch_clients::WatchClients;
 use crate::env::Env;
 use crate::env::member::{CallId, Subscription};
@@ -34,6 +35,7 @@ mod operators;
 pub(crate) mod provisioning;
 pub(crate) mod proxy;
 mod script;
+pub(crate) mod v2_clients;
 mod watch_clients;
 
 /// A request that a key client or an operator is about to send.
@@ -148,6 +150,7 @@ actors! {
     control_plane: ControlPlane,
     external_watches: ExternalWatches,
     lock_clients: LockClients,
+    v2_clients: V2Clients,
 }
 
 impl Actors {
@@ -168,6 +171,7 @@ impl Actors {
             control_plane: ControlPlane::new(env),
             external_watches: ExternalWatches::default(),
             proxy: None,
+            v2_clients: V2Clients::default(),
         }
     }
 

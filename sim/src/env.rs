@@ -80,6 +80,8 @@ pub(crate) struct Env {
     pub(crate) stage: RunStage,
     /// Another program sends requests to this simulation, through [`crate::Cluster`].
     pub(crate) is_embedded: bool,
+    /// The run has v2 clients, so members run the tasks of the v2 API.
+    pub(crate) serves_v2: bool,
     /// All faults have ended, and new ones are ignored.
     pub(crate) is_healed: bool,
     /// The overload drill is running, so every entry that touches several keys is huge.
@@ -112,6 +114,7 @@ impl Env {
             credentials: Vec::new(),
             stage: RunStage::Faults,
             is_embedded: false,
+            serves_v2: false,
             is_healed: false,
             is_overloaded: false,
             links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
@@ -159,6 +162,7 @@ impl Env {
             | Event::Subscribe { member, .. }
             | Event::WatchRequest { member, .. }
             | Event::WatchBytesRead { member, .. }
+            | Event::V2Task { member, .. }
             | Event::Unsubscribe { member, .. } => *member,
             _ => return None,
         };

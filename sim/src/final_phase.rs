@@ -25,6 +25,7 @@ use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
 use crate::plan::swarm;
 use crate::plan::swarm::{Setup, Stream};
+use crate::plan::workload::v2;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
@@ -59,6 +60,8 @@ enum Phase {
     Draining,
     /// Authentication is turned off, and space is freed.
     Preparing,
+    /// The v2 nodes with a TTL expire, and the ticks stop. With a quota, a client then deletes the other nodes.
+    SettlingV2,
     /// Half of the runs wait here until all leases have expired. In the others, leases are alive at the power cut.
     Expiring,
     /// A write and a read on every member, before the power cut and after it.
@@ -187,17 +190,24 @@ impl FinalPhase {
                 }
             }
             Phase::Draining => {
-                if actors.lock_clients.all_contenders_served(env, oracles, now)? && actors.are_idle() {
+                // A v2 call may outlive its client, and could raise an alarm after the preparation.
+                let mut processes = env.machines.iter().filter_map(|machine| machine.process.as_ref());
+                let has_v2_calls = processes.any(|process| process.v2.calls > 0);
+                if actors.lock_clients.all_contenders_served(env, oracles, now)? && actors.are_idle() && !has_v2_calls {
                     self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
                     self.phase = Phase::Preparing;
                     self.probe.deadline = now + oracles.recovery_time_max(env);
                 }
             }
-            Phase::Preparing if self.preparation.is_over() => {
-                let waits = swarm::stream(env.setup.seed, Stream::Workload, 1_001).chance(1, 2);
-                // An embedding program may renew its leases forever.
-                self.phase =
-                    if waits && !env.is_embedded { Phase::Expiring } else { self.begin_probing(env, oracles, now) };
+            Phase::Preparing if self.preparation.is_over() && env.serves_v2 => {
+                self.probe.deadline = now + v2::TTL_MAX * SECOND + oracles.recovery_time_max(env);
+                self.phase = Phase::SettlingV2;
+            }
+            Phase::Preparing if self.preparation.is_over() => self.phase = self.begin_expiring(env, oracles, now),
+            Phase::SettlingV2 => {
+                if oracles.v2().check_settled(now, self.probe.deadline, env.setup.policies.quota_bytes.is_some())? {
+                    self.phase = self.begin_expiring(env, oracles, now);
+                }
             }
             Phase::Expiring => {
                 if oracles.leases.check_all_ended(now, oracles.recovery_time_max(env))? {
@@ -251,6 +261,13 @@ impl FinalPhase {
         let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
         env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
         Ok(())
+    }
+
+    /// Returns the phase that waits for leases to expire, or begins probing if this run does not wait.
+    fn begin_expiring(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Phase {
+        let waits = swarm::stream(env.setup.seed, Stream::Workload, 1_001).chance(1, 2);
+        // An embedding program may renew its leases forever.
+        if waits && !env.is_embedded { Phase::Expiring } else { self.begin_probing(env, oracles, now) }
     }
 
     fn begin_probing(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Phase {

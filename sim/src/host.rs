@@ -15,6 +15,7 @@ mod gate;
 mod peers;
 mod start;
 mod turns;
+mod v2;
 
 /// The parts of a simulation that a member's event can affect, borrowed for that event.
 pub(crate) struct Host<'a> {

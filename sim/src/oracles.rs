@@ -44,6 +44,7 @@ pub mod starvation;
 pub(crate) mod storage;
 pub mod terms;
 pub mod transfer;
+pub(crate) mod v2;
 pub mod validation;
 pub mod votes;
 pub mod watch;

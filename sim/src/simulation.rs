@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::actors::Actors;
 use crate::actors::proxy::Proxy;
+use crate::actors::v2_clients::V2Clients;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, CallId};
 use crate::env::recorder::Recording;
@@ -77,6 +78,7 @@ impl World {
         #[cfg(madsim)]
         let (time, mut reached) = (madsim::time::TimeHandle::try_current(), 0);
         self.actors.proxy = Proxy::start(&mut self.env);
+        self.actors.v2_clients = V2Clients::start(&mut self.env);
         while let Some((now, event)) = self.env.events.pop() {
             #[cfg(madsim)]
             if let Some(time) = time.as_ref().filter(|_| now > reached) {
@@ -174,6 +176,7 @@ impl World {
                     env.with_process(now, member, |process| process.history_read(*input));
                 }
             }
+            Event::V2Task { member, epoch, task } => self.host().run_v2_task(now, member, epoch, *task)?,
             Event::DialPeers => self.host().dial_peers(now)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),
@@ -197,6 +200,7 @@ impl World {
                 actors.on_link(env.link_of_watcher(subscription.client)).stream_broke(env, now, subscription)
             }
             Event::WatchRead { subscription } => actors.watch_clients.watch_read(env, oracles, now, subscription)?,
+            Event::V2Reply { call, received } => actors.v2_clients.receive(env, now, call, &received),
             Event::RenewLease { link, lease } => actors.lock_clients.renew_lease(env, oracles, now, link, lease),
             Event::Proxy(timer) => {
                 let proxy = actors.proxy.as_mut().expect("only a proxy sets this timer");

@@ -292,4 +292,11 @@ mutants! {
     OwnAlarmProposed "M08" "a member's own NOSPACE alarm is proposed to etcd",
     PassedOnInCurrentTerm "M09" "entries are passed on in the member's current term instead of the term of its last entry",
     NotOfferedAtSwitch "M10" "a proposal that etcd dropped is not submitted again after the switch",
+    ApplyStaleTick "V01" "a v2 tick takes effect although another tick has followed the one that it counts from",
+    StartTimerOfUnseenWrite "V02" "a v2 tick starts the timers of writes that its proposer had not applied",
+    ReadQuorumLocally "V03" "a v2 quorum read does not wait for a read index",
+    WaitAfterMissedEvent "V04" "a v2 watch waits although its event has happened since it was polled",
+    KeepRowOfRemovedNode "V05" "the row of a deleted or expired v2 node is not deleted",
+    CountTicksOfOthersAgain "V06" "a new leader's first v2 tick also counts the time that earlier leaders have counted",
+    TickWithoutTimers "V07" "the leader keeps proposing v2 ticks after the last node with a TTL has gone",
 }

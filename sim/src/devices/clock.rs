@@ -85,6 +85,11 @@ impl WallClock {
         u64::try_from(BEGINNING.saturating_add(self.ahead)).unwrap_or(0) + now / SECOND
     }
 
+    /// Returns the Unix nanoseconds that it shows at simulated time `now`. They end in the year 2255.
+    pub(crate) fn read_nanos(&self, now: Nanos) -> i64 {
+        (self.read(now).min(9_000_000_000) * SECOND + now % SECOND).cast_signed()
+    }
+
     /// Sets it forward by `by` seconds, or back if `by` is negative.
     pub fn jump(&mut self, by: i64) {
         self.ahead = self.ahead.saturating_add(by);

@@ -5,7 +5,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::{LeaseId, NodeId};
 use quorate_member::applier;
 
-use super::member::{CallId, ResumedCall, Subscription};
+use super::member::{CallId, ResumedCall, Subscription, v2};
 use crate::plan::call::{Answer, Rpc};
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
@@ -50,6 +50,10 @@ pub(crate) enum Event {
     WatchBroken { subscription: Subscription },
     /// A watch client has finished reading a message.
     WatchRead { subscription: Subscription },
+    /// A task of the v2 API runs on a member.
+    V2Task { member: usize, epoch: u64, task: Box<v2::Task> },
+    /// A reply of the v2 API, or a line of a v2 watch, arrives at the client.
+    V2Reply { call: CallId, received: Box<v2::Received> },
 
     /// A client performs this action of the script.
     ClientAction(usize),

@@ -1,6 +1,6 @@
 //! The machines that members run on.
 
-use quorate_core::entry::{Configuration, FEATURE_LEVEL};
+use quorate_core::entry::Configuration;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
@@ -85,8 +85,8 @@ impl Machine {
             id: (number < setup.members).then(|| initial_member_id(number)),
             joins: false,
             removed: false,
-            supported_level: FEATURE_LEVEL,
-            advertised_level: FEATURE_LEVEL,
+            supported_level: setup.first_level(),
+            advertised_level: setup.first_level(),
             damage: StateDamage::default(),
             resumed_at: 0,
             config: (LogIndex(0), Configuration::default()),

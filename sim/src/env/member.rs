@@ -32,6 +32,7 @@ mod calls;
 mod lifecycle;
 mod outputs;
 mod start;
+pub(crate) mod v2;
 mod watches;
 mod work;
 
@@ -96,6 +97,7 @@ pub struct Process {
     watch_requests: BTreeMap<StreamId, WatchRequests>,
     opened: u64,
     budget: Option<Box<budget::SimBudget>>,
+    pub(crate) v2: v2::V2,
     /// For the tokens of sessions.
     secrets: Rng,
     /// The next value that is put is changed on its way to the applied state.
@@ -333,6 +335,8 @@ impl Process {
             self.responses += 1;
             if let Some(call) = self.calls.remove(&id) {
                 actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
+            } else if let Some(call) = self.v2.asked.remove(&id) {
+                self.v2.answered.push(v2::Task::answered(call, answer));
             } else if let Some(to) = self.transfers.remove(&id) {
                 let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
                 actions.transfers.push(TransferAnswer { to, answer, statuses });
@@ -407,7 +411,7 @@ impl Process {
         self.applier_inputs.push_back(input);
     }
 
-    fn server_state(&self) -> ServerState<'_> {
+    pub(crate) fn server_state(&self) -> ServerState<'_> {
         ServerState {
             settings: &self.settings,
             status: &self.status,
@@ -422,7 +426,8 @@ fn tamper(entry: &mut Entry) -> Option<LogIndex> {
     let Payload::Command(command) = &mut entry.payload else { return None };
     let mut envelope: Envelope = codec::decode(command.0.clone()).expect("the store can read it, too");
     let Command::Put(put) = &mut envelope.command else { return None };
-    if put.ignore_value {
+    // A put of the empty key carries a v2 command instead of a value.
+    if put.ignore_value || put.key.is_empty() {
         return None;
     }
     put.value = quorate_core::Blob::from([&put.value[..], b"~"].concat());

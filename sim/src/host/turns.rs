@@ -33,6 +33,7 @@ impl Host<'_> {
         self.oracles.record_config(self.env, member);
         self.nemesis.transitions.observe_turn(self.env, self.oracles, now, member)?;
         self.follow_gate(now, member)?;
+        self.schedule_v2_tasks(now, member);
         self.env.schedule_turns(now, member);
         Ok(())
     }
@@ -99,6 +100,7 @@ impl Host<'_> {
         check_state_survives(self.env, member)?;
         self.oracles.observe_own_record(self.env, member);
         self.tick_budget(now, member)?;
+        self.schedule_v2_tasks(now, member);
         self.env.schedule_turns(now, member);
         Ok(())
     }

@@ -22,6 +22,7 @@ use super::space::Space;
 use super::starvation::Starvation;
 use super::storage::DeepChecks;
 use super::terms::Terms;
+use super::v2::V2;
 use super::votes::Votes;
 use crate::env::Env;
 use crate::plan::addresses::initial_member_id;
@@ -81,6 +82,11 @@ impl Oracles {
         }
     }
 
+    /// Returns the oracle of the v2 API, which is a part of the reference.
+    pub(crate) fn v2(&mut self) -> &mut V2 {
+        &mut self.reference.as_mut().expect("a run with v2 clients has a reference").v2
+    }
+
     /// Notifies the oracles that member `id` has started on machine `member`.
     pub(crate) fn observe_start(&mut self, env: &Env, now: Nanos, member: usize, id: NodeId) {
         self.restarts.observe_start(now, id, self.consensus.last_committed());
@@ -118,6 +124,7 @@ impl Oracles {
         self.divergence.prune(index);
         if let Some(reference) = &mut self.reference {
             reference.prune(index.min(self.space.prune(now.saturating_sub(LEASE_MEMORY))));
+            reference.prune_v2(lost);
         }
         true
     }

@@ -2,6 +2,7 @@
 //! - The level depends only on the log, and every state that a member publishes has the correct level.
 //! - The level never decreases. It never exceeds the level that any current member, including learners, supported at
 //!   its last start. Therefore only a removed member can be forced to stop because its build is too old.
+//! - The log has no v2 command before the level that introduced them.
 //!
 //! `oracles/liveness.rs` checks that, after the faults end, the level rises to the highest one that all members
 //! support.
@@ -68,6 +69,10 @@ impl Level {
                     let envelope: Envelope = codec::decode(command.0.clone()).expect("the store can decode it, too");
                     if let Command::RaiseFeatureLevel(level) = envelope.command {
                         self.raise(entry.index, level)?;
+                    }
+                    let (index, needed) = (entry.index, envelope.command.level());
+                    if envelope.command.is_v2() && needed > self.at(index) {
+                        return Err(Oracle::Level.violation(format!("index {index} needs feature level {needed}")));
                     }
                 }
                 Payload::Empty => {}

@@ -195,6 +195,8 @@ oracles! {
     Harm = "harm" in ["moving/etcd.rs", "moving/oracles/log.rs"],
     /// Before the switch of a move, the operator can return to a cluster of etcd alone.
     WayBack = "way-back" in ["moving/operator.rs"],
+    /// In the v2 API, writes and quorum reads are linearizable, watches are complete, and nodes expire, but not early.
+    V2 = "v2" in ["oracles/v2.rs"],
 }
 
 impl Oracle {

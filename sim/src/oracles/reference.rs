@@ -18,11 +18,13 @@ use quorate_core::format::codec;
 use quorate_core::replica::AutoCompaction;
 use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use quorate_core::store::{Applied, View};
+use quorate_core::v2::Reply;
 use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision};
 use quorate_jepsen::auth::Monitor;
 use quorate_jepsen::model::Model;
 
 use super::sequence::Sequence;
+use super::v2::{self, V2};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::Nanos;
@@ -44,6 +46,7 @@ struct State {
     revision: Revision,
     compacted: Revision,
     monitor: Arc<Monitor>,
+    v2: Arc<v2::Model>,
     passwords: Arc<Passwords>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
@@ -89,6 +92,8 @@ pub struct Reference {
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
     is_downgrading: bool,
+    /// Executes the v2 commands.
+    pub(crate) v2: V2,
     /// How long the log lets each lease live.
     pub lifetimes: Lifetimes,
     /// The entries that raise a NOSPACE alarm, and the member that each names.
@@ -126,6 +131,7 @@ impl Reference {
             revision: Revision(1),
             compacted: Revision(-1),
             monitor: Arc::default(),
+            v2: Arc::default(),
             passwords: Arc::default(),
             alarms: Arc::default(),
             leases: Arc::default(),
@@ -142,6 +148,7 @@ impl Reference {
             alarms: Arc::default(),
             leases: Arc::default(),
             is_downgrading: false,
+            v2: V2::default(),
             lifetimes: Lifetimes::default(),
             no_space_alarms: Vec::new(),
             deduplication: Deduplication::default(),
@@ -183,6 +190,11 @@ impl Reference {
     #[must_use]
     pub fn monitor(&self, at: LogIndex) -> &Monitor {
         &self.state(at).monitor
+    }
+
+    /// Returns the v2 keys after the entry.
+    pub(crate) fn v2_model(&self, at: LogIndex) -> Arc<v2::Model> {
+        Arc::clone(&self.state(at).v2)
     }
 
     /// The hash of a user's password after the entry.
@@ -278,7 +290,12 @@ impl Reference {
                     .map_err(|error| Oracle::Reference.violation(format!("entry {}: {error}", entry.index)))?;
                 if self.deduplication.admit(origin, entry.index) {
                     let before = self.model.compacted();
-                    let result = self.execute(&author, &command, entry.index);
+                    let result = if command.is_v2() {
+                        let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
+                        self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
+                    } else {
+                        self.execute(&author, &command, entry.index)
+                    };
                     if result.is_ok() {
                         self.lifetimes.check_command(now, &command)?;
                     }
@@ -390,6 +407,11 @@ impl Reference {
         self.deduplication.prune();
     }
 
+    /// Forgets the v2 writes that were sent before `lost`, and the v2 events that no remaining state has.
+    pub(super) fn prune_v2(&mut self, lost: Nanos) {
+        self.v2.prune(lost, &self.v2_model(LogIndex(self.states.first())));
+    }
+
     /// Records the state after entry `at`.
     fn record_state(&mut self, now: Nanos, at: LogIndex) {
         while self.committed_at.next() <= self.model.revision().0.unsigned_abs() {
@@ -404,6 +426,7 @@ impl Reference {
             revision: self.model.revision(),
             compacted: self.model.compacted(),
             monitor,
+            v2: Arc::clone(&self.v2.model),
             passwords: Arc::clone(&self.passwords),
             alarms: Arc::clone(&self.alarms),
             leases: Arc::clone(&self.leases),
@@ -506,6 +529,7 @@ impl Reference {
             let expected = (monitor.enabled, monitor.revision());
             return fail(format!("authentication and its revision are {found:?}, not {expected:?}"));
         }
+        V2::check_published(member, view, &self.state(at).v2)?;
         let bytes = view.logical_bytes();
         let (first, by) = *self.bytes.entry(at).or_insert((bytes, member));
         if bytes != first {
@@ -611,6 +635,8 @@ fn is_same_result(given: &Result, expected: &Result) -> bool {
         }
         // The oracle `membership` checks the results of membership changes.
         (Ok(Outcome::Members(_)) | Err(_), Ok(Outcome::Done)) if is_membership(given) => true,
+        // The oracle `v2` checks the results of v2 writes.
+        (Ok(given), Ok(Outcome::Done)) if matches!(given.to_v2(), Some(Reply::Written(..))) => true,
         _ => given == expected,
     }
 }

@@ -21,6 +21,7 @@ mod draw;
 mod faults;
 pub mod policies;
 pub mod proxy;
+mod v2;
 
 pub(crate) use draw::pick;
 use draw::ppm;
@@ -357,7 +358,8 @@ impl Setup {
             setup.knobs.apply_inputs_max = setup.knobs.apply_inputs_max.max(20);
         }
         setup.degraded_links = draw::degraded_links(&setup);
-        let wall_clock = |n| stream(seed, Stream::Clock, 1_000 + n).below(2 * 3_600).cast_signed() - 3_600;
+        let far = if v2::is_drawn(seed) { v2::WALL_CLOCK_ERROR_MAX } else { 3_600 };
+        let wall_clock = |n| stream(seed, Stream::Clock, 1_000 + n).below(2 * far).cast_signed() - far.cast_signed();
         setup.wall_clocks = (0..setup.machines()).map(wall_clock).collect();
         setup.schedule = draw_schedule(&setup);
         setup

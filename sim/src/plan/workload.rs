@@ -27,6 +27,7 @@ pub(crate) mod limits;
 pub mod members;
 pub mod observer;
 pub mod operator;
+pub(crate) mod v2;
 pub mod watch_connection;
 mod watch_ids;
 pub mod watcher;

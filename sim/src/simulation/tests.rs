@@ -103,3 +103,18 @@ fn a_frame_that_cannot_be_decoded_is_a_violation() {
     world.actions.get_or_insert_default().malformed = 1;
     assert_eq!(world.host().perform_actions(0, 0).unwrap_err().oracle, "codec");
 }
+
+#[test]
+fn v2_clients_write_read_and_watch_while_nodes_expire() {
+    let setups = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).filter(|it| it.v2_pause().is_some());
+    let mut checked = std::collections::BTreeSet::new();
+    for setup in setups.take(3) {
+        let seed = setup.seed;
+        let mut world = World::new(Arc::new(setup), Recording::default());
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        checked.extend(world.oracles.v2().checked.keys().copied());
+    }
+    for kind in ["writes", "rejected writes", "quorum reads", "local reads", "watch events", "expiries"] {
+        assert!(checked.contains(kind), "no {kind} in {checked:?}");
+    }
+}

@@ -19,7 +19,7 @@ use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
-use super::{Process, lifecycle};
+use super::{Process, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
@@ -170,6 +170,7 @@ impl Process {
             watch_requests: BTreeMap::new(),
             opened: 0,
             budget: None,
+            v2: v2::V2::default(),
             secrets: rng.split(0x5EC2),
             tampers: false,
             removed_peers: BTreeSet::new(),

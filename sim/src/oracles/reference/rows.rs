@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
-use quorate_core::{Blob, LogIndex, Revision};
+use quorate_core::{Blob, LogIndex, Revision, v2};
 use quorate_jepsen::model::Change;
 
 use super::{Oracle, Reference, Verdict};
@@ -21,6 +21,8 @@ const LEASE: u8 = 0x03;
 const USER: u8 = 0x07;
 const ROLE: u8 = 0x08;
 const ALARM: u8 = 0x0a;
+/// The rows of the v2 API have two kinds, and are counted together under the first.
+const V2: u8 = 0x0d;
 const RECORD: u8 = 0x10;
 const VALUE: u8 = 0x20;
 /// What the quota counts for a change beyond its key and value. (`core/src/store/quota.rs`)
@@ -59,12 +61,12 @@ impl Reference {
         Err(Oracle::Rows.violation(text))
     }
 
-    /// What the quota counts: all leases, all keys and values that can still be read, and the deletes after the compacted
-    /// revision.
+    /// What the quota counts: all leases, the v2 nodes, all keys and values that can still be read, and the deletes after
+    /// the compacted revision.
     fn logical_bytes(&self) -> u64 {
         let cost = |key: &Blob, value: usize| (key.len() + value + RECORD_BYTES) as u64;
         let (kv, compacted) = (self.model.kv(), self.model.compacted().max(Revision(1)));
-        let mut bytes = self.model.leases().len() as u64 * LEASE_BYTES;
+        let mut bytes = self.model.leases().len() as u64 * LEASE_BYTES + self.v2.bytes();
         kv.visit(&KeyRange::From(Blob::copy(&[0])), compacted, |kv| bytes += cost(&kv.key, kv.value.len()));
         for change in (compacted.0 + 1..=kv.revision().0).flat_map(|revision| kv.changes(Revision(revision))) {
             bytes += cost(change.key(), if let Change::Put { kv, .. } = change { kv.value.len() } else { 0 });
@@ -84,6 +86,7 @@ impl Reference {
         add(USER, none, self.monitor.users.len());
         add(ROLE, none, self.monitor.roles.len());
         add(ALARM, none, self.alarms.len());
+        add(V2, none, self.v2.rows());
         let (kv, compacted) = (self.model.kv(), self.model.compacted().max(Revision(1)));
         // What a read of the compacted revision sees, and the deletes that this one has made.
         kv.visit(&KeyRange::From(Blob::copy(&[0])), compacted, |kv| {
@@ -115,6 +118,8 @@ fn count(rows: &dyn Rows) -> Counts {
         let revision = Revision(i64::from_be_bytes(revision.try_into().expect("eight bytes")));
         if matches!(key[0], LEASE | USER | ROLE | ALARM | RECORD | VALUE..) {
             *counts.entry((key[0].min(VALUE), revision)).or_default() += 1;
+        } else if v2::is_row(key) {
+            *counts.entry((V2, revision)).or_default() += 1;
         }
         ControlFlow::Continue(())
     });

@@ -33,6 +33,7 @@ impl Setup {
             ("wall clock offsets (s)", Some(format!("{:?}", self.wall_clocks))),
             ("memory budget (times in ns)", self.budget().map(|budget| format!("{budget:?}"))),
             ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
+            ("v2 clients", self.v2_pause().map(|pause| format!("longest pause {}", duration(pause)))),
         ];
         let mut lines = vec![format!("# seed {seed}: {members} members, {clients} clients, {keys} keys")];
         lines.extend(settings.map(|(label, text)| format!("# {label}: {}", text.as_deref().unwrap_or("none"))));

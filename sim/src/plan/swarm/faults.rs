@@ -6,11 +6,10 @@
 //! 3. Add a switch to [`Classes`](super::Classes), draw it in `swarm/draw.rs`, and name it in `swarm/describe.rs`.
 //! 4. Add a line to [`draw_schedule`], with a stream number that has never been used.
 
-use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
 
 use super::draw::{self, pick, ppm};
-use super::{Setup, Stream, stream};
+use super::{Setup, Stream, stream, v2};
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
 use crate::plan::schedule::{Fault, Impairment, ScheduledFault};
@@ -95,6 +94,10 @@ pub(super) fn draw_schedule(setup: &Setup) -> Vec<ScheduledFault> {
     });
     class(10, classes.clock, 5 * SECOND, &|rng| Fault::ClockRate { member: member(rng), ppm: ppm(rng) });
     class(42, classes.clock, 5 * SECOND, &|rng| Fault::WallClock { member: member(rng), by: wall_jump(rng) });
+    class(567, v2::is_drawn(setup.seed), SECOND, &|rng| Fault::WallClock {
+        member: member(rng),
+        by: v2::wall_jump(rng),
+    });
     class(12, classes.disrupt_leaders, 4 * SECOND, &|rng| Fault::DisruptLeaders {
         after: pick(rng, &[(2, 5), (2, 100), (1, 3_000)]) * MILLI,
         span: 2 * SECOND + 8 * down(rng),
@@ -244,7 +247,7 @@ fn rolling_restarts(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFau
 /// later rolled back or resumed.
 fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
     let (rng, mut faults) = (&mut stream(setup.seed, Stream::Upgrade, 0), Vec::new());
-    let (mut at, mut level) = (begin + micros(rng, 20 * SECOND), FEATURE_LEVEL.0);
+    let (mut at, mut level) = (begin + micros(rng, 20 * SECOND), setup.first_level().0);
     while setup.classes.upgrade && at < end {
         let (down, pause) = (MILLI * (1 + rng.below(1_000)), setup.knobs.election / 10 * (1 + rng.below(60)));
         let order = shuffled(rng, setup.machines());

@@ -1,0 +1,40 @@
+//! The settings of runs with clients of the v2 API.
+
+use quorate_core::entry::FEATURE_LEVEL;
+use quorate_core::rng::Rng;
+use quorate_core::{FeatureLevel, v2};
+
+use super::{Setup, Stream, pick, stream};
+use crate::time::{MILLI, Nanos};
+
+/// The number of the stream that selects these runs. It is one that selects none of the seeds that had been recorded for
+/// other mutants, in `sim/mutants/seeds.txt` and `sim/tests/blindness.rs`.
+const STREAM: usize = 567_800;
+
+/// The largest initial error and the largest jump of a wall clock, in seconds. That is about 30 years.
+pub(super) const WALL_CLOCK_ERROR_MAX: u64 = 1_000_000_000;
+
+/// Returns whether `seed` has v2 clients. A quarter of the seeds do.
+pub(super) fn is_drawn(seed: u64) -> bool {
+    stream(seed, Stream::Workload, STREAM).chance(1, 4)
+}
+
+/// Draws a jump of a wall clock in seconds, in either direction. Half of the jumps are about as long as a TTL.
+pub(super) fn wall_jump(rng: &mut Rng) -> i64 {
+    let far = pick(rng, &[(1, 5), (1, WALL_CLOCK_ERROR_MAX)]);
+    rng.below(2 * far + 1).cast_signed() - far.cast_signed()
+}
+
+impl Setup {
+    /// Returns the longest pause of a v2 client between two reads or writes, or `None` if the seed has no v2 clients.
+    pub(crate) fn v2_pause(&self) -> Option<Nanos> {
+        let rng = &mut stream(self.seed, Stream::Workload, STREAM + 1);
+        is_drawn(self.seed).then(|| pick(rng, &[(2, 40), (2, 200), (1, 1_000)]) * MILLI)
+    }
+
+    /// Returns the feature level of the members' first build. In half of the v2 runs with upgrades, that build lacks v2.
+    pub(crate) fn first_level(&self) -> FeatureLevel {
+        let is_old = self.classes.upgrade && stream(self.seed, Stream::Workload, STREAM + 2).chance(1, 2);
+        if is_old && is_drawn(self.seed) { FeatureLevel(v2::LEVEL.0 - 1) } else { FEATURE_LEVEL }
+    }
+}
