@@ -12,6 +12,7 @@ mod session;
 mod shrink;
 mod streams;
 pub(crate) mod takeover;
+mod v2;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use self::generate::Generator;
 use self::op::Op;
 use self::report::Totals;
 use self::session::{Failure, Session};
-use self::shrink::shrink;
+use self::shrink::{rerun, shrink};
 
 /// The flags of `quorate-jepsen differential`.
 #[derive(Debug, Args)]
@@ -58,6 +59,9 @@ pub(crate) struct Flags {
     /// Continue after a seed has failed, and report all failures
     #[arg(long)]
     keep_going: bool,
+    /// Compare the v2 API instead of the v3 API. This needs etcd 3.5
+    #[arg(long)]
+    v2: bool,
 }
 
 /// Parses `A..B`.
@@ -78,7 +82,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     for _ in 0..flags.jobs.max(1) {
         let (next, failed) = (Arc::clone(&next), Arc::clone(&failed));
         let (setup, members) = (setup(flags), flags.members.clone());
-        let (ops, budget, keep_going) = (flags.ops, flags.shrink, flags.keep_going);
+        let (ops, budget, keep_going, is_v2) = (flags.ops, flags.shrink, flags.keep_going, flags.v2);
         jobs.spawn(async move {
             let mut totals = Totals::default();
             while keep_going || !failed.load(Ordering::Relaxed) {
@@ -88,12 +92,15 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
                 }
                 let at = usize::try_from(seed).unwrap_or(0) % members.len();
                 let setup = Setup { members: members[at], ..setup.clone() };
-                let failure = script(&setup, seed, ops, &mut totals).await?;
                 totals.seeds += 1;
-                let Some(failure) = failure else { continue };
+                if is_v2 {
+                    failed.fetch_or(!v2::check(&setup, seed, ops, budget, &mut totals).await?, Ordering::Relaxed);
+                    continue;
+                }
+                let Some(failure) = script(&setup, seed, ops, &mut totals).await? else { continue };
                 failed.store(true, Ordering::Relaxed);
                 println!("{}", report::failure(seed, setup.members, &failure));
-                if let Some(short) = shrink(&setup, failure, budget).await? {
+                if let Some(short) = shrink(failure, budget, Op::name, |script| rerun(&setup, script)).await? {
                     println!("seed {seed}, shortened:\n{}", report::script(&short));
                 }
             }
@@ -104,7 +111,11 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     while let Some(job) = jobs.join_next().await {
         totals.add(job??);
     }
-    print!("{totals}");
+    if flags.v2 {
+        totals.print(v2::justified::LIST.iter().copied());
+    } else {
+        totals.print(justified::LIST.iter().map(|justified| (justified.name, justified.reason)));
+    }
     println!("{:.0} s", began.elapsed().as_secs_f64());
     Ok(!failed.load(Ordering::Relaxed))
 }

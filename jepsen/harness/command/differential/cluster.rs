@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use quorate_api::etcdserverpb as pb;
-use quorate_launcher::{Member, Signal};
+use quorate_launcher::{Member, Process, Signal};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -76,6 +76,23 @@ impl Cluster {
         implementation: Implementation,
         more_flags: &[String],
     ) -> anyhow::Result<()> {
+        self.channels.clear();
+        for member in 0..setup.members {
+            self.launch_member(member, setup, implementation, more_flags)?;
+            let endpoint = Endpoint::from_shared(self.servers.members[member].client_url.clone())?;
+            self.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
+        }
+        Ok(())
+    }
+
+    /// Starts one member on its current data directory. `more_flags` override the usual flags.
+    pub(crate) fn launch_member(
+        &mut self,
+        member: usize,
+        setup: &Setup,
+        implementation: Implementation,
+        more_flags: &[String],
+    ) -> anyhow::Result<()> {
         let (binary, fsync_flag) = match implementation {
             Implementation::Etcd => (&setup.etcd, Some("--unsafe-no-fsync=true")),
             Implementation::Quorate => (&setup.quorate, None),
@@ -88,18 +105,18 @@ impl Cluster {
             ("--max-request-bytes", REQUEST_BYTES_MAX.to_string()),
             ("--log-level", "warn".to_owned()),
         ]);
-        self.channels.clear();
-        for member in 0..setup.members {
-            let mut command = Command::new(binary);
-            command.args(self.servers.arguments(member)).args(&shared).args(fsync_flag).args(more_flags);
-            let process = &mut self.servers.processes[member];
-            // Empty the log, because the previous start may have run the other implementation.
-            File::create(process.log_path())?;
-            process.start(&mut command)?;
-            let endpoint = Endpoint::from_shared(self.servers.members[member].client_url.clone())?;
-            self.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
-        }
+        let mut command = Command::new(binary);
+        command.args(self.servers.arguments(member)).args(&shared).args(fsync_flag).args(more_flags);
+        let process = &mut self.servers.processes[member];
+        // Empty the log, because the previous start may have run the other implementation.
+        File::create(process.log_path())?;
+        process.start(&mut command)?;
         Ok(())
+    }
+
+    /// Returns the process of `member`.
+    pub(crate) fn process(&mut self, member: usize) -> &mut Process {
+        &mut self.servers.processes[member]
     }
 
     /// Sends `signal` to all members and waits until they have exited. Their data is kept.

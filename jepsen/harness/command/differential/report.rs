@@ -1,9 +1,9 @@
 //! Formats the statistics and the differences for printing.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
-use crate::differential::justified::{LIST, Uses};
+use crate::differential::justified::Uses;
 use crate::differential::op::{Op, Outcome};
 use crate::differential::session::Failure;
 
@@ -20,7 +20,12 @@ impl Totals {
     /// Counts a step.
     pub(crate) fn count(&mut self, op: &Op, outcome: &Outcome) {
         let refused = matches!(outcome, Outcome::Answer(Err(_)) | Outcome::KeptAlive(Err(_)) | Outcome::Chunks(Err(_)));
-        let (done, denied) = self.steps.entry(op.name()).or_default();
+        self.record(op.name(), refused);
+    }
+
+    /// Counts a step of the kind `name`.
+    pub(crate) fn record(&mut self, name: &'static str, refused: bool) {
+        let (done, denied) = self.steps.entry(name).or_default();
         *if refused { denied } else { done } += 1;
     }
 
@@ -35,21 +40,19 @@ impl Totals {
             *self.uses.entry(name).or_default() += uses;
         }
     }
-}
 
-impl fmt::Display for Totals {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Prints the statistics. `justified` has the name and the reason of each intended difference.
+    pub(crate) fn print(&self, justified: impl Iterator<Item = (&'static str, &'static str)>) {
         let (done, refused) = self.steps.values().fold((0, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1));
-        writeln!(f, "{} seeds, {} operations: {done} done, {refused} refused", self.seeds, done + refused)?;
+        println!("{} seeds, {} operations: {done} done, {refused} refused", self.seeds, done + refused);
         for (name, (done, refused)) in &self.steps {
-            writeln!(f, "  {name:<16} {done:>9} {refused:>9}")?;
+            println!("  {name:<16} {done:>9} {refused:>9}");
         }
-        writeln!(f, "justified differences met:")?;
-        for justified in LIST {
-            let uses = self.uses.get(justified.name).copied().unwrap_or(0);
-            writeln!(f, "  {:<16} {uses:>9}  {}", justified.name, justified.reason)?;
+        println!("justified differences met:");
+        for (name, reason) in justified {
+            let uses = self.uses.get(name).copied().unwrap_or(0);
+            println!("  {name:<16} {uses:>9}  {reason}");
         }
-        Ok(())
     }
 }
 
@@ -104,7 +107,7 @@ fn short(text: &str, chars: usize) -> String {
 }
 
 /// Returns the lines that differ, with a few lines of context.
-fn differing_lines(reference: &str, ours: &str) -> String {
+pub(crate) fn differing_lines(reference: &str, ours: &str) -> String {
     const AROUND: usize = 8;
     let (a, b): (Vec<&str>, Vec<&str>) = (reference.lines().collect(), ours.lines().collect());
     let begin = a.iter().zip(&b).take_while(|(a, b)| a == b).count();

@@ -21,9 +21,9 @@ pub(crate) struct Difference {
 }
 
 /// A script that ended in a difference.
-pub(crate) struct Failure {
+pub(crate) struct Failure<Step = Op> {
     /// The steps up to the one that differs, which is the last.
-    pub(crate) script: Vec<Op>,
+    pub(crate) script: Vec<Step>,
     pub(crate) difference: Difference,
 }
 

@@ -5,9 +5,15 @@ use crate::differential::op::Op;
 use crate::differential::session::{Failure, Session};
 
 /// Returns the shortest failing script found in `budget` runs, or `None` if the script does not fail again.
-pub(crate) async fn shrink(setup: &Setup, failure: Failure, budget: usize) -> anyhow::Result<Option<Failure>> {
+/// `name` returns the kind of a step, and `run` runs a script up to its first difference.
+pub(crate) async fn shrink<Step: Clone, Run: Future<Output = anyhow::Result<Option<Failure<Step>>>>>(
+    failure: Failure<Step>,
+    budget: usize,
+    name: fn(&Step) -> &'static str,
+    run: impl Fn(Vec<Step>) -> Run,
+) -> anyhow::Result<Option<Failure<Step>>> {
     let mut left = budget;
-    let kind = failure.script.last().map(Op::name);
+    let kind = failure.script.last().map(name);
     let mut best = failure;
     let mut reproduced = false;
     // Remove halves, then quarters and so on, but keep the step that differs.
@@ -21,9 +27,9 @@ pub(crate) async fn shrink(setup: &Setup, failure: Failure, budget: usize) -> an
             let end = (start + size).min(best.script.len() - 1);
             let script = [&best.script[..start], &best.script[end..]].concat();
             left -= 1;
-            match run(setup, &script).await? {
+            match run(script).await? {
                 // A difference in another kind of step may have another cause.
-                Some(found) if found.script.last().map(Op::name) == kind => {
+                Some(found) if found.script.last().map(name) == kind => {
                     (best, shorter, reproduced) = (found, true, true);
                 }
                 _ => start = end,
@@ -39,8 +45,8 @@ pub(crate) async fn shrink(setup: &Setup, failure: Failure, budget: usize) -> an
     Ok(reproduced.then_some(best))
 }
 
-/// Runs a script up to the first difference.
-async fn run(setup: &Setup, script: &[Op]) -> anyhow::Result<Option<Failure>> {
+/// Runs a v3 script up to the first difference.
+pub(crate) async fn rerun(setup: &Setup, script: Vec<Op>) -> anyhow::Result<Option<Failure>> {
     let mut session = Session::start(setup).await?;
     for (at, op) in script.iter().enumerate() {
         if let Err(difference) = session.step(op).await {

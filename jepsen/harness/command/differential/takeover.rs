@@ -3,6 +3,7 @@
 
 mod script;
 mod state;
+mod v2;
 
 use std::fmt;
 use std::fs;
@@ -40,6 +41,9 @@ pub(crate) struct Flags {
     /// Continue after a seed has failed
     #[arg(long)]
     keep_going: bool,
+    /// Test the takeover of v2 data. This needs etcd 3.4 or 3.5
+    #[arg(long)]
+    v2: bool,
 }
 
 /// How etcd's run ends, and so which entries of its log are missing from its database.
@@ -110,10 +114,15 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     for etcd in &flags.etcd {
         let version = version(etcd)?;
         for seed in flags.seeds.0..flags.seeds.1 {
-            let plan = Plan::new(seed, version);
+            let plan = if flags.v2 { v2::plan(seed, version) } else { Plan::new(seed, version) };
             let (quorate, dir) = (flags.quorate.clone(), flags.dir.clone());
             let setup = Setup { etcd: etcd.clone(), quorate, dir, members: plan.members };
-            match compare(&setup, plan, flags.ops).await.with_context(|| plan.to_string())? {
+            let verdict = if flags.v2 {
+                v2::compare(&setup, plan, flags.ops).await
+            } else {
+                compare(&setup, plan, flags.ops).await
+            };
+            match verdict.with_context(|| plan.to_string())? {
                 Verdict::Same => same += 1,
                 Verdict::Skipped(reason) => {
                     skipped += 1;
