@@ -46,7 +46,7 @@ pub(crate) async fn run(program: &Program, raw: &[Word], vars: &mut BTreeMap<Str
         Parsed::Help(topic) => help::show(program, topic),
         Parsed::Version => help::version(program),
         Parsed::Misuse(misuse) => help::refuse(program, &misuse),
-        Parsed::Line(line) => match prepare(program, &line, vars).await {
+        Parsed::Line(line) => match prepare(program, &line, vars, works_in_v3).await {
             Ok(Some(mut client)) => execute(program, &line, &mut client).await,
             Ok(None) if works_in_v3 => {
                 eprintln!(
@@ -70,12 +70,17 @@ pub(crate) async fn run(program: &Program, raw: &[Word], vars: &mut BTreeMap<Str
 /// Checks the arguments and creates the client. Returns `None` if the server does not serve API v2.
 ///
 /// This step reads no input for a line that is also valid in v3, so such a line can still run as a v3 command.
-async fn prepare(program: &Program, line: &Line, vars: &BTreeMap<String, String>) -> Result<Option<Client>> {
+async fn prepare(
+    program: &Program,
+    line: &Line,
+    vars: &BTreeMap<String, String>,
+    works_in_v3: bool,
+) -> Result<Option<Client>> {
     line.command.check_arguments(line.words.len())?;
     if line.command.name == "backup" {
         return Err(Failure::error(NO_BACKUP));
     }
-    let mut client = Client::new(settings::read(program.tool, &line.flags, vars)?);
+    let mut client = Client::new(settings::read(program.tool, &line.flags, vars, works_in_v3)?);
     if line.flags.bool("no-sync") || line.command.name == "cluster-health" {
         return Ok(Some(client));
     }

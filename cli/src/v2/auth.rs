@@ -41,13 +41,13 @@ pub(super) async fn add_user(line: &Line, client: &mut Client) -> Result<()> {
         Some((name, password)) => (name, password.to_owned()),
         None => (argument, prompt::password("New password: ")?),
     };
-    call(client, user(Method::PUT, name).json(&json!({ "user": name, "password": password }))).await?;
+    call(client, Request::item(Method::PUT, USERS, name)?.json(&json!({ "user": name, "password": password }))).await?;
     say(&format!("User {name} created"))
 }
 
 /// `user get`.
 pub(super) async fn get_user(line: &Line, client: &mut Client) -> Result<()> {
-    let json = call(client, user(Method::GET, line.text(0)?)).await?.json()?;
+    let json = call(client, Request::item(Method::GET, USERS, line.text(0)?)?).await?.json()?;
     let roles: Vec<&str> = items(&json["roles"]).iter().map(|role| text(&role["role"])).collect();
     say(&format!("User: {}", text(&json["user"])))?;
     // etcdctl prints one extra space for each role.
@@ -57,7 +57,7 @@ pub(super) async fn get_user(line: &Line, client: &mut Client) -> Result<()> {
 /// `user remove`.
 pub(super) async fn remove_user(line: &Line, client: &mut Client) -> Result<()> {
     let name = line.text(0)?;
-    call(client, user(Method::DELETE, name)).await?;
+    call(client, Request::item(Method::DELETE, USERS, name)?).await?;
     say(&format!("User {name} removed"))
 }
 
@@ -65,8 +65,8 @@ pub(super) async fn remove_user(line: &Line, client: &mut Client) -> Result<()> 
 pub(super) async fn change_password(line: &Line, client: &mut Client) -> Result<()> {
     let (name, password) = (line.text(0)?, prompt::password("New password: ")?);
     // Differs from etcd, which creates a missing user and then fails with an empty message.
-    call(client, user(Method::GET, name)).await?;
-    call(client, user(Method::PUT, name).json(&json!({ "user": name, "password": password }))).await?;
+    call(client, Request::item(Method::GET, USERS, name)?).await?;
+    call(client, Request::item(Method::PUT, USERS, name)?.json(&json!({ "user": name, "password": password }))).await?;
     say("Password updated")
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn change_roles(line: &Line, client: &mut Client, verb: &str) -
     if roles.is_empty() {
         return Err(Failure::error("No roles specified; please use `--roles`"));
     }
-    call(client, user(Method::PUT, name).json(&json!({ "user": name, verb: roles }))).await?;
+    call(client, Request::item(Method::PUT, USERS, name)?.json(&json!({ "user": name, verb: roles }))).await?;
     say(&format!("User {name} updated"))
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn add_role(line: &Line, client: &mut Client) -> Result<()> {
     if fetch_role(client, name).await.is_ok() {
         return Err(Failure::error(format!("Role {name} already exists")));
     }
-    call(client, role(Method::PUT, name).json(&json!({ "role": name }))).await?;
+    call(client, Request::item(Method::PUT, ROLES, name)?.json(&json!({ "role": name }))).await?;
     say(&format!("Role {name} created"))
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn get_role(line: &Line, client: &mut Client) -> Result<()> {
 /// `role remove`.
 pub(super) async fn remove_role(line: &Line, client: &mut Client) -> Result<()> {
     let name = line.text(0)?;
-    call(client, role(Method::DELETE, name)).await?;
+    call(client, Request::item(Method::DELETE, ROLES, name)?).await?;
     say(&format!("Role {name} removed"))
 }
 
@@ -131,7 +131,7 @@ pub(super) async fn change_permissions(line: &Line, client: &mut Client, verb: &
         _ => return Err(Failure::error("Please specify exactly one of --read, --write or --readwrite")),
     };
     let before = fetch_role(client, name).await?;
-    let request = role(Method::PUT, name).json(&json!({ "role": name, verb: { "kv": access } }));
+    let request = Request::item(Method::PUT, ROLES, name)?.json(&json!({ "role": name, verb: { "kv": access } }));
     // etcdctl prints no line break after this note.
     let note = match (call(client, request).await?.json()? == before, verb) {
         (false, _) => "",
@@ -142,15 +142,7 @@ pub(super) async fn change_permissions(line: &Line, client: &mut Client, verb: &
 }
 
 async fn fetch_role(client: &mut Client, name: &str) -> Result<Value> {
-    Ok(call(client, role(Method::GET, name)).await?.json()?)
-}
-
-fn user(method: Method, name: &str) -> Request {
-    Request::new(method, format!("{USERS}/{name}"))
-}
-
-fn role(method: Method, name: &str) -> Request {
-    Request::new(method, format!("{ROLES}/{name}"))
+    Ok(call(client, Request::item(Method::GET, ROLES, name)?).await?.json()?)
 }
 
 async fn call(client: &mut Client, request: Request) -> Result<Reply> {

@@ -30,6 +30,13 @@ impl Client {
         if advertised.is_empty() {
             return Err(Error::NoEndpoints);
         }
+        // Differs from etcd, which would send the password and the data without TLS.
+        if http::is_tls(&self.settings.config, &self.endpoints[0]) {
+            advertised.retain(|url| http::is_tls(&self.settings.config, url));
+            if advertised.is_empty() {
+                return Ok(());
+            }
+        }
         // Differs from etcd, which picks a random member: start with the member that has just responded.
         advertised.sort_by_key(|url| !url.ends_with(self.endpoints[0].trim_end_matches('/')));
         self.endpoints = advertised;
@@ -62,7 +69,8 @@ impl Client {
             }
         }
         let has = |stage| errors.iter().any(|error| error.stage == stage);
-        Err(if has(Stage::Disabled) && !has(Stage::Sent) { Error::Disabled } else { Error::Cluster(errors) })
+        let may_have_written = has(Stage::Sent) && request.method != Method::GET;
+        Err(if has(Stage::Disabled) && !may_have_written { Error::Disabled } else { Error::Cluster(errors) })
     }
 }
 
@@ -72,7 +80,14 @@ fn check(endpoint: &str, reply: Reply) -> Result<Reply, EndpointError> {
     match reply.status {
         // The v2 API reports a missing key, member, user or role in JSON.
         StatusCode::NOT_FOUND if reply.json().is_err() => fail(Stage::Disabled, "runs without --enable-v2"),
-        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE => fail(Stage::Sent, "has no leader"),
+        // Differs from etcd, which blames the leader even if the reply names another reason, such as a full quota.
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE => {
+            let json = reply.json().unwrap_or_default();
+            match json["cause"].as_str().or(json["message"].as_str()).filter(|reason| !reason.contains("leader")) {
+                Some(reason) => fail(Stage::Sent, &format!("reports an error: {reason}")),
+                None => fail(Stage::Sent, "has no leader"),
+            }
+        }
         status if status.is_server_error() => {
             fail(Stage::Sent, &format!("returns server error [{}]", status.canonical_reason().unwrap_or_default()))
         }

@@ -38,6 +38,15 @@ impl Request {
         Self { method, target: encode(path.as_ref()), body: None, is_watch: false }
     }
 
+    /// Creates a request for the user, role or member `name` in `collection`.
+    pub(super) fn item(method: Method, collection: &str, name: &str) -> Result<Self, Error> {
+        // The server would redirect such a name to another resource.
+        if name.contains('/') || name == "." || name == ".." {
+            return Err(Error::Other(format!("{name:?} is not a valid name or ID, because it is a path")));
+        }
+        Ok(Self::new(method, format!("{collection}/{name}")))
+    }
+
     /// Adds a query parameter, unless `value` is empty.
     pub(super) fn query(mut self, name: &str, value: impl ToString) -> Self {
         let value = encode(value.to_string().as_bytes());
@@ -94,7 +103,9 @@ pub(super) async fn send(settings: &Settings, endpoint: &str, request: &Request)
     let (mut origin, prefix) = split(endpoint);
     let mut target = format!("{}{}", prefix.trim_end_matches('/'), request.target);
     for _ in 0..=REDIRECTS_MAX {
-        let (head, body) = exchange(settings, &origin, &target, request).await?.into_parts();
+        // A redirect must not pass the password on to another server.
+        let credentials = settings.credentials.as_deref().filter(|_| origin == split(endpoint).0);
+        let (head, body) = exchange(settings, &origin, &target, request, credentials).await?.into_parts();
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         if head.status.is_redirection() {
             match header("location").ok_or_else(|| Stage::Sent.error("location header not set"))? {
@@ -121,6 +132,7 @@ async fn exchange(
     origin: &str,
     target: &str,
     request: &Request,
+    credentials: Option<&str>,
 ) -> Result<Response<Incoming>, EndpointError> {
     if settings.debug {
         eprintln!("cURL Command: curl -X {} {origin}{target}", request.method);
@@ -130,7 +142,7 @@ async fn exchange(
     let connected = timeout(settings.header_timeout, connect(&settings.config, origin)).await;
     let (host, mut sender) = connected.map_err(|_| too_slow(Stage::Unsent))??;
     let mut builder = hyper::Request::builder().method(request.method.clone()).uri(target).header(header::HOST, host);
-    if let Some(credentials) = &settings.credentials {
+    if let Some(credentials) = credentials {
         builder = builder.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
     }
     let built = match &request.body {
@@ -168,6 +180,11 @@ async fn connect(config: &Config, origin: &str) -> Result<(String, SendRequest<F
     let (sender, driver) = http1::handshake(socket).await.map_err(|error| Stage::Unsent.error(root_cause(&error)))?;
     tokio::spawn(driver);
     Ok((address, sender))
+}
+
+/// Returns whether connections to `endpoint` use TLS.
+pub(super) fn is_tls(config: &Config, endpoint: &str) -> bool {
+    endpoint.starts_with("https://") || config.target(endpoint).is_ok_and(|(url, _)| url.scheme_str() == Some("https"))
 }
 
 fn is_http(url: &str) -> bool {

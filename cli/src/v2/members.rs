@@ -77,7 +77,7 @@ pub(super) async fn add(line: &Line, client: &mut Client) -> Result<()> {
 pub(super) async fn update(line: &Line, client: &mut Client) -> Result<()> {
     let id = line.text(0)?;
     let body = json!({ "peerURLs": parse_peer_urls(line.text(1)?)? });
-    change(client, &Request::new(Method::PUT, format!("{PATH}/{id}")).json(&body)).await?;
+    change(client, &Request::item(Method::PUT, PATH, id)?.json(&body)).await?;
     say(&format!("Updated member with ID {id} in cluster"))
 }
 

@@ -11,6 +11,10 @@ use crate::{go, prompt};
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
+/// If one of these variables is set, the default endpoint is that of v3, which then uses TLS.
+const V3_TLS_VARIABLES: [&str; 4] =
+    ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "ETCDCTL_INSECURE_TRANSPORT"];
+
 /// The settings of a v2 client.
 #[derive(Debug)]
 pub(super) struct Settings {
@@ -29,28 +33,29 @@ pub(super) struct Settings {
 /// Builds the settings. A flag takes precedence over its variable.
 ///
 /// The TLS settings default to the variables of v3, such as `ETCDCTL_CACERT`. Otherwise a script that sets them could
-/// not reach the server to find out that its command must run as v3.
-pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>) -> Result<Settings> {
+/// not reach the server to find out that its command must run as v3. For the same reason, a line that
+/// `works_in_v3` accepts SRV records without TLS by default, as v3 does.
+pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, works_in_v3: bool) -> Result<Settings> {
     let variable = |name: &str| vars.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let setting = |name: &str| {
         let flag = super::commands::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
         Some(flags.string(name)).filter(|value| !value.is_empty()).or_else(|| variable(&variable_of(flag)))
     };
+    let default_endpoints = V3_TLS_VARIABLES.iter().all(|name| variable(name).is_none()).then_some(DEFAULT_ENDPOINTS);
     let mut v3 = Args::parse(GLOBAL_FLAGS, &[""; 0]).map_err(Failure::error)?;
     for flag in GLOBAL_FLAGS {
         let inherited = variable(&variable_of(flag));
+        let inherited_bool = inherited.map(str::trim).filter(|value| go::parse_bool(value).is_ok());
         let value = match flag.name {
             "cacert" => setting("ca-file").or(inherited),
             "cert" => setting("cert-file").or(inherited),
             "key" => setting("key-file").or(inherited),
             "discovery-srv" => setting("discovery-srv"),
             "discovery-srv-name" => inherited,
-            "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting).or(Some(DEFAULT_ENDPOINTS)),
-            "insecure-discovery" if flags.bool("insecure-discovery") || inherited.is_some() => Some("true"),
-            "insecure-discovery" => Some("false"),
-            "insecure-skip-tls-verify" | "insecure-transport" => {
-                inherited.map(str::trim).filter(|value| go::parse_bool(value).is_ok())
-            }
+            "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting).or(default_endpoints),
+            "insecure-discovery" if flags.bool("insecure-discovery") => Some("true"),
+            "insecure-discovery" => inherited_bool.or(Some(if works_in_v3 { "true" } else { "false" })),
+            "insecure-skip-tls-verify" | "insecure-transport" => inherited_bool,
             _ => None,
         };
         if let Some(value) = value {

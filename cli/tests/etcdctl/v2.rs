@@ -68,12 +68,7 @@ fn a_write_fails_over_only_if_it_was_not_sent() {
     let redirect = format!("HTTP/1.1 307 \r\nLocation: {}/v2/keys/k\r\nContent-Length: 0\r\n\r\n", url(&cluster));
     let server = std::thread::spawn(move || {
         for response in [redirect.as_str(), "", ""] {
-            let (mut stream, _) = listener.accept().unwrap();
-            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
-            stream.write_all(response.as_bytes()).unwrap();
-            // Closing a socket with unread data would reset the connection.
-            stream.shutdown(Shutdown::Write).unwrap();
-            let _ = stream.read_to_end(&mut Vec::new());
+            respond(&listener, response);
         }
     });
     let ctl = |line| run_v2(quoratectl(), &endpoints, &format!("--no-sync {LONG_TIMEOUTS} {line}"));
@@ -81,4 +76,52 @@ fn a_write_fails_over_only_if_it_was_not_sent() {
     assert_eq!(ctl("set k second").code, Some(4));
     assert_eq!(ctl("get k").stdout, r"first\n");
     server.join().unwrap();
+}
+
+#[test]
+fn a_frozen_member_does_not_prevent_the_fallback_to_v3() {
+    let cluster = Cluster::start(1);
+    // The kernel accepts connections to this endpoint, but nothing reads them.
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("{},{}", frozen.local_addr().unwrap(), cluster.endpoints[0]);
+    let list = run_v2(quoratectl(), &endpoints, "member list");
+    assert!(list.code == Some(0) && list.error.starts_with("Warning: ETCDCTL_API=2 is ignored"), "{list:?}");
+}
+
+#[test]
+fn a_name_cannot_refer_to_another_resource() {
+    let cluster = Cluster::start_with_v2(1);
+    let ctl = |line| run_v2(quoratectl(), &url(&cluster), &format!("{LONG_TIMEOUTS} {line}"));
+    assert_eq!(ctl("set k v").code, Some(0));
+    for line in ["user remove ../../keys/k", "role remove ../../keys/k", "member update ../keys/k http://127.0.0.1:1"] {
+        let outcome = ctl(line);
+        assert!(outcome.code == Some(1) && outcome.error.contains("not a valid name"), "{line}: {outcome:?}");
+    }
+    assert_eq!(ctl("get k").stdout, r"v\n");
+}
+
+#[test]
+fn a_redirect_does_not_pass_on_the_password_and_status_500_shows_its_reason() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = listeners.each_ref().map(|it| format!("http://{}", it.local_addr().unwrap()));
+    let responses = [
+        format!("HTTP/1.1 307 \r\nLocation: {second}/v2/keys/k\r\nContent-Length: 0\r\n\r\n"),
+        "HTTP/1.1 500 \r\n\r\n{\"errorCode\":300,\"cause\":\"database space exceeded\"}".to_owned(),
+    ];
+    let server = std::thread::spawn(move || [0, 1].map(|number| respond(&listeners[number], &responses[number])));
+    let outcome = run_v2(quoratectl(), &first, &format!("--no-sync --username u:p {LONG_TIMEOUTS} rm k"));
+    assert!(outcome.code == Some(4) && outcome.error.contains("database space exceeded"), "{outcome:?}");
+    assert_eq!(server.join().unwrap().map(|request| request.contains("Basic dTpw")), [true, false]);
+}
+
+/// Accepts one connection, sends `response`, and returns the request.
+fn respond(listener: &TcpListener, response: &str) -> String {
+    let (mut stream, _) = listener.accept().unwrap();
+    let mut request = vec![0];
+    stream.read_exact(&mut request).unwrap();
+    stream.write_all(response.as_bytes()).unwrap();
+    // Closing a socket with unread data would reset the connection.
+    stream.shutdown(Shutdown::Write).unwrap();
+    let _ = stream.read_to_end(&mut request);
+    String::from_utf8(request).unwrap()
 }

@@ -4,28 +4,31 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use quorate_launcher::{Process, test_program};
-use quorate_server::config::Invocation;
-use quorate_server::launch::launch;
+use quorate_server::config::{Extras, Invocation};
+use quorate_server::launch::launch_with_extras;
 
 /// Runs a member until it is killed, in a process that [`Cluster::start`] has started. Does nothing in a normal test run.
 #[test]
 fn member() {
-    serve(&[]);
+    serve(Extras::default());
 }
 
 /// Runs a member that serves API v2, in a process that [`Cluster::start_with_v2`] has started.
 #[test]
 fn member_with_v2() {
-    serve(&["--enable-v2".to_owned()]);
+    let mut extras = Extras::default();
+    extras.has_v2 = true;
+    serve(extras);
 }
 
-fn serve(more_flags: &[String]) {
-    let Some(mut flags) = test_program::member_arguments() else { return };
-    flags.extend_from_slice(more_flags);
+fn serve(extras: Extras) {
+    let Some(flags) = test_program::member_arguments() else { return };
     let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let Ok(mut running) = launch(&config, false).await else { panic!("the member failed to start") };
+        let Ok(mut running) = launch_with_extras(&config, extras, false).await else {
+            panic!("the member failed to start")
+        };
         panic!("{}", running.failed().await);
     });
 }
