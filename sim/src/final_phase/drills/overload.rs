@@ -98,8 +98,8 @@ impl OverloadDrill {
         }
         let (Some((_, since)), Some(leader)) = (self.agreed, env.leader()) else { return Ok(Next::Wait) };
         let committed = oracles.consensus.last_committed();
-        let has_applied = |voter: &usize| {
-            env.machines[*voter].process.as_ref().is_some_and(|process| process.published().applied >= committed)
+        let has_applied = |member: &usize| {
+            env.machines[*member].process.as_ref().is_some_and(|process| process.published().applied >= committed)
         };
         let is_idle = self.calls.is_empty() && voters.iter().all(has_applied);
         match self.stage {
@@ -118,7 +118,8 @@ impl OverloadDrill {
                 self.send_op(env, oracles, probe, now, leader, Op::LeaseGrant { id, ttl: Ttl(1) });
                 self.stage = Stage::Granting;
             }
-            Stage::Overloaded if is_idle => {
+            // Learners apply the huge requests too, and the next drill may call them.
+            Stage::Overloaded if is_idle && oracles.members_to_ask(env).iter().all(has_applied) => {
                 env.is_overloaded = false;
                 return Ok(Next::Done);
             }
