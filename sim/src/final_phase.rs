@@ -205,6 +205,7 @@ impl FinalPhase {
             }
             Phase::Preparing if self.preparation.is_over() => self.phase = self.begin_expiring(env, oracles, now),
             Phase::SettlingV2 => {
+                oracles.check_v2_expiry(env, now)?;
                 if oracles.v2().check_settled(now, self.probe.deadline, env.setup.policies.quota_bytes.is_some())? {
                     self.phase = self.begin_expiring(env, oracles, now);
                 }

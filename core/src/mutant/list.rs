@@ -299,4 +299,5 @@ mutants! {
     KeepRowOfRemovedNode "V05" "the row of a deleted or expired v2 node is not deleted",
     CountTicksOfOthersAgain "V06" "a new leader's first v2 tick also counts the time that earlier leaders have counted",
     TickWithoutTimers "V07" "the leader keeps proposing v2 ticks after the last node with a TTL has gone",
+    CountTooLittleTime "V08" "a v2 tick counts only a fifth of the time that has passed",
 }

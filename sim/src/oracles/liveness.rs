@@ -7,7 +7,7 @@ use quorate_member::lifecycle::Phase;
 
 use super::consensus::Consensus;
 use super::restart::is_listed;
-use super::{Oracle, Oracles, Violation};
+use super::{Oracle, Oracles, Verdict, Violation};
 use crate::env::Env;
 use crate::env::machine::Machine;
 use crate::env::member::Process;
@@ -30,6 +30,13 @@ impl Oracles {
     /// the other.
     pub(crate) fn recovery_time_max(&self, env: &Env) -> Nanos {
         RECOVERY_TIME_MAX + 20 * env.setup.knobs.election + 3 * catch_up_time_max(env, &self.consensus)
+    }
+
+    /// Checks that v2 nodes expire on time in a healed cluster.
+    pub(crate) fn check_v2_expiry(&mut self, env: &Env, now: Nanos) -> Verdict {
+        let term = env.leader().and_then(|leader| env.raft_of(leader)).map(|raft| raft.status().term);
+        let catch_up = catch_up_time_max(env, &self.consensus);
+        self.v2().check_punctual(now, term, catch_up)
     }
 
     /// Whether the member records are unusable, because the membership never changes or because no leader has lasted

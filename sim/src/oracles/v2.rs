@@ -6,18 +6,18 @@
 //!   when the request was sent. Together, these rules make writes and quorum reads linearizable.
 //! - A watch gets each of its events once and in order. It gets error 401 only if it is too far behind.
 //! - A node does not expire before its TTL has passed in true time, less the drift of the fastest clock.
-//! - After the clients have stopped, all nodes with a TTL expire, and then the ticks stop.
+//! - After the clients have stopped, all nodes with a TTL expire on time, and then the ticks stop.
 
 mod model;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::Blob;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::store::View;
 use quorate_core::v2::{self, Reply};
+use quorate_core::{Blob, Term};
 use serde_json::Value;
 
 pub(crate) use self::model::Model;
@@ -25,7 +25,7 @@ use self::model::{Answer, NODE_BYTES, below};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::env::member::v2::{Position, Received, Sent};
-use crate::plan::workload::v2::{Kind, Op};
+use crate::plan::workload::v2::{Kind, Op, TTL_MAX};
 use crate::time::{Nanos, SECOND};
 
 /// A new watch may begin at this many last indexes.
@@ -36,6 +36,9 @@ const EVENTS_KEPT: usize = 10_000;
 
 /// The log is quiet if it has had no v2 command for this long, which is several tick intervals.
 const QUIET: Nanos = 2 * SECOND;
+
+/// A node may expire this much late under a stable leader, because of clock drift and the intervals between ticks.
+const LATENESS_MAX: Nanos = 2 * SECOND;
 
 /// A write that a member has proposed, and has not acknowledged.
 #[derive(Debug)]
@@ -54,6 +57,8 @@ pub(crate) struct V2 {
     proposals: BTreeMap<Blob, Proposal>,
     /// The time at which the last v2 command was committed.
     last_commit: Nanos,
+    /// The leader's term, and the time since which it has led a healed cluster without a v2 write.
+    stable: Option<(Term, Nanos)>,
     /// Whether a v2 command has been executed, which writes the two rows that describe the whole state.
     is_used: bool,
     /// How often each kind of check has passed.
@@ -89,7 +94,7 @@ impl V2 {
         let (Op::Write(write), false) = (&*op, has_no_space && cost(op) > 0) else { return Ok(Err(Error::NoSpace)) };
         let answer = Arc::make_mut(&mut self.model).write(write, *at);
         self.events.extend(answer.iter().filter(|_| !write.is_refresh).map(|event| (self.model.index, event.clone())));
-        (*result, self.is_used) = (Some((answer, self.model.index)), true);
+        (*result, self.is_used, self.stable) = (Some((answer, self.model.index)), true, None);
         Ok(Ok(Outcome::Done))
     }
 
@@ -184,6 +189,19 @@ impl V2 {
             return Ok(());
         }
         Err(Oracle::V2.violation(format!("member {member} has the index and the ticks {found:?}, not {expected:?}")))
+    }
+
+    /// Checks that no node outlives the longest TTL in a healed cluster whose leader has this `term`. `catch_up` is the
+    /// time for which a follower that is behind may delay commits.
+    pub(super) fn check_punctual(&mut self, now: Nanos, term: Option<Term>, catch_up: Nanos) -> Verdict {
+        self.stable = term.map(|term| self.stable.filter(|(known, _)| *known == term).unwrap_or((term, now)));
+        match self.stable {
+            Some((_, since)) if self.model.has_timers() && now > since + TTL_MAX * SECOND + LATENESS_MAX + catch_up => {
+                let text = format!("nodes outlive their TTL under a leader that is stable since {since}");
+                Err(Oracle::V2.violation(format!("{text}: {:?}", self.model)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether all nodes with a TTL have expired, and the log has been quiet since. With `must_be_empty`, the
