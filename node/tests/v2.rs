@@ -49,7 +49,7 @@ async fn keys_events_and_timers_survive_a_crash_of_all_members() {
     assert_eq!(events.next(), Some(kept));
     assert_eq!(events.by_ref().take(2).map(|it| it["action"].clone()).collect::<Vec<_>>(), ["set", "expire"]);
     assert_eq!(keys(&nodes[0], "GET /d/brief?quorum=true", "")["errorCode"], 100);
-    assert_eq!(nodes[2].terminate().0, Some(0));
+    assert_eq!(nodes[2].terminate().0, Some(143));
     assert_eq!(events.next(), None, "a stop ends the stream");
 }
 
@@ -117,6 +117,22 @@ async fn a_watch_whose_client_has_gone_is_dropped() {
     assert_eq!(watchers(), 1);
     drop(watch);
     wait_for("the watch is kept", &nodes[0], async || watchers() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_falls_behind_ends_with_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
+    started(&mut nodes, 1);
+    let stream = send(&nodes[0], "GET /v2/keys/a?wait=true&stream=true", "");
+    // These values fill the socket's buffers and then the history, which holds 64 MiB.
+    let value = format!("value={}", "x".repeat(1 << 20));
+    for _ in 0..100 {
+        send(&nodes[0], "PUT /v2/keys/a?noValueOnSuccess=true", &value);
+    }
+    let mut lines: Vec<Value> = stream.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
+    assert_eq!(lines.pop().unwrap()["errorCode"], 401);
+    assert!((4..).zip(&lines).all(|(index, event)| event["node"]["modifiedIndex"] == index), "the events have a gap");
 }
 
 #[tokio::test(flavor = "multi_thread")]
