@@ -21,7 +21,7 @@ done
 
 step "lints"
 cargo clippy --workspace --all-targets --locked -- -D warnings
-cargo clippy -p quorate-sim --features mutants --all-targets --locked -- -D warnings
+cargo clippy -p quorate-sim --features marks,mutants --all-targets --locked -- -D warnings
 cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
 
 step "scripts"

@@ -8,14 +8,14 @@
 #   ci/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD
 # After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
 # 20 s, which is enough on a busy machine.
-# FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and QUORATE_BIN names the server to test.
+# FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and QUORATE_BIN and JEPSEN_BIN name prebuilt programs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-cargo build --release --locked --bin quorate-jepsen
+[ -n "${JEPSEN_BIN:-}" ] || cargo build --release --locked --bin quorate-jepsen
 if [ "${QUORATE_CI:-}" = 1 ] && ! { command -v faketime && command -v ip && command -v nft; } >/dev/null; then
   apt-get update -qq && apt-get install -y -qq faketime iproute2 nftables
 fi
@@ -25,7 +25,7 @@ seed=${JEPSEN_SEED:-1} server=${QUORATE_BIN:-$target/release/quorate}
 run() {
   local dir=$target/jepsen-$1
   rm -rf "$dir"
-  "$target/release/quorate-jepsen" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
+  "${JEPSEN_BIN:-$target/release/quorate-jepsen}" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
 }
 
 # start NAME [FLAGS]: tests one cluster in the background. Clusters mostly wait for elections, so they can share a few cores.

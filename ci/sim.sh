@@ -4,6 +4,7 @@
 #   ci/sim.sh [A..B] [--shard I/N] [--minutes M] [--ledger DIR] [--require-marks]
 # The arguments are those of `quorate-sim campaign`, which docs/reference/quorate-sim.md describes.
 #   JOBS: the number of seeds that run in parallel (default: one per core)
+#   SIM_BIN: a prebuilt simulator (default: a release build that counts coverage marks)
 # Exit codes: 0 if all seeds passed, 1 if a seed failed or the range tested too little, 2 if an argument is invalid or
 # the ledger cannot be written, and 3 if the simulator does not build.
 set -euo pipefail
@@ -13,9 +14,10 @@ cd "$(dirname "$0")/.."
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 # Counting marks is almost free: a seed takes a third of a second, and hits only a few thousand marks.
-cargo build --release --locked -p quorate-sim --features marks || exit 3
+[ -n "${SIM_BIN:-}" ] || cargo build --release --locked -p quorate-sim --features marks || exit 3
 target=${CARGO_TARGET_DIR:-target}
-"$target/release/quorate-sim" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
+sim=${SIM_BIN:-$target/release/quorate-sim}
+"$sim" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
 
 defaults=(--ledger "$target/sim" --jobs "${JOBS:-$(nproc)}")
 
@@ -27,4 +29,4 @@ if commit=$(git rev-parse --short=16 HEAD 2>/dev/null); then
 fi
 
 # If a flag is given twice, the last value wins.
-exec "$target/release/quorate-sim" campaign "${defaults[@]}" "$@"
+exec "$sim" campaign "${defaults[@]}" "$@"
