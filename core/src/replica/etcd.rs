@@ -178,7 +178,8 @@ impl Replica {
 
     /// Returns whether a state from before the switch has v2 data, or an entry of the log adds some. Only such data raises
     /// the feature level before the switch.
-    fn has_v2_data(&self) -> bool {
+    #[must_use]
+    pub fn has_v2_data(&self) -> bool {
         self.level.active() >= v2::LEVEL || self.unapplied().any(|(_, envelope)| envelope.command.is_v2())
     }
 

@@ -12,7 +12,7 @@ mod question;
 mod version;
 
 pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
-pub use obstacle::{Obstacle, Survey, VOTERS_MIN};
+pub use obstacle::{Majority, Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
 pub use version::{Program, Version};
 

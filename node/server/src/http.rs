@@ -73,7 +73,10 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     let migration = Arc::clone(&server.migration);
     let mut router = metrics_router(server).route("/version", get(move || version_for_clients(migration)));
     let it = Arc::clone(server);
-    let progress = move || async move { json(it.migration.to_json(&it.member.published().view).to_string()) };
+    let progress = move || async move {
+        let published = it.member.published();
+        json(it.migration.to_json(&published.view, published.hash).to_string())
+    };
     router = router.route("/migration", get(progress));
     router = router.merge(debug::routes(server, options.debug_pages));
     if server.v2.is_enabled {

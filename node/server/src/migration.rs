@@ -7,12 +7,15 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
 use quorate_core::store::{Members, View};
 use quorate_etcd::adapter::{Status, Verdict};
-use quorate_etcd::peer::{Program, Version};
+use quorate_etcd::peer::{Obstacle, Program, Version};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tracing::{error, info};
 
 use crate::telemetry::metrics::Metrics;
+
+/// The error text for a v2 write before the switch. It must not refer to etcd, because a v2 write there halts this member.
+pub(crate) const NO_V2_WRITES: &str = "etcdserver: v2 writes are not supported until the move from etcd is complete";
 
 /// The flags for a move from etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct MigrationFlags {
 pub(crate) enum Stage {
     /// The member follows etcd's log.
     Following,
+    /// The member has taken over v2 data, so it cannot follow etcd, and waits for a Quorate leader.
+    WithV2Data,
     /// The member's log was begun by etcd, and a Quorate leader has committed an entry since.
     Switched,
     /// The member's log was not begun by etcd.
@@ -40,6 +45,7 @@ pub(crate) enum Stage {
 pub(crate) struct Migration {
     member: NodeId,
     pub(crate) flags: MigrationFlags,
+    stage_at_start: Stage,
     /// The adapter's latest status, or `None` in [`Stage::Native`].
     status: Option<watch::Sender<Status>>,
 }
@@ -51,20 +57,25 @@ impl Migration {
             let MigrationFlags { forbids_unplanned_switch, .. } = flags;
             info!(forbids_unplanned_switch, "following etcd's log until a Quorate member becomes the leader");
         }
-        let status = Status { is_switched: stage == Stage::Switched, ..Status::default() };
-        Self { member, flags, status: (stage != Stage::Native).then(|| watch::Sender::new(status)) }
-    }
-
-    pub(crate) fn stage(&self) -> Stage {
-        match &self.status {
-            None => Stage::Native,
-            Some(status) if status.borrow().is_switched => Stage::Switched,
-            Some(_) => Stage::Following,
+        let status = Status { is_switched: stage != Stage::Following, ..Status::default() };
+        Self {
+            member,
+            flags,
+            stage_at_start: stage,
+            status: (stage != Stage::Native).then(|| watch::Sender::new(status)),
         }
     }
 
     pub(crate) fn follows_etcd(&self) -> bool {
-        self.stage() == Stage::Following
+        self.status.as_ref().is_some_and(|status| !status.borrow().is_switched)
+    }
+
+    /// Returns the status that operators see. `state_hash` is the hash of the applied state, which is 0 until the switch.
+    fn reported_status(&self, state_hash: u64) -> Status {
+        match (self.stage_at_start, state_hash) {
+            (Stage::WithV2Data, 0) => Status { halted: Some(Obstacle::V2Data.to_string()), ..Status::default() },
+            _ => self.status(),
+        }
     }
 
     /// Returns a copy of the adapter's latest status.
@@ -137,9 +148,9 @@ impl Migration {
         )
     }
 
-    /// Sets the gauges of the move.
-    pub(crate) fn report(&self, metrics: &Metrics) {
-        let status = self.status();
+    /// Sets the gauges of the move. `state_hash` is the hash of the published state.
+    pub(crate) fn report(&self, metrics: &Metrics, state_hash: u64) {
+        let status = self.reported_status(state_hash);
         metrics.following_etcd.set(self.follows_etcd().into());
         metrics.migration_halted.set(status.halted.is_some().into());
         let (matches, revision) = match status.verdict {
@@ -151,14 +162,14 @@ impl Migration {
         metrics.compared_revision.set(revision);
     }
 
-    /// Returns the body of `GET /migration`. `view` is the published state.
-    pub(crate) fn to_json(&self, view: &View) -> Value {
+    /// Returns the body of `GET /migration`. `view` is the published state, and `state_hash` is its hash.
+    pub(crate) fn to_json(&self, view: &View, state_hash: u64) -> Value {
         let members = view.members();
-        let Status { programs, verdict, halted, .. } = self.status();
-        let phase = match self.stage() {
-            Stage::Following => "following",
-            Stage::Switched => "switched",
+        let Status { is_switched, programs, verdict, halted, .. } = self.reported_status(state_hash);
+        let phase = match self.stage_at_start {
             Stage::Native => "native",
+            _ if is_switched => "switched",
+            _ => "following",
         };
         let (result, revision, detail) = match verdict {
             Verdict::Unknown => ("unknown", None, None),

@@ -6,7 +6,9 @@ use std::process::Command;
 use quorate_api::etcdserverpb as pb;
 use quorate_etcd::peer::Version;
 
-use super::cluster::{Cluster, Program, get, get_json, hash, id, members, retry, write};
+use super::cluster::{
+    Cluster, Program, get, get_json, hash, id, members, metric, migration, replace, retry, wait_switched, write,
+};
 use crate::auth::unary;
 use crate::process::{self, Node, TIMEOUT, wait_for};
 use crate::takeover::files;
@@ -91,8 +93,13 @@ async fn two_voters_are_too_few() {
     let mut cluster = Cluster::start(&program, 2, &[]).await;
     let voter = &mut cluster.nodes[0];
     voter.terminate();
+    let flags = voter.flags();
     voter.add_flags(&["--forbid-unplanned-switch"]);
     assert_refused(voter, "too few voters");
+
+    voter.replace_flags(flags);
+    voter.start();
+    voter.wait_log("a move without an outage is not supported");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,4 +172,35 @@ async fn a_member_with_v2_data_does_not_stop_the_etcds_before_the_switch() {
     nodes[1..].iter_mut().for_each(|node| node.start_etcd(&program.path));
     write(&nodes[1], "", "the etcds still serve").await;
     assert!(nodes[1..].iter_mut().all(|node| !node.has_ended()));
+    assert_eq!((&migration(&nodes[0])["phase"], metric(&nodes[0], "halted")), (&"following".into(), 1));
+
+    nodes[1..].iter_mut().for_each(Node::kill);
+    nodes[1].start();
+    wait_switched(&nodes[0]).await;
+    assert_eq!(metric(&nodes[0], "halted"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn v2_data_that_appears_during_a_move_stops_the_next_takeover() {
+    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
+    let nodes = &mut cluster.nodes;
+    replace(&mut nodes[0]);
+    let refusal = keys(&nodes[0], "PUT /a", "value=1")["cause"].clone();
+    assert_eq!(refusal, "etcdserver: v2 writes are not supported until the move from etcd is complete");
+    keys(&nodes[1], "PUT /a", "value=1");
+
+    nodes[1].terminate();
+    let before = files(&nodes[1].data_dir());
+    nodes[1].start();
+    nodes[1].wait_log("data of the v2 API, which a rolling move does not support");
+    assert!(files(&nodes[1].data_dir()) == before, "the directory was changed");
+
+    nodes[2].kill();
+    nodes[2].start_and_wait();
+    for node in &*nodes {
+        wait_switched(node).await;
+        write(node, "", "after the switch").await;
+        assert_eq!(keys(node, "GET /a", "")["node"]["value"], "1");
+    }
 }

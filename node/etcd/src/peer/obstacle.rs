@@ -37,6 +37,42 @@ pub enum Obstacle {
     V2Data,
 }
 
+/// Which of the running voters form a majority without the member that is being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Majority {
+    /// The etcd members alone.
+    OfEtcd,
+    /// The etcd members together with the Quorate members that follow them.
+    Mixed,
+    /// There is no majority, so the outage has begun.
+    Lost,
+}
+
+impl Majority {
+    /// Returns the majority in a cluster of `voters`, of which `etcds` run etcd and `followers` follow etcd.
+    #[must_use]
+    pub fn of(etcds: usize, followers: usize, voters: usize) -> Self {
+        match etcds {
+            _ if 2 * etcds > voters => Self::OfEtcd,
+            1.. if 2 * (etcds + followers) > voters => Self::Mixed,
+            _ => Self::Lost,
+        }
+    }
+
+    /// Returns whether a takeover must wait because of `obstacle`. During an outage, waiting would only prolong it.
+    ///
+    /// A mixed majority does not wait because of a version. Its Quorate members have already ignored that version in a move
+    /// with an outage, and that move must end once a majority runs Quorate.
+    #[must_use]
+    pub fn waits_for(self, obstacle: &Obstacle) -> bool {
+        match self {
+            Self::OfEtcd => true,
+            Self::Mixed => matches!(obstacle, Obstacle::Downgrade | Obstacle::V2Data),
+            Self::Lost => false,
+        }
+    }
+}
+
 impl Survey {
     /// Returns the reasons why a Quorate learner cannot join.
     #[must_use]

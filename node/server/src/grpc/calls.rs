@@ -264,12 +264,16 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Box::pin(tokio::time::timeout(limit, ticket)).await.unwrap_or(Err(Refused))?
             }
         };
+        let is_v2 = matches!(&request, Request::Command(command) if command.is_v2());
         let member = self.member.clone();
         let answer = RunToEnd::new(async move {
             let _charge = charge;
             member.request(request).await
         });
         let answer = answer.await.map_err(|error| match error {
+            Error::FeatureLevelTooLow if is_v2 && self.migration.follows_etcd() => {
+                Status::new(Code::FailedPrecondition, crate::migration::NO_V2_WRITES)
+            }
             Error::FeatureLevelTooLow if self.migration.follows_etcd() => {
                 Status::new(Code::FailedPrecondition, self.migration.referral(self.member.published().view.members()))
             }

@@ -45,7 +45,7 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     metrics.db_bytes_in_use.set(signed(state.db_bytes_in_use()));
     metrics.quota_bytes.set(server.settings.quota_bytes.map_or(-1, signed));
     server.resources.report(metrics);
-    server.migration.report(metrics);
+    server.migration.report(metrics, server.member.published().hash);
     let watchers = server.member.watchers();
     metrics.watchers.set(signed(watchers.watchers as u64));
     metrics.slow_watchers.set(signed(watchers.lagging as u64));

@@ -12,7 +12,7 @@ use quorate_core::store::Members;
 use quorate_core::{Generation, LogIndex, Term};
 use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
-use quorate_etcd::peer::{Obstacle, Survey};
+use quorate_etcd::peer::{Majority, Obstacle, Survey};
 use quorate_member::boot::{BootError, create_log_of};
 use quorate_member::url::Url;
 use quorate_member::wal::{self, WalError};
@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use super::LaunchError;
 use crate::config::{ClusterState, Config};
 use crate::migration::{MigrationFlags, Stage};
-use crate::peer::etcd::survey::{Surveyor, Witness, has_url};
+use crate::peer::etcd::survey::{Surveyor, Witness, has_url, survey_without_leader};
 use crate::peer::join::{self, Joined};
 
 /// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
@@ -35,9 +35,11 @@ pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A waiting takeover begins once its reason has been absent for this long, so that a brief stall of an etcd does not start it.
+const CONFIRMATION: Duration = Duration::from_secs(3);
 
 /// Returns once etcd's data directory may be taken over. It may not while etcd runs this member on another copy of the
-/// directory, or while a cluster that Quorate cannot follow safely has a running majority of etcd members.
+/// directory, or while a cluster that Quorate cannot follow safely has a running majority.
 ///
 /// # Errors
 /// With `--forbid-unplanned-switch`, fails on any obstacle instead of waiting.
@@ -74,9 +76,23 @@ pub(super) async fn await_takeover(
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
     // This reads etcd's log, so it is checked only once, and only if the cluster still runs.
     let has_v2_data = LazyCell::new(|| takeover::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
-    while let Some(mut obstacles) = takeover_obstacles(config, flags, &surveyor, &mut urls).await {
-        obstacles.extend(has_v2_data.then_some(Obstacle::V2Data));
-        let Some(obstacles) = describe(obstacles) else { break };
+    let mut clear_since = None;
+    loop {
+        let found = takeover_obstacles(config, flags, &surveyor, &mut urls).await;
+        let (mut obstacles, majority) = found.unwrap_or((Vec::new(), Majority::Lost));
+        obstacles.extend((majority != Majority::Lost && *has_v2_data).then_some(Obstacle::V2Data));
+        let (obstacles, ignored) = obstacles.into_iter().partition(|obstacle| majority.waits_for(obstacle));
+        let Some(obstacles) = describe(obstacles) else {
+            if reminder.has_paused() && clear_since.get_or_insert_with(Instant::now).elapsed() < CONFIRMATION {
+                reminder.pause().await;
+                continue;
+            }
+            if let Some(reason) = describe(ignored) {
+                warn!(reason, "a move without an outage is not supported; continuing, because etcd has no majority");
+            }
+            return Ok(());
+        };
+        clear_since = None;
         if flags.forbids_unplanned_switch {
             return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
@@ -88,7 +104,6 @@ pub(super) async fn await_takeover(
             );
         }
     }
-    Ok(())
 }
 
 /// Paces a wait before the takeover. It holds the time of the last log line.
@@ -96,6 +111,10 @@ pub(super) async fn await_takeover(
 struct Reminder(Option<Instant>);
 
 impl Reminder {
+    fn has_paused(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Sleeps until the next check. Returns whether the reason for the wait should be logged again.
     async fn pause(&mut self) -> bool {
         const PAUSE: Duration = Duration::from_millis(250);
@@ -115,34 +134,38 @@ fn is_own(config: &Config, member: &Member) -> bool {
     member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
 }
 
-/// Returns the obstacles in this member's cluster, and adds the members that it finds to `urls`.
+/// Returns the obstacles in this member's cluster and its majority, or `None` if no etcd of the cluster responds. Adds the
+/// members that it finds to `urls`.
 ///
-/// If etcd has no running majority, the outage has begun, and waiting would only prolong it. The obstacles are then
-/// ignored and the result is `None`, unless unplanned switches are forbidden.
+/// If unplanned switches are forbidden, any etcd counts as a majority, so that no obstacle is ignored.
 async fn takeover_obstacles(
     config: &Config,
     flags: MigrationFlags,
     surveyor: &Surveyor,
     urls: &mut BTreeSet<Url>,
-) -> Option<Vec<Obstacle>> {
+) -> Option<(Vec<Obstacle>, Majority)> {
     let is_own = |member: &Member| is_own(config, member);
     loop {
-        let mut etcds = surveyor.witnesses(urls).await;
-        etcds.retain(|witness| witness.is_etcd() && witness.members.iter().any(is_own));
-        let members = &etcds.first()?.members;
+        let mut witnesses = surveyor.witnesses(urls).await;
+        witnesses.retain(|witness| witness.members.iter().any(is_own));
+        let members = &witnesses.iter().find(|witness| witness.is_etcd())?.members;
         let others = members.iter().filter(|member| !is_own(member));
         let known = urls.len();
         urls.extend(others.clone().flat_map(peer_urls));
         if urls.len() > known {
             continue;
         }
-        let running = others.filter(|it| !it.is_learner && etcds.iter().any(|etcd| has_url(it, &etcd.url))).count();
-        let voters = members.iter().filter(|member| !member.is_learner).count();
-        if 2 * running <= voters && !flags.forbids_unplanned_switch {
-            return None;
-        }
+        let other_voters = others.filter(|member| !member.is_learner);
+        let running = other_voters.filter_map(|voter| witnesses.iter().find(|witness| has_url(voter, &witness.url)));
+        let (etcds, followers): (Vec<_>, Vec<_>) = running.partition(|witness| witness.is_etcd());
+        let known = survey_without_leader(&witnesses, members);
+        let majority = match flags.forbids_unplanned_switch {
+            true => Majority::OfEtcd,
+            false => Majority::of(etcds.len(), followers.len(), known.voters),
+        };
+        let survey = if majority == Majority::Lost { known } else { surveyor.survey(&witnesses, members).await };
         let is_learner = members.iter().any(|member| is_own(member) && member.is_learner);
-        return Some(obstacles(&surveyor.survey(&etcds, members).await, is_learner));
+        return Some((obstacles(&survey, is_learner), majority));
     }
 }
 
@@ -241,8 +264,9 @@ pub(super) fn follow(
     };
     match Adapter::new(config, replica, state_hash, quorate_core::Instant::default()) {
         Some(adapter) => (Stage::Following, Some(adapter)),
-        None if adapter::has_moved_from_etcd(replica) => (Stage::Switched, None),
-        None => (Stage::Native, None),
+        None if !adapter::has_moved_from_etcd(replica) => (Stage::Native, None),
+        None if state_hash == 0 && replica.has_v2_data() => (Stage::WithV2Data, None),
+        None => (Stage::Switched, None),
     }
 }
 

@@ -74,20 +74,25 @@ impl Surveyor {
 
     /// Collects the facts about the cluster of `witnesses`, whose records are `members`.
     pub(crate) async fn survey(&self, witnesses: &[Witness], members: &[Member]) -> Survey {
-        let mut survey = Survey { voters: members.iter().filter(|it| !it.is_learner).count(), ..Survey::default() };
-        let mut downgrades = Vec::new();
-        for witness in witnesses {
-            let Program::Etcd { server, cluster } = witness.program else { continue };
-            let record = members.iter().find(|member| has_url(member, &witness.url) && !member.name.is_empty());
-            survey.etcd_members.push((record.map_or_else(|| witness.url.to_string(), |it| it.name.clone()), server));
-            survey.cluster_version = survey.cluster_version.max(cluster);
-            downgrades.push(self.client.ask(&witness.url, witness.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
-        }
-        survey.etcd_members.sort();
-        survey.etcd_members.dedup();
-        survey.is_downgrading = join_all(downgrades).await.contains(&Ok(Answer::Downgrade(true)));
-        survey
+        let etcds = witnesses.iter().filter(|witness| witness.is_etcd());
+        let downgrades = etcds.map(|it| self.client.ask(&it.url, it.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
+        let is_downgrading = join_all(downgrades).await.contains(&Ok(Answer::Downgrade(true)));
+        Survey { is_downgrading, ..survey_without_leader(witnesses, members) }
     }
+}
+
+/// Returns the facts of [`Surveyor::survey`] except for a downgrade, which etcd can report only while it has a leader.
+pub(crate) fn survey_without_leader(witnesses: &[Witness], members: &[Member]) -> Survey {
+    let mut survey = Survey { voters: members.iter().filter(|it| !it.is_learner).count(), ..Survey::default() };
+    for witness in witnesses {
+        let Program::Etcd { server, cluster } = witness.program else { continue };
+        let record = members.iter().find(|member| has_url(member, &witness.url) && !member.name.is_empty());
+        survey.etcd_members.push((record.map_or_else(|| witness.url.to_string(), |it| it.name.clone()), server));
+        survey.cluster_version = survey.cluster_version.max(cluster);
+    }
+    survey.etcd_members.sort();
+    survey.etcd_members.dedup();
+    survey
 }
 
 /// Returns whether `url` is one of the peer URLs in a member's record.
