@@ -19,7 +19,7 @@ pub(crate) struct Facts {
     pub(crate) cluster_version: Option<Version>,
     /// Whether a downgrade is in progress, or why that could not be checked.
     pub(crate) is_downgrading: Result<bool, String>,
-    /// Whether an etcd member serves keys of the v2 API, or requires v2 authentication to list them.
+    /// Whether an etcd member serves keys, users or roles of the v2 API.
     pub(crate) has_v2_data: bool,
     /// The names of the active alarms.
     pub(crate) alarms: Vec<String>,

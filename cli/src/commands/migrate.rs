@@ -7,7 +7,6 @@ mod output;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hyper::StatusCode;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{self as pb, DowngradeRequest};
 use quorate_etcd::peer::Version;
@@ -90,6 +89,10 @@ async fn members(
 ) -> (Vec<Member>, Option<Version>) {
     let mut reports = reports(client, cluster, records).await;
     reports.extend(Report::fetch_all(client.config(), http_endpoints.values().cloned()).await);
+    if cluster.members.iter().any(|member| member.name.is_empty()) {
+        // A member that halts while it joins never publishes its URLs.
+        reports.extend(Report::fetch_all(client.config(), client.config().endpoints.clone()).await);
+    }
     let latest = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
     let (mut members, mut cluster_version) = (Vec::new(), None);
     for member in &cluster.members {
@@ -150,15 +153,22 @@ fn lag(member: &doctor::Member, latest: u64) -> std::result::Result<u64, Cause> 
     }
 }
 
-/// Returns whether an etcd member lists v2 keys, or refuses to because v2 authentication is enabled. This does not find
-/// hidden keys, or the data of members that run without `--enable-v2`.
+/// Returns whether an etcd member lists v2 keys, users or roles, or has v2 authentication enabled. This does not find
+/// hidden keys, deleted keys that are still in etcd's log, or the data of members that run without `--enable-v2`.
 async fn has_v2_data(config: &Config, members: &[Member], http_endpoints: &BTreeMap<u64, String>) -> bool {
+    /// Each page, and the JSON pointer to its evidence. The list of roles always contains `root`.
+    const PAGES: [(&str, &str); 4] = [
+        ("/v2/auth/enable", "/enabled"),
+        ("/v2/keys/", "/node/nodes/0"),
+        ("/v2/auth/users", "/users/0"),
+        ("/v2/auth/roles", "/roles/1"),
+    ];
     for member in members.iter().filter(|member| member.runs_etcd() && member.lag.is_ok()) {
         let url = http_endpoints.get(&member.id).unwrap_or(&member.endpoint);
-        for status in [StatusCode::OK, StatusCode::UNAUTHORIZED] {
-            let Ok(page) = web::fetch_with_status(config, url, "/v2/keys/", status).await else { continue };
+        for (path, evidence) in PAGES {
+            let Ok(page) = web::fetch(config, url, path).await else { break };
             let json: Value = serde_json::from_str(&page.text).unwrap_or_default();
-            if json["node"]["nodes"][0].is_object() || json["errorCode"] == 110 {
+            if json.pointer(evidence).is_some_and(|found| found != false) {
                 return true;
             }
         }

@@ -5,7 +5,7 @@ mod tests;
 
 use quorate_etcd::peer::{Obstacle, Survey};
 
-use super::report::Comparison;
+use super::report::{Comparison, DIVERGED, HALTED};
 use super::{Facts, Hashes, Member, Program};
 use crate::cause::Cause;
 
@@ -62,6 +62,10 @@ pub(crate) enum WayBack<'a> {
     Rejoin(&'a Member),
     /// No etcd can accept a change of members, so one must be started first.
     StartEtcd,
+    /// Stopping a Quorate voter would cost the quorum, so the other voters must be added, started or awaited first.
+    RestoreVoters,
+    /// etcd has no quorum without the voters that have halted, so only the switch restores service.
+    AllowSwitch,
     /// Restore a snapshot with etcd.
     Snapshot,
 }
@@ -134,12 +138,26 @@ fn way_back(facts: &Facts) -> WayBack<'_> {
     }
     // An unusable voter comes first, because stopping any other voter could cost the quorum.
     let quorates = facts.members.iter().filter(|member| member.runs_quorate());
-    match quorates.min_by_key(|member| (member.is_learner, member.lag.is_ok())) {
+    let quorate = quorates.min_by_key(|member| (member.is_learner, member.lag.is_ok()));
+    let has_majority = |counts: &dyn Fn(&Member) -> bool| {
+        2 * facts.voters().filter(|voter| counts(voter)).count() > facts.voters().count()
+    };
+    let acknowledges = |voter: &Member| matches!(voter.lag, Ok(0) | Err(Cause { kind: DIVERGED, .. }));
+    match quorate.or_else(|| facts.members.iter().find(|member| may_have_run_quorate(member))) {
         None => WayBack::Unneeded,
+        Some(_) if !has_majority(&|it| !matches!(it.lag, Err(Cause { kind: HALTED, .. }))) => WayBack::AllowSwitch,
         Some(_) if facts.leader.is_none() => WayBack::StartEtcd,
         Some(learner) if learner.is_learner => WayBack::Remove(learner),
-        Some(voter) => WayBack::Rejoin(voter),
+        Some(voter) if has_majority(&|it| it.id != voter.id && acknowledges(it)) => WayBack::Rejoin(voter),
+        Some(_) => WayBack::RestoreVoters,
     }
+}
+
+/// Returns whether `member` does not respond, and no other member knows its program. A voter that has never started is
+/// left out, because the way back itself adds such a voter.
+fn may_have_run_quorate(member: &Member) -> bool {
+    let is_silent = member.lag.as_ref().is_err_and(|cause| member.is_learner || cause.kind != "unstarted");
+    is_silent && member.program == Program::Unknown
 }
 
 fn survey(facts: &Facts) -> Survey {
@@ -184,10 +202,14 @@ fn health_problems(facts: &Facts) -> Vec<Problem> {
     match &facts.hashes {
         Hashes::Unknown(why) => add("hashes-unknown", format!("the hashes could not be compared: {why}")),
         hashes if hashes.agree() => {}
-        Hashes::Compared { revision, .. } => add(
-            "hashes-differ",
-            format!("the hashes differ at revision {revision}: replace the member that disagrees with the majority"),
-        ),
+        Hashes::Compared { revision, .. } => {
+            // A majority of Quorate members can share one bug, so etcd is the reference for as long as it leads.
+            let advice = match facts.voters().any(Member::runs_quorate) && !facts.has_switched() {
+                true => "do not continue, and go back on the Quorate members that differ from etcd",
+                false => "rebuild the member that disagrees with the majority",
+            };
+            add("hashes-differ", format!("the hashes differ at revision {revision}: {advice}"));
+        }
     }
     if let (Err(why), false) = (&facts.is_downgrading, facts.has_switched()) {
         add("downgrade-unknown", format!("could not check for a downgrade: {why}"));
@@ -203,7 +225,7 @@ fn of_member(facts: &Facts, member: &Member) -> Option<Problem> {
             ("down", format!("{problem}: start quorate on it; etcd can no longer join"))
         }
         Err(Cause { kind: "unreachable", problem, .. }) => {
-            ("down", format!("{problem}: start it, or wait if quorate is converting its data"))
+            ("down", format!("{problem}: start it, or read its log if quorate is converting its data or waiting"))
         }
         Err(cause) => (cause.kind, cause.to_string()),
         // An etcd that the switch has left behind never catches up.
@@ -218,7 +240,7 @@ fn of_member(facts: &Facts, member: &Member) -> Option<Problem> {
             "does not serve /migration: upgrade Quorate if it is too old to follow etcd, or pass --http-endpoints"
                 .into(),
         ),
-        Ok(0) if member.is_learner && member.runs_quorate() && !is_compared && !has_switched => (
+        Ok(0) if member.runs_quorate() && !is_compared && !has_switched => (
             "not-compared",
             "has not compared its state with etcd's yet: wait; if the latest revision is compacted, write a key".into(),
         ),

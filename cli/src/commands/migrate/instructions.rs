@@ -102,19 +102,43 @@ pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
                 "Start the members that are down, each with the program that it ran last. Then run this command again.",
             )];
         }
-        WayBack::Remove(learner) => {
-            vec![text(format!("Stop quorate on {}, and remove it:", learner.name)), remove(learner)]
+        WayBack::RestoreVoters => {
+            return vec![text(
+                "Do not stop a voter now, because the cluster would lose its quorum. Add any voter that you have removed, \
+                 start those that are down, and let them catch up. Then run this command again.",
+            )];
         }
+        WayBack::AllowSwitch => {
+            return vec![text(
+                "etcd has no quorum without the members that have halted. Run quorate on a majority of the voters, \
+                 without --forbid-unplanned-switch, which causes the switch. Then run this command again.",
+            )];
+        }
+        WayBack::Remove(learner) => vec![
+            text(format!("Stop quorate on {}, and remove it:", learner.name)),
+            remove(learner),
+            text("If it was an etcd learner before, add it again with --learner, and start etcd empty."),
+        ],
         WayBack::Rejoin(voter @ Member { name, peer_urls, .. }) => vec![
             text(format!("Make sure that all other voters are running. Stop quorate on {name}, and run:")),
             remove(voter),
             shell.command(facts, &format!("member add {} --peer-urls={}", quote(name), quote(&peer_urls.join(",")))),
+            text("If a command reports an unhealthy cluster, repeat it after five seconds."),
             text(format!(
                 "Move the data directory of {name} aside, and any --wal-dir. Start etcd empty, with the variables that \
                  \"member add\" prints in place of its --initial-cluster flags. Never start etcd on member.etcd."
             )),
         ],
     };
+    if let WayBack::Remove(member) | WayBack::Rejoin(member) = plan.back
+        && !member.runs_quorate()
+    {
+        let name = &member.name;
+        parts.insert(
+            0,
+            text(format!("{name} does not respond. If it has only run etcd, there is nothing to undo. Otherwise:")),
+        );
+    }
     if plan.stage == Stage::Mixed && facts.members.iter().filter(|member| member.runs_quorate()).count() > 1 {
         parts.push(text("Then run this command again for the next member."));
     }
@@ -134,13 +158,16 @@ fn restore(facts: &Facts, shell: &Shell) -> Vec<Part> {
         ))
     };
     let mut parts = vec![
-        text("This needs an outage. Stop all clients that write, and save a snapshot:"),
+        text(
+            "This needs an outage, and loses any data of the v2 API. Stop all clients that write, and save a snapshot:",
+        ),
         shell.command(facts, "snapshot save back.db"),
         text(
             "Stop quorate on all members. On each voter, run its line with etcd's own etcdutl, and start etcd on the restored directory:",
         ),
     ];
     parts.extend(facts.voters().map(restore));
+    parts.push(text("If you use --wal-dir, first move that directory aside, and pass the flag to etcdutl too."));
     parts
 }
 

@@ -96,12 +96,38 @@ fn no_step_is_safe_without_all_members_and_a_leader() {
 }
 
 #[test]
+fn the_way_back_never_costs_the_quorum() {
+    assert_eq!(summary(&cluster("E q")), "Mixed, too-few-voters, RestoreVoters");
+    assert_eq!(summary(&cluster("E q e-")), "Mixed, down, RestoreVoters");
+    assert_eq!(summary(&cluster("E q e- e e")), "Mixed, down, rejoin m2");
+    let mut facts = cluster("E q e");
+    facts.members[2].lag = Ok(3);
+    assert_eq!(summary(&facts), "Mixed, lagging, RestoreVoters");
+
+    for (kind, back) in [(DIVERGED, "rejoin m2"), (HALTED, "AllowSwitch")] {
+        let mut facts = cluster("E q q");
+        facts.members[1..].iter_mut().for_each(|member| member.lag = Err(Cause { kind, ..Cause::of("") }));
+        assert_eq!(summary(&facts), format!("Mixed, {kind} {kind}, {back}"));
+    }
+}
+
+#[test]
+fn there_is_a_way_back_if_the_only_quorate_member_has_crashed() {
+    for (members, expected) in [("q- E e", "Etcd, down, rejoin m1"), ("ql- E e e", "Etcd, down, remove m1")] {
+        let mut facts = cluster(members);
+        facts.members[0].program = Program::Unknown;
+        assert_eq!(summary(&facts), expected);
+    }
+}
+
+#[test]
 fn each_problem_is_named() {
     type Change = fn(&mut Facts);
-    let table: [(Change, &str); 13] = [
+    let table: [(Change, &str); 14] = [
         (|it| it.members[1].lag = Ok(3), "lagging"),
         (|it| it.members[2].program = Program::Unknown, "unidentified"),
         (|it| it.members[1].report = None, "no-report"),
+        (|it| it.members[1].report = Some(Report::default()), "not-compared"),
         (|it| it.members[3].report = Some(Report::default()), "not-compared"),
         (
             |it| {
