@@ -84,8 +84,11 @@ async fn prepare(
     if line.flags.bool("no-sync") || line.command.name == "cluster-health" {
         return Ok(Some(client));
     }
-    match client.sync().await {
+    let synced = if works_in_v3 { client.sync_within_command_timeout().await } else { client.sync().await };
+    match synced {
         Err(Error::Disabled) => Ok(None),
+        // The line may be meant for v3, so it fails with v3's exit code.
+        Err(error) if works_in_v3 && error.is_unanswered() => Err(Failure { code: 1, ..error.failure() }),
         Err(error @ Error::NoEndpoints) => Err(error.failure()),
         Err(error) if error.is_connection_error() => Err(Failure { code: 2, ..error.failure() }),
         // As in etcdctl, the command is still tried on the given endpoints.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{EndpointError, Error, Stage};
 use super::http::{self, Reply, Request};
@@ -41,6 +41,18 @@ impl Client {
         advertised.sort_by_key(|url| !url.ends_with(self.endpoints[0].trim_end_matches('/')));
         self.endpoints = advertised;
         Ok(())
+    }
+
+    /// Repeats [`Client::sync`] for as long as a v3 command would wait for a server.
+    pub(super) async fn sync_within_command_timeout(&mut self) -> Result<(), Error> {
+        const PAUSE: Duration = Duration::from_millis(100);
+        let (began, limit) = (Instant::now(), self.settings.config.command_timeout.unwrap_or_default());
+        loop {
+            match self.sync().await {
+                Err(error) if error.is_unanswered() && began.elapsed() < limit => sleep(PAUSE).await,
+                result => return result,
+            }
+        }
     }
 
     /// Sends `request` to each endpoint in turn until one responds.

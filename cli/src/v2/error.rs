@@ -56,6 +56,11 @@ impl Stage {
 }
 
 impl Error {
+    /// Whether no endpoint has shown whether it serves API v2.
+    pub(super) fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Cluster(_) | Self::TimedOut)
+    }
+
     /// Whether no endpoint could be reached.
     pub(super) fn is_connection_error(&self) -> bool {
         match self {

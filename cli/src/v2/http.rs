@@ -57,9 +57,11 @@ impl Request {
         self
     }
 
-    /// Sets the body to a form with the field `value`.
+    /// Sets the body to a form with the field `value`. The query moves there too, because a URL is limited to 64 KiB.
     pub(super) fn value(self, value: &[u8]) -> Self {
-        Self { body: Some(("application/x-www-form-urlencoded", format!("value={}", encode(value)).into())), ..self }
+        let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
+        let form = format!("value={}{}", encode(value), query.replace('?', "&"));
+        Self { target: path.to_owned(), body: Some(("application/x-www-form-urlencoded", form.into())), ..self }
     }
 
     pub(super) fn json(self, json: &Value) -> Self {

@@ -50,6 +50,7 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
             "cacert" => setting("ca-file").or(inherited),
             "cert" => setting("cert-file").or(inherited),
             "key" => setting("key-file").or(inherited),
+            "command-timeout" if works_in_v3 => inherited.map(str::trim).filter(|value| !value.is_empty()),
             "discovery-srv" => setting("discovery-srv"),
             "discovery-srv-name" => inherited,
             "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting).or(default_endpoints),

@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};
 use std::path::Path;
+use std::process::Command;
 
 use super::{Outcome, find, run, run_with, skip};
 use crate::cluster::{Cluster, quoratectl};
@@ -86,6 +87,28 @@ fn a_frozen_member_does_not_prevent_the_fallback_to_v3() {
     let endpoints = format!("{},{}", frozen.local_addr().unwrap(), cluster.endpoints[0]);
     let list = run_v2(quoratectl(), &endpoints, "member list");
     assert!(list.code == Some(0) && list.error.starts_with("Warning: ETCDCTL_API=2 is ignored"), "{list:?}");
+}
+
+#[test]
+fn a_line_that_may_be_v3_waits_for_the_server_as_in_v3() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let server = std::thread::spawn(move || ["", "", "HTTP/1.1 404 \r\n\r\n"].map(|it| respond(&listener, it)));
+    let mut get = Command::new(quoratectl());
+    let get = get.env("ETCDCTL_API", "2").args(["--endpoints", &endpoint, "get", "k"]).output().unwrap();
+    assert!(get.stderr.starts_with(b"Warning: ETCDCTL_API=2 is ignored"), "{get:?}");
+    server.join().unwrap();
+
+    let vars = [("ETCDCTL_API", "2"), ("ETCDCTL_COMMAND_TIMEOUT", "1ms")];
+    assert_eq!(["get k", "ls"].map(|line| run_with(&vars, quoratectl(), "127.0.0.1:1", line).code), [Some(1), Some(2)]);
+}
+
+#[test]
+fn a_compared_value_may_be_longer_than_a_url() {
+    let (cluster, long) = (Cluster::start_with_v2(1), "x".repeat(70_000));
+    let ctl = |line| run_v2(quoratectl(), &url(&cluster), &format!("{LONG_TIMEOUTS} {line}"));
+    assert_eq!(ctl(format!("set k {long}")).code, Some(0));
+    assert_eq!(ctl(format!("set k new --swap-with-value {long}")).stdout, r"new\n");
 }
 
 #[test]
