@@ -54,6 +54,17 @@ use self::roster::Roster;
 #[error("{0}")]
 pub struct Unsupported(pub String);
 
+impl Unsupported {
+    /// Returns the error for a directory that has had v2 data, and lacks the snapshot file of entry `index`.
+    #[must_use]
+    pub fn missing_v2_snapshot(index: LogIndex) -> Self {
+        Self(format!(
+            "the snapshot file of entry {index}, which has the v2 data, is missing; put member/snap/*.snap back, or remove \
+             the member from its cluster and add it again"
+        ))
+    }
+}
+
 /// The metadata in etcd's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseInfo {
@@ -154,11 +165,8 @@ pub fn takeover_with_v2(
         }
         return Ok((takeover_with(database, log, snapshot, replay, hash)?, v2::State::default()));
     }
-    if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.writes_v2_data() {
-        return Err(Unsupported(format!(
-            "the snapshot file of entry {}, which has the v2 data, is missing",
-            log.snapshot.0
-        )));
+    if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.entries.iter().any(request::writes_v2_data) {
+        return Err(Unsupported::missing_v2_snapshot(log.snapshot.0));
     }
     let takeover = convert(database, log, (snapshot, Some(&mut v2)), replay, hash)?;
     Ok((takeover, v2.state().clone()))

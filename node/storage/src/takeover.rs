@@ -300,6 +300,9 @@ impl Paths {
         let Import { auth, alarms, .. } = database.import_member(info.applied, Term(0))?;
         let (Flags { learners_max, ttl_min, .. }, database_learners) = (flags, database.learners()?);
         let replay = Replay { learners_max, ttl_min, auth, alarms, database_learners, snapshot_learners };
+        if snapshot.0.members.is_none() && log.snapshot.0 > LogIndex(0) && info.storage_version.is_empty() {
+            warn!("etcd's snapshot file in member/snap is missing, so any v2 data in it cannot be taken over");
+        }
         if let Some((file, offset)) = &log.torn_at {
             warn!(
                 file,
@@ -413,10 +416,9 @@ impl Paths {
                 let contents = (snapshot_cluster(bytes.clone())?, V2Store::of_snapshot(bytes.clone())?);
                 Ok((contents, snapshot_learners(bytes)?))
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.has_other_v2_data(index) => {
-                Ok(Default::default())
-            }
-            Err(error) => Err(error.into()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+            Err(_) if self.has_other_v2_data(index) => Err(Unsupported::missing_v2_snapshot(index).into()),
+            Err(_) => Ok(Default::default()),
         }
     }
 }

@@ -232,3 +232,24 @@ fn changes_of_the_membership_are_commands() {
     let removal = command_of(&removal).unwrap();
     assert_eq!(removal, Command::Members(MemberChange::Remove { id: NodeId(8), strict: false }));
 }
+
+#[test]
+fn the_log_of_a_v2_backup_names_its_snapshot_after_its_entries() {
+    let mut log = Writer::default();
+    log.record(kind::CHECKSUM, &[]).record(kind::METADATA, METADATA).record(kind::SNAPSHOT, &[8, 0, 16, 0]);
+    log.entry(&raw(2, 4, &put("a"))).entry(&raw(2, 5, &put("b"))).record(kind::STATE, &[8, 2, 24, 5]);
+    let text = read(4, &[(FIRST, &log.bytes)]).unwrap_err().to_string();
+    assert!(text.ends_with("entry 1 is missing"), "{text}");
+    log.record(kind::SNAPSHOT, &[8, 3, 16, 2]);
+    assert_eq!(indexes(&read(4, &[(FIRST, &log.bytes)]).unwrap()), [(2, 5)]);
+}
+
+#[test]
+fn v2_data_in_a_missing_snapshot_file_is_not_dropped() {
+    let mut log = written();
+    log.entry(&raw(2, 5, b"\x08\x01\x12\x03PUT\x1a\x04/1/a")).entry(&raw(2, 6, &put("c")));
+    log.record(kind::STATE, &[8, 2, 24, 6]).record(kind::SNAPSHOT, &[8, 6, 16, 2]);
+    let log = read(6, &[(FIRST, &log.bytes)]).unwrap();
+    let result = takeover_with_v2(&database(6, ""), log, Default::default(), Replay::default(), &|_, _| String::new());
+    assert_eq!(result.unwrap_err(), Unsupported::missing_v2_snapshot(LogIndex(6)));
+}

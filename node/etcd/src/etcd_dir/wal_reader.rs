@@ -176,6 +176,8 @@ pub struct LogReader {
     hard_state: HardState,
     snapshots: Vec<(LogIndex, Term)>,
     last: Option<LogIndex>,
+    /// The last entry that the log skips at its beginning. A snapshot must contain it.
+    skipped: LogIndex,
     applied_term: Option<Term>,
     entries: Vec<RawEntry>,
     torn_at: Option<(String, usize)>,
@@ -202,6 +204,7 @@ impl LogReader {
             hard_state: HardState::default(),
             snapshots: Vec::new(),
             last: None,
+            skipped: LogIndex(0),
             applied_term: None,
             entries: Vec::new(),
             torn_at: None,
@@ -259,6 +262,9 @@ impl LogReader {
         let commit = self.hard_state.commit;
         // A snapshot beyond the commit index was being received when etcd ended, and does not count yet. (etcd)
         let snapshot = self.snapshots.into_iter().filter(|(index, _)| *index <= commit).max().unwrap_or_default();
+        if snapshot.0 < self.skipped {
+            return Err(LogError::Missing(format!("entry {} is missing", snapshot.0.next())));
+        }
         let is_snapshot = snapshot.0 == self.applied;
         let last = self.last.unwrap_or_default();
         if last < self.applied {
@@ -332,10 +338,11 @@ impl LogReader {
         if index == LogIndex(0) || index == LogIndex(u64::MAX) {
             return Err(RecordError::EntryIndex(index));
         }
-        if let Some(last) = self.last.replace(index)
-            && index > last.next()
-        {
-            return Err(RecordError::Gap { last, index });
+        match self.last.replace(index) {
+            // `etcdutl backup` writes the record of its snapshot after the entries.
+            Some(LogIndex(0)) => self.skipped = LogIndex(index.0 - 1),
+            Some(last) if index > last.next() => return Err(RecordError::Gap { last, index }),
+            _ => {}
         }
         while self.entries.pop_if(|last| last.index >= entry.index).is_some() {}
         if index == self.applied {
