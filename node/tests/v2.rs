@@ -94,6 +94,8 @@ async fn the_limits_and_the_quota_refuse_writes() {
     assert_eq!(error("PUT /a", &value(10_001)), Some(210));
     assert_eq!(error(&format!("PUT {}", "/d".repeat(61)), ""), Some(209));
     assert_eq!(error(&format!("PUT /{}", "n".repeat(4096)), ""), Some(209));
+    let role = send(node, "PUT /v2/auth/roles/r", &format!(r#"{{"role":"r","x":[{}0]}}"#, "{},".repeat(5000)));
+    assert_eq!(serde_json::from_reader::<_, Value>(role).unwrap()["message"], "the body is too large");
     assert_eq!(error("PUT /a", &value(10_000)), None);
     assert_eq!(keys(node, "PUT /b", &value(9000))["cause"], "etcdserver: mvcc: database space exceeded");
 

@@ -1,16 +1,16 @@
 //! Connects the [handlers of the v2 API](quorate_member::v2) to HTTP. (etcd: `--enable-v2`)
 
 mod background;
+mod listing;
 mod passwords;
 mod statistics;
 mod watch;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::Router;
-use axum::body::{Body as HttpBody, Bytes};
+use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, header};
@@ -18,12 +18,11 @@ use axum::response::Response;
 use axum::routing::any;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use futures_util::{StreamExt as _, stream};
 use quorate_core::replica;
 use quorate_core::rows::Rows;
 use quorate_member::budget::Cost;
 use quorate_member::status::Status;
-use quorate_member::v2::{self, Body, Call, Credentials, Event, ListingBody, Reply, Step};
+use quorate_member::v2::{self, Body, Call, Credentials, Event, Reply, Step};
 
 pub(crate) use self::background::{run, warn_if_open};
 use self::passwords::Passwords;
@@ -137,7 +136,7 @@ fn respond<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, reply: Reply
     let Reply { status, headers, body } = reply;
     let body = match body {
         Body::Text(text) => text.into(),
-        Body::Listing(listing) => listing_body(*listing),
+        Body::Listing(listing) => listing::body(*listing),
         Body::Watch(body) => match watch::body(Arc::clone(&server), body) {
             Some(body) => body,
             None => return respond(server, Reply::unavailable("too many watches on this member")),
@@ -146,18 +145,6 @@ fn respond<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, reply: Reply
     let response =
         headers.into_iter().fold(Response::builder(), |response, (name, value)| response.header(name, value));
     response.status(status).body(body).expect("the status and the headers are valid")
-}
-
-/// Returns a body that builds each further piece of a long listing when the client has read the previous one.
-fn listing_body(mut listing: ListingBody) -> HttpBody {
-    let first = listing.next().unwrap_or_default();
-    if listing.is_finished() {
-        return first.into();
-    }
-    HttpBody::from_stream(stream::iter([first].into_iter().chain(listing)).then(async |piece| {
-        tokio::task::yield_now().await;
-        Ok::<_, Infallible>(piece)
-    }))
 }
 
 /// Returns the system's time in Unix nanoseconds.

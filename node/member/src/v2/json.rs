@@ -12,6 +12,14 @@ use time::format_description::well_known::Rfc3339;
 /// A piece of a listing ends after the node that takes it to this size.
 const PIECE_BYTES: usize = 64 << 10;
 
+/// The most commas and opening brackets in a request's body. Each begins a value, which can take 700 bytes once decoded.
+const SEPARATORS_MAX: usize = 10_000;
+
+/// Returns whether [`decode`] could need much more memory than the size of `body`.
+pub(super) fn has_too_many_values(body: &[u8]) -> bool {
+    body.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > SEPARATORS_MAX
+}
+
 /// Encodes `value`. As in Go, the characters that are special in HTML and JavaScript are escaped.
 pub(super) fn encode(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("the value has only strings as keys");

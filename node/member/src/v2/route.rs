@@ -2,7 +2,7 @@
 
 use quorate_core::v2::{Access, AuthChange, PATH_BYTES_MAX};
 
-use super::{Reply, Request, body_bytes_max, form, keys, members, users};
+use super::{Reply, Request, body_bytes_max, form, json, keys, members, users};
 use crate::wire::Limits;
 
 /// A page of `/v2/stats`. The caller builds it, because it describes the process.
@@ -123,7 +123,7 @@ impl Route {
                 };
                 return Self { operation, need, names_cluster: true };
             }
-            _ if request.body.len() > body_bytes_max(limits) => {
+            _ if request.body.len() > body_bytes_max(limits) || json::has_too_many_values(&request.body) => {
                 Operation::Refuse(Reply::error(400, "the body is too large"))
             }
             (Resource::Members(name), "GET") => {
