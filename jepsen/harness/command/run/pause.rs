@@ -122,11 +122,15 @@ impl Measurement<'_> {
         sleep(load::TIMEOUT).await;
 
         self.print(&load);
-        let pause = load.statistics(from, to).pause;
+        let Statistics { pause, errors, .. } = load.statistics(from, to);
         if pause >= flags.pause_max {
             println!("SLOW: writes paused for {} ms during the move", pause.as_millis());
         }
-        Ok(pause < flags.pause_max)
+        let has_few_errors = (errors.len() as f64) < f64::from(flags.rate) * flags.pause_max.as_secs_f64();
+        if !has_few_errors {
+            println!("FAILED: {} puts failed during the move", errors.len());
+        }
+        Ok(pause < flags.pause_max && has_few_errors)
     }
 
     fn start(&mut self, number: usize, program: &Path) -> anyhow::Result<()> {

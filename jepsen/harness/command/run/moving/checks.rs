@@ -104,6 +104,7 @@ impl Move<'_> {
         let left = self.etcds.len();
         ensure!(self.may_switch(), "m{reporter} has switched, although that is not allowed with {left} etcd voters");
         self.is_switched = true;
+        self.leases.note_switch();
         let (kind, at) = (if left == 0 { "planned" } else { "unplanned" }, self.now().as_secs_f64());
         self.notes.push(format!("{kind} switch, noticed at {at:.1} s with {left} etcd left behind"));
         Ok(())

@@ -5,7 +5,8 @@
 //!
 //! etcd's leader answers renewals without confirming its leadership. If it is paused or cut off, it can therefore
 //! acknowledge a renewal that the new leader never sees, or miss a lease that the new leader has granted. An anomaly
-//! that depends on an answer from such a period is reported as etcd's own, and does not fail the run.
+//! that depends on an answer from such a period is reported as etcd's own, and does not fail the run. Nothing is
+//! excused after the switch.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ pub(super) struct Leases(Arc<Mutex<State>>);
 struct State {
     /// Until when a deposed etcd leader may answer renewals.
     stale_until: Option<Instant>,
+    is_switched: bool,
     renewals: u64,
     /// The anomalies that a deposed etcd leader explains.
     explained: Vec<String>,
@@ -46,6 +48,11 @@ impl Leases {
     /// Notes that a deposed etcd leader may answer renewals for this long.
     pub(super) fn expect_stale_leader(&self, time: Duration) {
         self.lock().stale_until = Some(Instant::now() + time);
+    }
+
+    /// Notes that Quorate leads. A member that acknowledges a later put no longer sends renewals to etcd.
+    pub(super) fn note_switch(&self) {
+        self.lock().is_switched = true;
     }
 
     /// Fails if a lease has ended early.
@@ -77,6 +84,7 @@ impl Leases {
             let margin = Duration::from_millis(200 + client.rng.below(2) * client.rng.below(2_500));
             tokio::time::sleep(promise.any.saturating_duration_since(Instant::now() + margin)).await;
             client.disconnect();
+            let is_switched = self.lock().is_switched;
             // Unlike a renewal, a put goes through the log, so its answer is never stale.
             match client.put(&key, String::new(), Some(lease)).await {
                 Err(Unanswered::Refused(Error::LeaseNotFound)) => {
@@ -88,13 +96,14 @@ impl Leases {
             let sent = Instant::now();
             let is_alive = client.keep_alive(lease).await;
             let mut state = self.lock();
-            let may_be_stale = state.stale_until.is_some_and(|until| sent < until);
+            let may_be_stale = !is_switched && state.stale_until.is_some_and(|until| sent < until);
             match is_alive {
                 Some(true) => {
                     state.renewals += 1;
                     promise = Promise { firm: if may_be_stale { promise.firm } else { sent + TTL }, any: sent + TTL };
                 }
-                Some(false) => return state.gone(lease, promise, Instant::now(), may_be_stale),
+                // The next put shows whether the lease is really gone.
+                Some(false) => state.gone(lease, promise, Instant::now(), may_be_stale),
                 None => {}
             }
         }
