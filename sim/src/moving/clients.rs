@@ -1,6 +1,6 @@
 //! The clients. They send calls to any running member at random times, and do not wait for earlier answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::auth::{Allows, AuthCommand, Permission, ROOT};
 use quorate_core::error::Error;
@@ -35,6 +35,8 @@ pub(crate) struct Clients {
     last_call: u64,
     /// The calls without an answer.
     pending: BTreeMap<u64, Pending>,
+    /// The calls that were answered with an error.
+    failed: BTreeSet<u64>,
     /// The leases that are in use, each with the time until which it is renewed.
     leases: Vec<(LeaseId, Nanos)>,
     /// For each member, the time at which the last linearizable read that it has answered was sent.
@@ -49,16 +51,18 @@ struct Pending {
     op: Option<OpId>,
     /// The lease that a keep-alive renews.
     lease: Option<LeaseId>,
+    /// Whether the called member had seen the switch when the call was sent.
+    is_switched: bool,
 }
 
 impl Clients {
     pub(crate) fn new(rng: Rng) -> Self {
-        let (pending, last_reads, last_puts) = Default::default();
-        Self { rng, last_call: 0, pending, leases: Vec::new(), last_reads, last_puts, is_stopped: false }
+        let (pending, failed, last_reads, last_puts) = Default::default();
+        Self { rng, last_call: 0, pending, failed, leases: Vec::new(), last_reads, last_puts, is_stopped: false }
     }
 
-    pub(crate) fn is_pending(&self, call: u64) -> bool {
-        self.pending.contains_key(&call)
+    pub(crate) fn has_succeeded(&self, call: u64) -> bool {
+        !self.pending.contains_key(&call) && !self.failed.contains(&call)
     }
 
     /// Returns a put whose value is the number of the next call.
@@ -140,7 +144,8 @@ impl World {
         self.clients.last_call += 1;
         let (id, now) = (self.clients.last_call, self.now());
         self.note(Kind::Client, to, id, || format!("call {id} by {user}: {request:?}"));
-        let mut pending = Pending { sent: now, op: None, lease: None };
+        let is_switched = self.machine(to).quorate().is_some_and(|quorate| quorate.following().is_none());
+        let mut pending = Pending { sent: now, op: None, lease: None, is_switched };
         match &request {
             Request::Op(op) => pending.op = Some(self.oracles.state.history.invoke(id, now, op.clone())),
             Request::KeepAlive(lease) => pending.lease = Some(*lease),
@@ -158,16 +163,22 @@ impl World {
     pub(super) fn answered(&mut self, from: NodeId, call: u64, result: Result<Reply, Error>) -> Verdict {
         let now = self.now();
         self.note(Kind::Client, from, call, || format!("answers call {call}: {result:?}"));
-        let Pending { sent, op, lease } = self.clients.pending.remove(&call).expect("a call is answered once");
+        let Pending { sent, op, lease, is_switched } =
+            self.clients.pending.remove(&call).expect("a call is answered once");
         self.oracles.counts.add(Count::Operations, u64::from(result.is_ok()));
         match (&result, lease) {
             (Ok(Reply::KeptAlive(Some(ttl))), Some(lease)) => self.oracles.leases.acknowledged(lease, sent, *ttl)?,
+            // Until the member has switched, a deposed etcd may have given this answer.
+            (Ok(Reply::KeptAlive(None)), Some(lease)) if is_switched => {
+                self.oracles.leases.check_end(lease, now)?;
+            }
             (Ok(Reply::Op(Response::LeaseGrant(lease, _))), _) => {
                 self.clients.leases.push((lease.id, now + self.clients.rng.below(15 * SECOND)));
                 self.oracles.leases.acknowledged(lease.id, sent, lease.ttl)?;
             }
             (Ok(Reply::Op(Response::Range(_))), _) => _ = self.clients.last_reads.insert(from, sent),
             (Ok(Reply::Op(Response::Put(_))), _) => _ = self.clients.last_puts.insert(from, sent),
+            (Err(_), _) => _ = self.clients.failed.insert(call),
             _ => {}
         }
         if let Some(op) = op {

@@ -31,6 +31,12 @@ pub(crate) fn run(arguments: &MoveArguments, out: &mut impl Write) -> anyhow::Re
         writeln!(out, "FAILED: of {count} histories {undecided} could not be checked")?;
         return Ok(false);
     }
+    // About one run in 100 ends in a stalemate. Many more would mean that members no longer pass entries on.
+    let stalemates = counts.get(Count::Stalemates);
+    if stalemates > 6 + count / 50 {
+        writeln!(out, "FAILED: {stalemates} of {count} runs ended in a stalemate")?;
+        return Ok(false);
+    }
     if failures.is_empty() {
         verdict::print_passed(undecided, out)?;
     }

@@ -111,10 +111,10 @@ impl World {
         Ok(Progress::After(POLL))
     }
 
-    /// Sends puts to Quorate members in the first milliseconds of the switch, and later checks that all are answered.
+    /// Sends puts to Quorate members in the first milliseconds of the switch, and later checks that all have succeeded.
     fn time_switch(&mut self, began: Nanos, mut puts: Vec<u64>) -> Result<Progress, Violation> {
         if self.now() >= began + PAUSE_MAX {
-            if self.oracles.switch.at.is_none() || puts.iter().any(|put| self.clients.is_pending(*put)) {
+            if self.oracles.switch.at.is_none() || !puts.iter().all(|put| self.clients.has_succeeded(*put)) {
                 return Err(Oracle::Liveness.violation("a planned switch pauses writes for more than a second"));
             }
             self.oracles.counts.add(Count::TimedSwitches, 1);

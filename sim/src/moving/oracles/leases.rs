@@ -19,7 +19,7 @@ pub(crate) struct Leases(BTreeMap<LeaseId, Lease>);
 struct Lease {
     /// The time until which clients may rely on the lease.
     promised: Nanos,
-    /// The time at which a member first applied its end.
+    /// The time at which a member first applied or reported its end.
     ended: Option<Nanos>,
     /// Whether a client has asked to revoke it.
     is_given_up: bool,
@@ -46,13 +46,18 @@ impl Leases {
         lease.check(id)
     }
 
+    /// Checks a lease that a member has removed, or has reported as expired.
+    pub(crate) fn check_end(&mut self, id: LeaseId, now: Nanos) -> Verdict {
+        let lease = self.0.entry(id).or_default();
+        lease.ended.get_or_insert(now);
+        lease.check(id)
+    }
+
     /// Checks the changes that a member has applied.
     pub(crate) fn check_changes(&mut self, now: Nanos, changes: &[LeaseChange]) -> Verdict {
         for change in changes {
             if let LeaseChange::Revoked(id) = change {
-                let lease = self.0.entry(*id).or_default();
-                lease.ended.get_or_insert(now);
-                lease.check(*id)?;
+                self.check_end(*id, now)?;
             }
         }
         Ok(())
