@@ -35,7 +35,7 @@ pub(crate) struct Clients {
     last_call: u64,
     /// The calls without an answer.
     pending: BTreeMap<u64, Pending>,
-    /// The calls that were answered with an error.
+    /// The calls that were answered with an error, except for an outdated login.
     failed: BTreeSet<u64>,
     /// The leases that are in use, each with the time until which it is renewed.
     leases: Vec<(LeaseId, Nanos)>,
@@ -178,6 +178,7 @@ impl World {
             }
             (Ok(Reply::Op(Response::Range(_))), _) => _ = self.clients.last_reads.insert(from, sent),
             (Ok(Reply::Op(Response::Put(_))), _) => _ = self.clients.last_puts.insert(from, sent),
+            (Err(Error::AuthOldRevision), _) => {} // The entry was committed, after another client had changed a role.
             (Err(_), _) => _ = self.clients.failed.insert(call),
             _ => {}
         }
