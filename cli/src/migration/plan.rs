@@ -136,13 +136,13 @@ fn way_back(facts: &Facts) -> WayBack<'_> {
     if facts.has_switched() {
         return WayBack::Snapshot;
     }
+    let acknowledges = |voter: &Member| matches!(voter.lag, Ok(0) | Err(Cause { kind: DIVERGED, .. }));
     // An unusable voter comes first, because stopping any other voter could cost the quorum.
     let quorates = facts.members.iter().filter(|member| member.runs_quorate());
-    let quorate = quorates.min_by_key(|member| (member.is_learner, member.lag.is_ok()));
+    let quorate = quorates.min_by_key(|member| (member.is_learner, acknowledges(member), member.lag.is_ok()));
     let has_majority = |counts: &dyn Fn(&Member) -> bool| {
         2 * facts.voters().filter(|voter| counts(voter)).count() > facts.voters().count()
     };
-    let acknowledges = |voter: &Member| matches!(voter.lag, Ok(0) | Err(Cause { kind: DIVERGED, .. }));
     match quorate.or_else(|| facts.members.iter().find(|member| may_have_run_quorate(member))) {
         None => WayBack::Unneeded,
         Some(_) if !has_majority(&|it| !matches!(it.lag, Err(Cause { kind: HALTED, .. }))) => WayBack::AllowSwitch,

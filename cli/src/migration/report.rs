@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_etcd::peer::Version;
+use quorate_etcd::peer::{Obstacle, Version};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -102,7 +102,10 @@ impl Report {
             }
             _ => return None,
         };
-        let advice = "keep its log and data directory for a bug report, and go back as migrate status shows";
+        let advice = match self.halted == Some(Obstacle::V2Data.to_string()) {
+            true => "start quorate on the other members to finish the move, or go back as migrate status shows",
+            false => "keep its log and data directory for a bug report, and go back as migrate status shows",
+        };
         Some(Cause { kind, problem, advice: advice.to_owned() })
     }
 }

@@ -188,7 +188,8 @@ async fn v2_data_that_appears_during_a_move_stops_the_next_takeover() {
     replace(&mut nodes[0]);
     let refusal = keys(&nodes[0], "PUT /a", "value=1")["cause"].clone();
     assert_eq!(refusal, "etcdserver: v2 writes are not supported until the move from etcd is complete");
-    keys(&nodes[1], "PUT /a", "value=1");
+    wait_for("etcd refuses the write", &nodes[1], async || keys(&nodes[1], "PUT /a", "value=1")["action"] == "set")
+        .await;
 
     nodes[1].terminate();
     let before = files(&nodes[1].data_dir());

@@ -99,7 +99,8 @@ pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
         WayBack::Snapshot => return restore(facts, shell),
         WayBack::StartEtcd => {
             return vec![text(
-                "Start the members that are down, each with the program that it ran last. Then run this command again.",
+                "Start the members that are down, each with the program that it ran last. If quorate logs that it \
+                 cannot join and that the data directory is unchanged, start etcd there instead. Then run this command again.",
             )];
         }
         WayBack::RestoreVoters => {
@@ -123,7 +124,7 @@ pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
             text(format!("Make sure that all other voters are running. Stop quorate on {name}, and run:")),
             remove(voter),
             shell.command(facts, &format!("member add {} --peer-urls={}", quote(name), quote(&peer_urls.join(",")))),
-            text("If a command reports an unhealthy cluster, repeat it after five seconds."),
+            text("If a command reports an unhealthy cluster, repeat it every few seconds until it succeeds."),
             text(format!(
                 "Move the data directory of {name} aside, and any --wal-dir. Start etcd empty, with the variables that \
                  \"member add\" prints in place of its --initial-cluster flags. Never start etcd on member.etcd."

@@ -103,6 +103,9 @@ fn the_way_back_never_costs_the_quorum() {
     let mut facts = cluster("E q e");
     facts.members[2].lag = Ok(3);
     assert_eq!(summary(&facts), "Mixed, lagging, RestoreVoters");
+    let mut facts = cluster("E q q-");
+    facts.members[1].lag = Err(Cause { kind: DIVERGED, ..Cause::of("") });
+    assert_eq!(summary(&facts), "Mixed, diverged down, rejoin m3");
 
     for (kind, back) in [(DIVERGED, "rejoin m2"), (HALTED, "AllowSwitch")] {
         let mut facts = cluster("E q q");

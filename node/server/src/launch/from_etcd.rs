@@ -100,7 +100,7 @@ pub(super) async fn await_takeover(
             warn!(
                 reason = obstacles,
                 "cannot join the running etcd cluster, so the data directory is unchanged. Start etcd on it again, or \
-                 stop the other etcd members to move with an outage; this member waits until they have no majority"
+                 stop the other etcd members to move with an outage; this member waits until the cluster has no majority or no etcd"
             );
         }
     }
