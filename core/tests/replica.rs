@@ -99,9 +99,8 @@ fn proposals_are_batched_while_the_log_is_written() {
     assert!(ids.iter().all(|id| matches!(cluster.answer(only, *id), Some(Ok(_)))));
 }
 
-#[test]
-fn a_member_that_loses_its_leader_before_it_has_published_itself_does_not_spin() {
-    // A former bug: the retry was due, there was no leader to send it to, and it stayed due.
+/// Returns a cluster in which member 1 has yet to publish its name, and the others are cut off.
+fn unpublished() -> Cluster {
     let publish = |id: u64| {
         let name = format!("m{id}");
         let (peer_urls, client_urls) = (vec![], vec![]);
@@ -109,9 +108,34 @@ fn a_member_that_loses_its_leader_before_it_has_published_itself_does_not_spin()
     };
     let mut cluster = with(3, publish);
     cluster.cut_off = [NodeId(2), NodeId(3)].into();
+    cluster
+}
+
+/// Delivers a heartbeat of member 2 to member 1.
+fn hear_leader(cluster: &mut Cluster) {
     let body = raft::Body::Heartbeat { round: 1, commit: LogIndex(0) };
     let message = raft::Message { term: Term(1), incarnation: Incarnation(2), is_normal: true, body };
     cluster.step(NodeId(1), Input::Receive { from: NodeId(2), message: PeerMessage::Raft(message) });
+}
+
+#[test]
+fn a_member_that_is_far_behind_publishes_itself_less_and_less_often() {
+    let mut cluster = unpublished();
+    let mut proposals_within = |intervals| {
+        for _ in 0..intervals {
+            cluster.now = cluster.now + config(1).read_retry;
+            hear_leader(&mut cluster);
+        }
+        cluster.messages.drain(..).filter(|(_, _, message)| matches!(message, PeerMessage::Forward { .. })).count()
+    };
+    assert_eq!([16, 32, 64, 128, 256, 256].map(&mut proposals_within), [16; 6]);
+}
+
+#[test]
+fn a_member_that_loses_its_leader_before_it_has_published_itself_does_not_spin() {
+    // A former bug: the retry was due, there was no leader to send it to, and it stayed due.
+    let mut cluster = unpublished();
+    hear_leader(&mut cluster);
     assert_eq!(cluster.members[&NodeId(1)].replica.status().leader, Some(NodeId(2)));
     let told = cluster.messages.iter().any(|(_, _, message)| matches!(message, PeerMessage::Forward { .. }));
     assert!(told, "it publishes itself: {:?}", cluster.messages);

@@ -9,6 +9,12 @@ use crate::command::Command;
 use crate::store::Members;
 use crate::{Instant, NodeId};
 
+/// The pause between retries doubles after this many of them. Every retry may enter the log, so members that are far behind
+/// could otherwise add entries faster than they catch up.
+const RETRIES_PER_DOUBLING: u32 = 16;
+/// The most times that the pause between retries doubles.
+const DOUBLINGS_MAX: u32 = 4;
+
 /// Tracks whether this member's name and client URLs are published, and when to retry.
 #[derive(Debug, Default)]
 pub(super) struct Publication {
@@ -17,6 +23,8 @@ pub(super) struct Publication {
     is_current: bool,
     /// The time of the next retry, if a proposal has been sent to the current leader.
     retry_at: Option<Instant>,
+    /// The number of proposals that the current leader was sent.
+    tries: u32,
 }
 
 impl Publication {
@@ -32,13 +40,13 @@ impl Publication {
             records.get(member).is_some_and(|record| record.name == own.name && record.client_urls == own.client_urls)
         });
         if self.is_current {
-            self.retry_at = None;
+            (self.retry_at, self.tries) = (None, 0);
         }
     }
 
     /// Makes the proposal due immediately, because the previous leader may have lost it.
     pub(super) fn leader_changed(&mut self) {
-        self.retry_at = None;
+        (self.retry_at, self.tries) = (None, 0);
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -79,7 +87,9 @@ impl Replica {
         {
             // The first proposal is often lost, because a member can hear from the leader before its own stream to the
             // leader is open.
-            self.publication.retry_at = Some(self.now + self.config.read_retry);
+            let doublings = (self.publication.tries / RETRIES_PER_DOUBLING).min(DOUBLINGS_MAX);
+            self.publication.retry_at = Some(self.now + self.config.read_retry * (1 << doublings));
+            self.publication.tries = self.publication.tries.saturating_add(1);
             self.proposals.propose_via_leader(Command::Publish(own));
         }
     }
