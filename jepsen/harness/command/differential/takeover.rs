@@ -185,7 +185,7 @@ async fn compare(setup: &Setup, plan: Plan, ops_max: usize) -> anyhow::Result<Ve
         copy_dir(dir, &dir.with_extension("copy"))?;
     }
 
-    let expected = match restart(&mut cluster, setup, Implementation::Etcd, &flags, &script).await {
+    let mut expected = match restart(&mut cluster, setup, Implementation::Etcd, &flags, &script).await {
         Ok(Some(state)) => state,
         Ok(None) => return Ok(Verdict::Skipped("etcd's members disagree after their restart".to_owned())),
         Err(error) => return Ok(Verdict::Skipped(format!("etcd failed after its restart: {error:#}"))),
@@ -195,8 +195,10 @@ async fn compare(setup: &Setup, plan: Plan, ops_max: usize) -> anyhow::Result<Ve
         fs::rename(dir.with_extension("copy"), dir)?;
     }
     Ok(match restart(&mut cluster, setup, Implementation::Quorate, &flags, &script).await {
-        Ok(Some(found)) if found == expected => Verdict::Same,
-        Ok(Some(found)) => Verdict::Different(state::differences(&expected, &found)),
+        Ok(Some(found)) => {
+            state::correct_peer_urls(&mut expected, &found, &script);
+            if found == expected { Verdict::Same } else { Verdict::Different(state::differences(&expected, &found)) }
+        }
         Ok(None) => Verdict::Different(format!("Quorate's members disagree\n{}", cluster.log(0))),
         Err(error) => Verdict::Different(format!("{error:#}\n{}", cluster.log(0))),
     })

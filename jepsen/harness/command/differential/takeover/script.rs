@@ -1,6 +1,6 @@
 //! The writes of the differential's script, mixed with requests for which etcd has other rules than Quorate.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_api::authpb;
 use quorate_api::etcdserverpb::{self as pb, request_op::Request as TxnOp};
@@ -33,6 +33,8 @@ pub(super) struct Script {
     has_added_voter: bool,
     /// The members whose URLs were updated.
     pub(super) updated: BTreeSet<u64>,
+    /// The last peer URLs that etcd acknowledged for each added member.
+    pub(super) peer_urls: BTreeMap<u64, Vec<String>>,
     /// The alarms that are on.
     alarms: BTreeSet<(u64, i32)>,
     revision: i64,
@@ -55,6 +57,7 @@ impl Script {
             added: Vec::new(),
             has_added_voter: false,
             updated: BTreeSet::new(),
+            peer_urls: BTreeMap::new(),
             alarms: BTreeSet::new(),
             revision: 1,
             recreations: BTreeSet::new(),
@@ -70,8 +73,14 @@ impl Script {
         let user = user.filter(|_| self.generator.is_auth_enabled());
         let answer = cluster.call(member, user, &request).await;
         match (&request, &answer) {
-            (_, Ok(Reply::MemberAdd(reply))) => self.added.extend(reply.member.as_ref().map(|member| member.id)),
-            (Request::MemberUpdate(update), _) => _ = self.updated.insert(update.id),
+            (_, Ok(Reply::MemberAdd(reply))) => {
+                self.added.extend(reply.member.as_ref().map(|member| member.id));
+                self.peer_urls.extend(reply.member.as_ref().map(|member| (member.id, member.peer_ur_ls.clone())));
+            }
+            (Request::MemberUpdate(update), _) => {
+                self.updated.insert(update.id);
+                self.peer_urls.extend(answer.is_ok().then(|| (update.id, update.peer_ur_ls.clone())));
+            }
             (Request::Alarm(alarm), Ok(_)) if alarm.action == 1 && matches!(alarm.alarm, 1 | 2) => {
                 self.alarms.insert((alarm.member_id, alarm.alarm));
             }

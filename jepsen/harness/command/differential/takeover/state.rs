@@ -169,9 +169,22 @@ async fn members(client: &Client, script: &Script, state: &mut State) -> anyhow:
     for mut member in ask!(client, MemberList, pb::MemberListRequest { linearizable: true }).members {
         // etcd 3.4 lists an updated learner as a voter, although it does not vote.
         member.is_learner &= script.plan.minor > 4 || !script.updated.contains(&member.id);
-        note(state, format!("member {:x}", member.id), (member.name, member.peer_ur_ls, member.is_learner));
+        note(state, format!("member {:x}", member.id), (member.name, member.is_learner));
+        note_peer_urls(state, member.id, &member.peer_ur_ls);
     }
     Ok(())
+}
+
+fn note_peer_urls(state: &mut State, member: u64, urls: &[String]) {
+    note(state, format!("peer URLs of member {member:x}"), urls);
+}
+
+/// Corrects the peer URLs in etcd's state, where Quorate has `found` those that etcd last acknowledged. A restarted etcd 3.7
+/// replays old updates without validating them, so it can list the URLs of an update that it had refused.
+pub(super) fn correct_peer_urls(expected: &mut State, found: &State, script: &Script) {
+    let mut acknowledged = State::new();
+    script.peer_urls.iter().for_each(|(member, urls)| note_peer_urls(&mut acknowledged, *member, urls));
+    expected.extend(acknowledged.into_iter().filter(|(name, urls)| found.get(name) == Some(urls)));
 }
 
 async fn access(client: &Client, script: &Script, state: &mut State) -> anyhow::Result<()> {
