@@ -31,6 +31,10 @@ use crate::trace::Kind;
 /// Describes the start that can be recognized as wrong only by the member's name and peer URLs.
 const ON_OTHER_DISKS: &str = "on another member's disks";
 
+/// How many times longer a recovery may take on lossy links. It can need two snapshots of hundreds of chunks, and each lost
+/// chunk waits for a timeout.
+const LOSSY_SLOWDOWN: u64 = 4;
+
 /// A copy of a machine's disks.
 pub(crate) struct Image {
     log: SimDisk,
@@ -90,7 +94,8 @@ impl OldImages {
                 if is_settled && rng.chance(1, 2) {
                     self.put_back(env, oracles, now, images, rng);
                 }
-                probe.set_deadline(now + oracles.recovery_time_max(env));
+                let slowdown = if matches!(self, Self::PutBack { .. }) { LOSSY_SLOWDOWN } else { 1 };
+                probe.set_deadline(now + slowdown * oracles.recovery_time_max(env));
             }
             Self::PutBack { member, incarnation, term, links }
                 if is_settled && has_recovered(env, oracles, member, incarnation, term) =>
