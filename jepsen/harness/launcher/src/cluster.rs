@@ -58,14 +58,14 @@ impl Cluster {
         self.processes.iter_mut().all(Process::is_running)
     }
 
-    /// Sends `signal` to all members, and then waits until they have exited.
+    /// Sends `signal` to all members, and then waits until they have exited. A member that hangs is killed.
     pub fn stop(&mut self, signal: Signal) -> Result<()> {
         for process in &mut self.processes {
             if process.is_running() {
                 process.signal(signal)?;
             }
         }
-        let mut started = self.processes.iter_mut().filter(|process| process.pid().is_some());
-        started.try_for_each(|process| process.wait().map(drop))
+        self.processes.iter_mut().for_each(Process::wait_or_kill);
+        Ok(())
     }
 }

@@ -90,6 +90,13 @@ impl Process {
         self.wait()
     }
 
+    /// Waits for a process that has been told to stop, and kills it after a minute. etcd sometimes hangs after SIGTERM.
+    pub fn wait_or_kill(&mut self) {
+        if self.wait_timeout(Duration::from_secs(60)).is_err() {
+            self.kill();
+        }
+    }
+
     /// Waits without a timeout until the process has exited.
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let mut child = self.child.take().ok_or_else(|| self.not_running())?;

@@ -203,7 +203,7 @@ impl Run<'_> {
         let member = self.generator.pick(&self.running);
         let process = self.cluster.process(member);
         process.signal(self.generator.pick(&[Signal::TERM, Signal::KILL]))?;
-        process.wait()?;
+        process.wait_or_kill();
         Ok(member)
     }
 
