@@ -23,6 +23,16 @@ async fn put(node: &Node, key: &str, value: &str) {
     node.kv().await.put(request).await.unwrap();
 }
 
+/// Writes `value` to the key `k`, and ensures that it is not in the last synced batch of the member's log. After a kill,
+/// damage to that batch looks like a torn write.
+async fn put_before_last_sync(node: &Node, value: &str) {
+    // A member syncs an entry before it applies it, so the second put is in a later batch.
+    for (key, value) in [("k", value), ("l", "a later batch")] {
+        put(node, key, value).await;
+        node.catch_up().await;
+    }
+}
+
 async fn get(node: &Node, key: &str) -> Option<String> {
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let found = node.kv().await.range(request).await.unwrap().into_inner();
@@ -106,8 +116,7 @@ async fn a_single_member_does_not_discard_the_only_copy_after_a_move() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 1);
     moves(&mut nodes, 0).await;
-    put(&nodes[0], "k", "a-value-of-some-length").await;
-    put(&nodes[0], "l", "another one").await;
+    put_before_last_sync(&nodes[0], "a-value-of-some-length").await;
     nodes[0].kill();
     flip(&nodes[0], "a-value-of-some-length");
     let before = (names(&nodes[0], "wal"), names(&nodes[0], "kv"), names(&nodes[0], ""));
@@ -127,9 +136,7 @@ async fn a_member_keeps_its_id_and_its_old_state_when_it_is_restored_after_a_mov
     let mut nodes = started(&folder, 3);
     let before = members(&nodes[0]).await;
     moves(&mut nodes, 2).await;
-    put(&nodes[0], "k", "a-value-of-some-length").await;
-    put(&nodes[0], "l", "another one").await;
-    assert_eq!(get(&nodes[2], "l").await.as_deref(), Some("another one"), "it has all of that");
+    put_before_last_sync(&nodes[2], "a-value-of-some-length").await;
     nodes[2].kill();
     let former = names(&nodes[2], "kv");
     flip(&nodes[2], "a-value-of-some-length");
@@ -161,9 +168,7 @@ async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() 
     wait_for("it does not get its vote", &second, async || active_configs(&second).await == [2]).await;
     let mut members = add(&nodes[0], &mut third).await;
     members.iter_mut().filter(|it| it.name.is_empty()).for_each(|it| it.name.clone_from(&third.name));
-    put(&nodes[0], "k", "a-value-of-some-length").await;
-    put(&nodes[0], "l", "another one").await;
-    assert_eq!(get(&second, "l").await.as_deref(), Some("another one"), "it has all of that");
+    put_before_last_sync(&second, "a-value-of-some-length").await;
     let id = id_of("m2", &nodes[0]).await;
     second.joins(&members, id);
     second.kill();
@@ -181,9 +186,7 @@ async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() 
     third.start();
     third.wait_ready(1);
     wait_for("it does not get its vote", &third, async || active_configs(&second).await == [3]).await;
-    put(&nodes[0], "k", "a-value-of-other-length").await;
-    put(&nodes[0], "l", "yet another one").await;
-    assert_eq!(get(&second, "l").await.as_deref(), Some("yet another one"), "it has all of that");
+    put_before_last_sync(&second, "a-value-of-other-length").await;
     second.kill();
     flip(&second, "a-value-of-other-length");
     second.start();
