@@ -12,7 +12,7 @@ use quorate_core::store::Members;
 use quorate_core::{Generation, LogIndex, Term};
 use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
-use quorate_etcd::peer::{Majority, Obstacle, Survey};
+use quorate_etcd::peer::{Decision, Gate, Majority, Obstacle, Survey};
 use quorate_member::boot::{BootError, create_log_of};
 use quorate_member::url::Url;
 use quorate_member::wal::{self, WalError};
@@ -35,8 +35,6 @@ pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A waiting takeover begins once its reason has been absent for this long, so that a brief stall of an etcd does not start it.
-const CONFIRMATION: Duration = Duration::from_secs(3);
 
 /// Returns once etcd's data directory may be taken over. It may not while etcd runs this member on another copy of the
 /// directory, or while a cluster that Quorate cannot follow safely has a running majority.
@@ -76,23 +74,23 @@ pub(super) async fn await_takeover(
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
     // This reads etcd's log, so it is checked only once, and only if the cluster still runs.
     let has_v2_data = LazyCell::new(|| takeover::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
-    let mut clear_since = None;
+    let (mut gate, began) = (Gate::default(), Instant::now());
     loop {
-        let found = takeover_obstacles(config, flags, &surveyor, &mut urls).await;
-        let (mut obstacles, majority) = found.unwrap_or((Vec::new(), Majority::Lost));
+        let (mut obstacles, majority) = takeover_obstacles(config, flags, &surveyor, &mut urls).await;
         obstacles.extend((majority != Majority::Lost && *has_v2_data).then_some(Obstacle::V2Data));
-        let (obstacles, ignored) = obstacles.into_iter().partition(|obstacle| majority.waits_for(obstacle));
-        let Some(obstacles) = describe(obstacles) else {
-            if reminder.has_paused() && clear_since.get_or_insert_with(Instant::now).elapsed() < CONFIRMATION {
+        let obstacles = match gate.decide(obstacles, majority, began.elapsed()) {
+            Decision::Begin(ignored) if ignored.is_empty() => return Ok(()),
+            Decision::Begin(ignored) => {
+                let reason = describe(&ignored);
+                warn!(reason, "a move without an outage is not supported; continuing, because etcd has no majority");
+                return Ok(());
+            }
+            Decision::Confirm => {
                 reminder.pause().await;
                 continue;
             }
-            if let Some(reason) = describe(ignored) {
-                warn!(reason, "a move without an outage is not supported; continuing, because etcd has no majority");
-            }
-            return Ok(());
+            Decision::Wait(obstacles) => describe(&obstacles),
         };
-        clear_since = None;
         if flags.forbids_unplanned_switch {
             return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
@@ -111,10 +109,6 @@ pub(super) async fn await_takeover(
 struct Reminder(Option<Instant>);
 
 impl Reminder {
-    fn has_paused(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Sleeps until the next check. Returns whether the reason for the wait should be logged again.
     async fn pause(&mut self) -> bool {
         const PAUSE: Duration = Duration::from_millis(250);
@@ -134,8 +128,7 @@ fn is_own(config: &Config, member: &Member) -> bool {
     member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
 }
 
-/// Returns the obstacles in this member's cluster and its majority, or `None` if no etcd of the cluster responds. Adds the
-/// members that it finds to `urls`.
+/// Returns the obstacles in this member's cluster and its majority. Adds the members that it finds to `urls`.
 ///
 /// If unplanned switches are forbidden, any etcd counts as a majority, so that no obstacle is ignored.
 async fn takeover_obstacles(
@@ -143,12 +136,14 @@ async fn takeover_obstacles(
     flags: MigrationFlags,
     surveyor: &Surveyor,
     urls: &mut BTreeSet<Url>,
-) -> Option<(Vec<Obstacle>, Majority)> {
+) -> (Vec<Obstacle>, Majority) {
     let is_own = |member: &Member| is_own(config, member);
     loop {
         let mut witnesses = surveyor.witnesses(urls).await;
         witnesses.retain(|witness| witness.members.iter().any(is_own));
-        let members = &witnesses.iter().find(|witness| witness.is_etcd())?.members;
+        let Some(Witness { members, .. }) = witnesses.iter().find(|witness| witness.is_etcd()) else {
+            return (Vec::new(), Majority::Lost);
+        };
         let others = members.iter().filter(|member| !is_own(member));
         let known = urls.len();
         urls.extend(others.clone().flat_map(peer_urls));
@@ -158,14 +153,14 @@ async fn takeover_obstacles(
         let other_voters = others.filter(|member| !member.is_learner);
         let running = other_voters.filter_map(|voter| witnesses.iter().find(|witness| has_url(voter, &witness.url)));
         let (etcds, followers): (Vec<_>, Vec<_>) = running.partition(|witness| witness.is_etcd());
-        let known = survey_without_leader(&witnesses, members);
+        let mut survey = survey_without_leader(&witnesses, members);
         let majority = match flags.forbids_unplanned_switch {
             true => Majority::OfEtcd,
-            false => Majority::of(etcds.len(), followers.len(), known.voters),
+            false => Majority::of(etcds.len(), followers.len(), survey.voters),
         };
-        let survey = if majority == Majority::Lost { known } else { surveyor.survey(&witnesses, members).await };
+        survey.is_downgrading = majority != Majority::Lost && surveyor.is_downgrading(&witnesses).await;
         let is_learner = members.iter().any(|member| is_own(member) && member.is_learner);
-        return Some((obstacles(&survey, is_learner), majority));
+        return (obstacles(&survey, is_learner), majority);
     }
 }
 
@@ -212,10 +207,10 @@ pub(super) async fn find_record(config: &Config, connector: &Connector) -> Resul
     };
     let mut obstacles = obstacles(&surveyor.survey(&witnesses, members).await, !joined.voters.contains(&joined.member));
     obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::TooFewVoters(_))); // No voter is stopped for a join.
-    match describe(obstacles) {
-        Some(obstacles) => Err(LaunchError::Join(format!("{JOIN_REFUSED}: {obstacles}"))),
-        None => Ok(Some(Joining { joined, members: Members::new(members.clone(), []) })),
+    if !obstacles.is_empty() {
+        return Err(LaunchError::Join(format!("{JOIN_REFUSED}: {}", describe(&obstacles))));
     }
+    Ok(Some(Joining { joined, members: Members::new(members.clone(), []) }))
 }
 
 impl Joining {
@@ -284,7 +279,6 @@ fn obstacles(survey: &Survey, is_learner: bool) -> Vec<Obstacle> {
     if is_learner { survey.obstacles_for_learner() } else { survey.obstacles_for_voter() }
 }
 
-/// Returns the text of `obstacles`, or `None` if there are none.
-fn describe(obstacles: Vec<Obstacle>) -> Option<String> {
-    (!obstacles.is_empty()).then(|| obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>().join(". "))
+fn describe(obstacles: &[Obstacle]) -> String {
+    obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>().join(". ")
 }

@@ -74,10 +74,14 @@ impl Surveyor {
 
     /// Collects the facts about the cluster of `witnesses`, whose records are `members`.
     pub(crate) async fn survey(&self, witnesses: &[Witness], members: &[Member]) -> Survey {
+        Survey { is_downgrading: self.is_downgrading(witnesses).await, ..survey_without_leader(witnesses, members) }
+    }
+
+    /// Returns whether an etcd among `witnesses` reports a downgrade.
+    pub(crate) async fn is_downgrading(&self, witnesses: &[Witness]) -> bool {
         let etcds = witnesses.iter().filter(|witness| witness.is_etcd());
         let downgrades = etcds.map(|it| self.client.ask(&it.url, it.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
-        let is_downgrading = join_all(downgrades).await.contains(&Ok(Answer::Downgrade(true)));
-        Survey { is_downgrading, ..survey_without_leader(witnesses, members) }
+        join_all(downgrades).await.contains(&Ok(Answer::Downgrade(true)))
     }
 }
 
