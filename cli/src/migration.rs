@@ -89,6 +89,11 @@ impl Facts {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
+    /// Returns whether `counts` is true for a majority of the voters.
+    fn has_majority(&self, counts: impl Fn(&Member) -> bool) -> bool {
+        2 * self.voters().filter(|voter| counts(voter)).count() > self.voters().count()
+    }
+
     /// Returns whether a Quorate leader has committed an entry. A leader without a report is a release of Quorate that
     /// cannot follow etcd.
     pub(crate) fn has_switched(&self) -> bool {

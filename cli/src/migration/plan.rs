@@ -127,9 +127,9 @@ fn next_step(facts: &Facts) -> Step<'_> {
 
 fn risks_unplanned_switch(facts: &Facts, next: Step<'_>) -> bool {
     let is_next = |member: &Member| matches!(next, Step::Replace(it) if it.id == member.id);
-    let quorates = facts.voters().filter(|member| member.runs_quorate() || is_next(member));
+    let will_run_quorate = |member: &Member| member.runs_quorate() || is_next(member);
     let may_campaign = |member: &Member| member.report.as_ref().is_some_and(|it| !it.forbids_unplanned_switch);
-    2 * quorates.clone().count() > facts.voters().count() && quorates.clone().any(may_campaign)
+    facts.has_majority(will_run_quorate) && facts.voters().any(|voter| will_run_quorate(voter) && may_campaign(voter))
 }
 
 fn way_back(facts: &Facts) -> WayBack<'_> {
@@ -140,15 +140,12 @@ fn way_back(facts: &Facts) -> WayBack<'_> {
     // An unusable voter comes first, because stopping any other voter could cost the quorum.
     let quorates = facts.members.iter().filter(|member| member.runs_quorate());
     let quorate = quorates.min_by_key(|member| (member.is_learner, acknowledges(member), member.lag.is_ok()));
-    let has_majority = |counts: &dyn Fn(&Member) -> bool| {
-        2 * facts.voters().filter(|voter| counts(voter)).count() > facts.voters().count()
-    };
     match quorate.or_else(|| facts.members.iter().find(|member| may_have_run_quorate(member))) {
         None => WayBack::Unneeded,
-        Some(_) if !has_majority(&|it| !matches!(it.lag, Err(Cause { kind: HALTED, .. }))) => WayBack::AllowSwitch,
+        Some(_) if !facts.has_majority(|it| !matches!(it.lag, Err(Cause { kind: HALTED, .. }))) => WayBack::AllowSwitch,
         Some(_) if facts.leader.is_none() => WayBack::StartEtcd,
         Some(learner) if learner.is_learner => WayBack::Remove(learner),
-        Some(voter) if has_majority(&|it| it.id != voter.id && acknowledges(it)) => WayBack::Rejoin(voter),
+        Some(voter) if facts.has_majority(|it| it.id != voter.id && acknowledges(it)) => WayBack::Rejoin(voter),
         Some(_) => WayBack::RestoreVoters,
     }
 }
