@@ -234,17 +234,21 @@ async fn memory_that_many_lists_have_taken_is_given_back() {
     }
     let [before, _] = node.memory();
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-    let lists: Vec<_> = (0..100)
-        .map(|_| {
-            let (mut kv, all) = (kv.clone(), all.clone());
-            tokio::spawn(async move { kv.range(all).await.unwrap().into_inner().count })
-        })
-        .collect();
-    for list in lists {
-        assert_eq!(list.await.unwrap(), 1000);
+    // The number of replies in memory at once depends on scheduling, so the burst grows until the peak is high enough.
+    let peak_min = before + 50_000;
+    for burst in [100, 200, 400, 800].into_iter().take_while(|_| node.memory()[1] <= peak_min) {
+        let lists: Vec<_> = (0..burst)
+            .map(|_| {
+                let (mut kv, all) = (kv.clone(), all.clone());
+                tokio::spawn(async move { kv.range(all).await.unwrap().into_inner().count })
+            })
+            .collect();
+        for list in lists {
+            assert_eq!(list.await.unwrap(), 1000);
+        }
     }
     let [_, most] = node.memory();
-    assert!(most > before + 50_000, "{before} KiB, then at most {most}");
+    assert!(most > peak_min, "{before} KiB, then at most {most}");
     let until = Instant::now() + Duration::from_secs(60);
     while node.memory()[0] > before + (most - before) / 4 {
         assert!(Instant::now() < until, "{before} KiB, then at most {most}, and now {}", node.memory()[0]);
