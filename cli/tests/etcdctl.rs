@@ -8,7 +8,7 @@ mod v2;
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -258,7 +258,7 @@ struct Etcd {
 impl Etcd {
     fn start(binary: &Path) -> Etcd {
         let dir = tempfile::tempdir().unwrap();
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = || quorate_launcher::free_port().unwrap();
         let (client, peer) = (port(), port());
         // Both get the same member and cluster IDs, since these come from the advertised URL.
         let child = Command::new(binary)
@@ -274,7 +274,10 @@ impl Etcd {
             .unwrap();
         let etcd = Etcd { child, endpoint: format!("127.0.0.1:{client}"), _dir: dir };
         let deadline = Instant::now() + Duration::from_secs(20);
-        while !healthy(client) {
+        // etcd decides its cluster version some time after it has become healthy.
+        while !page_contains(client, "/health", r#""true""#)
+            || !page_contains(client, "/version", r#""etcdcluster":"3."#)
+        {
             assert!(Instant::now() < deadline, "etcd does not serve");
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -289,11 +292,11 @@ impl Drop for Etcd {
     }
 }
 
-fn healthy(port: u16) -> bool {
+fn page_contains(port: u16, path: &str, text: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return false };
     let mut answer = String::new();
-    let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).is_ok() && stream.read_to_string(&mut answer).is_ok() && answer.contains("\"true\"")
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).is_ok() && stream.read_to_string(&mut answer).is_ok() && answer.contains(text)
 }
 
 #[derive(Debug, PartialEq)]

@@ -23,8 +23,8 @@ async fn put(node: &Node, key: &str, value: &str) {
     node.kv().await.put(request).await.unwrap();
 }
 
-/// Writes `value` to the key `k`, and ensures that it is not in the last synced batch of the member's log. After a kill,
-/// damage to that batch looks like a torn write.
+/// Writes `value` to the key `k`, and ensures that this write is not in the last synced batch of the member's log. After
+/// a kill, damage to that batch looks like a torn write.
 async fn put_before_last_sync(node: &Node, value: &str) {
     // A member syncs an entry before it applies it, so the second put is in a later batch.
     for (key, value) in [("k", value), ("l", "a later batch")] {

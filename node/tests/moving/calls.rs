@@ -191,6 +191,10 @@ async fn a_canary_that_serves_all_calls_answers_as_etcd_does() {
     // Each side accepts the tokens of the other.
     for (issuer, other) in [(etcd, &canary), (&canary, etcd)] {
         let token = log_in(issuer, "u0").await;
+        if other.name == etcd.name {
+            // etcd rejects a token until it has applied that login. It applies a later login after it.
+            log_in(etcd, "u0").await;
+        }
         call(other, &token, put("a", "value")).await.unwrap();
         let denied = call(other, &token, put("b", "value")).await.unwrap_err();
         assert_eq!(denied.message(), "etcdserver: permission denied");

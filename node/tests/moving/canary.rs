@@ -140,8 +140,8 @@ async fn a_canary_does_not_serve_while_its_state_differs() {
     let (canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;
     let etcd = &mut cluster.nodes[0];
     let (original, changed) = ("the original value", "a different value!");
-    retry(etcd, "", put("key", original)).await;
-    etcd.terminate();
+    wait_equal(&canary, retry(etcd, "", put("key", original)).await.header.unwrap().revision).await;
+    etcd.stop_etcd();
     let path = etcd.data_dir().join("member/snap/db");
     let mut database = fs::read(&path).unwrap();
     // Most of the file is preallocated zeros, which a debug build would search for seconds.

@@ -154,7 +154,7 @@ impl Cluster {
 
 /// Stops the etcd on `node`, starts Quorate with the same flags and directory, and waits until it serves.
 pub(super) fn replace(node: &mut Node) {
-    node.terminate();
+    node.stop_etcd();
     node.start_and_wait();
 }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_etcd::peer::Version;
+use serde_json::Value;
 
 use super::cluster::{
     Cluster, Program, get, get_json, hash, id, members, metric, migration, replace, retry, wait_switched, write,
@@ -39,7 +40,7 @@ async fn a_downgrade_in_progress_is_refused() {
     assert_refused(&mut learner, "a downgrade is in progress");
 
     let voter = &mut cluster.nodes[0];
-    voter.terminate();
+    voter.stop_etcd();
     voter.add_flags(&["--forbid-unplanned-switch"]);
     assert_refused(voter, "a downgrade is in progress");
     write(&cluster.nodes[1], "", "etcd still serves").await;
@@ -66,7 +67,7 @@ async fn a_copy_of_a_running_member_does_not_join() {
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let folder = tempfile::tempdir().unwrap();
     let (original, mut copy) = (&mut cluster.nodes[0], process::cluster(folder.path(), 1).remove(0));
-    original.terminate();
+    original.stop_etcd();
     assert!(Command::new("cp").arg("-a").args([original.data_dir(), copy.data_dir()]).status().unwrap().success());
     original.start_etcd(&program.path);
     write(original, "", "the original runs again").await;
@@ -92,7 +93,7 @@ async fn two_voters_are_too_few() {
     let Some(program) = Program::configured() else { return };
     let mut cluster = Cluster::start(&program, 2, &[]).await;
     let voter = &mut cluster.nodes[0];
-    voter.terminate();
+    voter.stop_etcd();
     let flags = voter.flags();
     voter.add_flags(&["--forbid-unplanned-switch"]);
     assert_refused(voter, "too few voters");
@@ -112,7 +113,7 @@ async fn etcd_3_4_is_not_joined_but_is_taken_over_one_member_at_a_time() {
     retry(&nodes[2], "", pb::MemberRemoveRequest { id }).await;
     write(&nodes[0], "", "before").await;
 
-    nodes[0].terminate();
+    nodes[0].stop_etcd();
     let flags = nodes[0].flags();
     nodes[0].add_flags(&["--forbid-unplanned-switch"]);
     assert_refused(&mut nodes[0], "etcd is too old");
@@ -127,7 +128,7 @@ async fn etcd_3_4_is_not_joined_but_is_taken_over_one_member_at_a_time() {
     let expected = hash(&nodes[1], "", revision).await;
     assert!(files(&nodes[0].data_dir()) == before, "the directory was changed");
 
-    nodes[1].terminate();
+    nodes[1].stop_etcd();
     nodes[1].start_and_wait();
     assert_eq!(retry(&nodes[0], "", get("while the first member waits")).await.count, 1);
     write(&nodes[0], "", "two of three").await;
@@ -139,22 +140,33 @@ async fn etcd_3_4_is_not_joined_but_is_taken_over_one_member_at_a_time() {
     }
 }
 
+/// Sets a v2 key, and returns its node. Retries, because an election can drop the write.
+async fn put_v2(node: &Node, key: &str, value: &str) -> Value {
+    let mut reply = Value::Null;
+    wait_for("the v2 write fails", node, async || {
+        reply = keys(node, &format!("PUT {key}"), &format!("value={value}"));
+        reply["action"] == "set"
+    })
+    .await;
+    reply["node"].take()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_v2_data_is_not_joined_but_is_taken_over_one_member_at_a_time() {
     let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
     let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
     let nodes = &mut cluster.nodes;
-    keys(&nodes[0], "PUT /before", "value=1");
-    nodes[0].terminate();
+    put_v2(&nodes[0], "/before", "1").await;
+    nodes[0].stop_etcd();
     nodes[0].start();
     nodes[0].wait_log("data of the v2 API, which a rolling move does not support");
     write(&nodes[1], "", "a leader is elected").await;
-    let written = keys(&nodes[1], "PUT /meanwhile", "value=2")["node"].clone();
+    let written = put_v2(&nodes[1], "/meanwhile", "2").await;
 
-    nodes[1].terminate();
+    nodes[1].stop_etcd();
     nodes[1].start_and_wait();
     assert_eq!(keys(&nodes[0], "GET /meanwhile?quorum=true", "")["node"], written);
-    let written = keys(&nodes[0], "PUT /two-of-three", "value=3")["node"].clone();
+    let written = put_v2(&nodes[0], "/two-of-three", "3").await;
     nodes[2].kill();
     nodes[2].start_and_wait();
     assert_eq!(keys(&nodes[2], "GET /two-of-three?quorum=true", "")["node"], written);
@@ -165,7 +177,7 @@ async fn a_member_with_v2_data_does_not_stop_the_etcds_before_the_switch() {
     let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
     let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
     let nodes = &mut cluster.nodes;
-    keys(&nodes[0], "PUT /before", "value=1");
+    put_v2(&nodes[0], "/before", "1").await;
     nodes.iter_mut().for_each(Node::kill);
     nodes[0].start();
     nodes[0].wait_log("serving peer traffic");
@@ -188,10 +200,9 @@ async fn v2_data_that_appears_during_a_move_stops_the_next_takeover() {
     replace(&mut nodes[0]);
     let refusal = keys(&nodes[0], "PUT /a", "value=1")["cause"].clone();
     assert_eq!(refusal, "etcdserver: v2 writes are not supported until the move from etcd is complete");
-    wait_for("etcd refuses the write", &nodes[1], async || keys(&nodes[1], "PUT /a", "value=1")["action"] == "set")
-        .await;
+    put_v2(&nodes[1], "/a", "1").await;
 
-    nodes[1].terminate();
+    nodes[1].stop_etcd();
     let before = files(&nodes[1].data_dir());
     nodes[1].start();
     nodes[1].wait_log("data of the v2 API, which a rolling move does not support");

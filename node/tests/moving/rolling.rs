@@ -12,7 +12,7 @@ use tonic::transport::Endpoint;
 
 use super::cluster::{
     Cluster, Program, Watch, call, enable_authentication, get, hash, keep_alive, local_keys, log_in, members, metric,
-    migration, put, replace, retry, status, wait_equal, wait_switched, write,
+    migration, put, replace, retry, status, wait_equal, wait_migration, wait_switched, write,
 };
 use super::peer_port::assert_refuses_etcd;
 use crate::auth::unary;
@@ -58,13 +58,18 @@ async fn revisions_ids_leases_watches_and_tokens_carry_over() {
     replace(&mut nodes[1]);
     let revision = write(&nodes[0], token, "two of three").await;
     assert_eq!(keep_alive(&nodes[0], token, 1).await, 600);
+    // The refusal names a member that ran etcd at the last periodic check.
+    wait_migration("the replaced member still counts as etcd", &nodes[0], |page| {
+        page["peers"].as_object().is_some_and(|peers| peers.values().any(|peer| peer["program"] == "quorate"))
+    })
+    .await;
     assert_member_changes_name(&nodes[2], &nodes[0], token, before.member_id).await;
     assert_eq!(wait_equal(&nodes[1], revision).await["phase"], "following");
     retry(&nodes[2], token, pb::LeaseGrantRequest { id: 2, ttl: 3 }).await;
     retry(&nodes[2], token, pb::PutRequest { lease: 2, ..put("expiring", "value") }).await;
 
     // The cluster serves before the last member is back.
-    nodes[2].terminate();
+    nodes[2].stop_etcd();
     write(&nodes[0], token, "after the switch").await;
     nodes[2].start_and_wait();
     for node in &*nodes {
@@ -173,7 +178,7 @@ async fn crashes_during_a_move_lose_no_write_and_force_no_forbidden_switch() {
 
     // The flag does not forbid the planned switch. On a busy machine, etcd may give up its handover.
     for attempt in 1.. {
-        nodes[2].terminate();
+        nodes[2].stop_etcd();
         if migration(&nodes[0])["phase"] == "switched" {
             break;
         }

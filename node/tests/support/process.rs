@@ -35,6 +35,8 @@ pub(crate) struct Node {
     /// The value of `LD_PRELOAD`.
     preloaded: Option<PathBuf>,
     process: Process,
+    /// The length of the log before the latest start.
+    earlier_log_bytes: usize,
 }
 
 /// Reserves a loopback port on which nothing listens.
@@ -84,6 +86,7 @@ pub(crate) fn joiner_of(folder: &Path, n: usize, scheme: &'static str) -> Node {
         files_max: None,
         preloaded: None,
         process: Process::new(format!("m{n}"), folder.join(format!("m{n}.log"))).without_stdout(),
+        earlier_log_bytes: 0,
     }
 }
 
@@ -208,6 +211,11 @@ impl Node {
             }
         };
         command.envs(self.preloaded.iter().map(|library| ("LD_PRELOAD", library)));
+        self.start_command(command);
+    }
+
+    fn start_command(&mut self, mut command: Command) {
+        self.earlier_log_bytes = self.log().len();
         self.process.start(command.args(&self.flags)).unwrap();
     }
 
@@ -220,7 +228,7 @@ impl Node {
 
     /// Starts the etcd at `program` instead of Quorate, with the same flags, directory and log file.
     pub(crate) fn start_etcd(&mut self, program: &Path) {
-        self.process.start(Command::new(program).args(&self.flags)).unwrap();
+        self.start_command(Command::new(program));
     }
 
     /// Loads a shared library into the process at later starts.
@@ -253,10 +261,10 @@ impl Node {
         self.process.pid().expect("started")
     }
 
-    /// Waits until the log contains `text`.
+    /// Waits until the member has logged `text` since its latest start.
     pub(crate) fn wait_log(&self, text: &str) {
         let until = Instant::now() + TIMEOUT;
-        while !self.log().contains(text) {
+        while !self.log()[self.earlier_log_bytes..].contains(text) {
             assert!(Instant::now() < until, "{} does not log {text:?}:\n{}", self.name, self.log());
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -271,7 +279,7 @@ impl Node {
         self.process.block_until_ready(TIMEOUT, probe).unwrap_or_else(|error| panic!("{error}\n{}", self.log()));
     }
 
-    /// Waits until the member's vote counts for the first time.
+    /// Waits until the member's vote counts for the first time since its latest start.
     pub(crate) fn wait_counts(&self) {
         self.wait_log(r#""recovery-state":"Normal""#);
     }
@@ -294,8 +302,15 @@ impl Node {
     /// Sends SIGTERM. Returns the exit code that a shell would see, and how long the process took to exit.
     pub(crate) fn terminate(&mut self) -> (Option<i32>, Duration) {
         let began = Instant::now();
-        let status = self.process.terminate().unwrap();
+        self.process.signal(Signal::TERM).unwrap();
+        let status = self.process.wait_timeout(TIMEOUT).unwrap_or_else(|error| panic!("{error}\n{}", self.log()));
         (status.code().or_else(|| Some(128 + status.signal()?)), began.elapsed())
+    }
+
+    /// Stops an etcd with SIGTERM, and kills it if it hangs.
+    pub(crate) fn stop_etcd(&mut self) {
+        self.process.signal(Signal::TERM).unwrap();
+        self.process.wait_or_kill();
     }
 
     pub(crate) async fn channel(&self) -> Channel {
