@@ -31,7 +31,7 @@
 //! **Guaranteed:** a log without damage is never reported as damaged, and a synced record is never lost from it. Damage
 //! to a synced record is detected if anything was written after that sync and reached the disk: a later frame, or the
 //! *mark* a member writes when it is idle and when it stops. The remaining case is damage to the last synced batch,
-//! combined with a power cut before a mark reached the disk. In any log format, this looks like a torn tail.
+//! combined with a kill or a power cut before a mark was stored. In any log format, this looks like a torn tail.
 //!
 //! A tail is cut by beginning the next segment with that `previous_end`, so good frames after the cut are never read
 //! again. A segment is written under another name, synced, and only then renamed, so a bad header always indicates
