@@ -1,21 +1,22 @@
 //! The protocol between etcd's members, as far as a follower needs it. (etcd: rafthttp, and the other paths of the
 //! peer URLs)
 //!
-//! This module encodes and decodes, and checks whether a cluster can be joined. [`crate::adapter`] decides what to send.
+//! This module encodes and decodes messages, and checks whether a cluster can be joined. [`crate::adapter`] decides
+//! what to send.
 
 pub mod frames;
-mod gate;
 pub mod http;
 mod message;
 mod obstacle;
 pub mod proposal;
 mod question;
+mod takeover_wait;
 mod version;
 
-pub use gate::{Decision, Gate};
 pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
 pub use obstacle::{Majority, Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
+pub use takeover_wait::{Decision, TakeoverWait};
 pub use version::{Program, Version};
 
 #[cfg(test)]

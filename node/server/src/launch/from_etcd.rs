@@ -12,7 +12,7 @@ use quorate_core::store::Members;
 use quorate_core::{Generation, LogIndex, Term};
 use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
-use quorate_etcd::peer::{Decision, Gate, Majority, Obstacle, Survey};
+use quorate_etcd::peer::{Decision, Majority, Obstacle, Survey, TakeoverWait};
 use quorate_member::boot::{BootError, create_log_of};
 use quorate_member::url::Url;
 use quorate_member::wal::{self, WalError};
@@ -74,11 +74,11 @@ pub(super) async fn await_takeover(
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
     // This reads etcd's log, so it is checked only once, and only if the cluster still runs.
     let has_v2_data = LazyCell::new(|| takeover::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
-    let (mut gate, began) = (Gate::default(), Instant::now());
+    let (mut wait, began) = (TakeoverWait::default(), Instant::now());
     loop {
         let (mut obstacles, majority) = takeover_obstacles(config, flags, &surveyor, &mut urls).await;
         obstacles.extend((majority != Majority::Lost && *has_v2_data).then_some(Obstacle::V2Data));
-        let obstacles = match gate.decide(obstacles, majority, began.elapsed()) {
+        let obstacles = match wait.decide(obstacles, majority, began.elapsed()) {
             Decision::Begin(ignored) if ignored.is_empty() => return Ok(()),
             Decision::Begin(ignored) => {
                 let reason = describe(&ignored);

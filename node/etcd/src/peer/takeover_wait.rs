@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{Majority, Obstacle};
 
-/// A waiting takeover begins once its reason has been absent for this long. Otherwise a brief stall of an etcd would look
-/// like the loss of the majority, and would start it.
+/// A takeover begins once the reason for its wait has been absent for this long. Otherwise a brief stall of an etcd would
+/// look like the loss of the majority, and would start the takeover.
 const CONFIRMATION: Duration = Duration::from_secs(3);
 
 /// The state of the wait before a takeover.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Gate {
+pub struct TakeoverWait {
     has_waited: bool,
     /// The time of the first survey after the last one that required a wait.
     clear_since: Option<Duration>,
@@ -27,7 +27,7 @@ pub enum Decision {
     Confirm,
 }
 
-impl Gate {
+impl TakeoverWait {
     /// Decides on a survey that found `obstacles` and `majority`. `now` is the time on a monotonic clock.
     pub fn decide(&mut self, obstacles: Vec<Obstacle>, majority: Majority, now: Duration) -> Decision {
         let (blocking, ignored): (Vec<_>, Vec<_>) = obstacles.into_iter().partition(|it| majority.waits_for(it));
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn the_first_survey_decides_without_a_confirmation() {
         let decide = |obstacles: &[Obstacle], etcds, followers| {
-            Gate::default().decide(obstacles.to_vec(), Majority::of(etcds, followers, 5), Duration::ZERO)
+            TakeoverWait::default().decide(obstacles.to_vec(), Majority::of(etcds, followers, 5), Duration::ZERO)
         };
         let all = [Obstacle::OldCluster(Version::new(3, 4, 0)), Obstacle::Downgrade, Obstacle::V2Data];
         assert_eq!(decide(&[], 4, 0), Decision::Begin(vec![]));
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_brief_loss_of_the_majority_does_not_end_a_wait() {
-        let (mut gate, obstacles) = (Gate::default(), || vec![Obstacle::V2Data]);
+        let (mut wait, obstacles) = (TakeoverWait::default(), || vec![Obstacle::V2Data]);
         for (ms, majority, expected) in [
             (0, Majority::OfEtcd, Decision::Wait(obstacles())),
             (5000, Majority::Lost, Decision::Confirm),
@@ -72,7 +72,7 @@ mod tests {
             (11_999, Majority::Lost, Decision::Confirm),
             (12_000, Majority::Lost, Decision::Begin(obstacles())),
         ] {
-            assert_eq!(gate.decide(obstacles(), majority, Duration::from_millis(ms)), expected, "at {ms} ms");
+            assert_eq!(wait.decide(obstacles(), majority, Duration::from_millis(ms)), expected, "at {ms} ms");
         }
     }
 }
