@@ -16,7 +16,7 @@ use super::cluster::{
 };
 use super::peer_port::assert_refuses_etcd;
 use crate::auth::unary;
-use crate::process::{Node, TIMEOUT, free_port, http_get, wait_for};
+use crate::process::{Node, TIMEOUT, free_port, wait_for};
 
 /// Checks that all members have the same history up to `revision`.
 async fn assert_same_history(nodes: &[Node], token: &str, revision: i64) {
@@ -261,8 +261,8 @@ async fn etcd_counts_a_member_as_active_after_its_predecessors_stream_has_failed
     drop(stream);
     wait_for("etcd does not notice the closed stream", etcd, async || failures() > before).await;
 
-    let active =
-        format!("etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{:x}\"}} 1", etcds.member_id, own.member_id);
-    let is_active = async || http_get(etcd.client_port, "/metrics").contains(&active);
+    let peer = format!(r#""peer-id":"{:x}""#, own.member_id);
+    let is_change = |line: &&str| line.contains("peer became") && line.contains(&peer);
+    let is_active = async || etcd.log().lines().rfind(is_change).is_some_and(|line| line.contains("became active"));
     wait_for("the member stays inactive", etcd, is_active).await;
 }
