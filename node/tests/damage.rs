@@ -29,7 +29,7 @@ async fn put_before_last_sync(node: &Node, value: &str) {
     // A member syncs an entry before it applies it, so the second put is in a later batch.
     for (key, value) in [("k", value), ("l", "a later batch")] {
         put(node, key, value).await;
-        node.catch_up().await;
+        assert_eq!(get(node, key).await.as_deref(), Some(value));
     }
 }
 

@@ -236,7 +236,7 @@ async fn memory_that_many_lists_have_taken_is_given_back() {
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     // The number of replies in memory at once depends on scheduling, so the burst grows until the peak is high enough.
     let peak_min = before + 50_000;
-    for burst in [100, 200, 400, 800].into_iter().take_while(|_| node.memory()[1] <= peak_min) {
+    for burst in [100, 200, 400, 800] {
         let lists: Vec<_> = (0..burst)
             .map(|_| {
                 let (mut kv, all) = (kv.clone(), all.clone());
@@ -245,6 +245,9 @@ async fn memory_that_many_lists_have_taken_is_given_back() {
             .collect();
         for list in lists {
             assert_eq!(list.await.unwrap(), 1000);
+        }
+        if node.memory()[1] > peak_min {
+            break;
         }
     }
     let [_, most] = node.memory();
