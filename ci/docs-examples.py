@@ -8,6 +8,7 @@ A `sh` block is run as a whole. In a `console` block, each command starts with `
 in which `...` matches any text. Every command must succeed. HTML comments in the page change this:
 
     <!-- test: skip, REASON -->     do not run the next block
+    <!-- test: runbook NAME -->     do not run the next block, because ci/runbooks.sh or ci/helm.sh runs it by this name
     <!-- test: varies -->           in the next block, ignore numbers, IDs, table borders and the order of lines
     <!-- test: prints TEXT -->      the last command of the next block must print TEXT; its shown output is an example
     <!-- test: fails -->            the last command of the next block must exit with a code other than 0
@@ -82,7 +83,7 @@ def block_steps(line: int, language: str, body: str, markers: dict[str, str]) ->
     """Returns the steps of the code block that starts at `line`."""
     if "file" in markers:
         return [Step(line, f"printf %s {shlex.quote(body)} >{shlex.quote(markers['file'])}")]
-    if "skip," in markers or language not in SHELL_LANGUAGES:
+    if "skip," in markers or "runbook" in markers or language not in SHELL_LANGUAGES:
         return []
     if language != "console":
         return [Step(line, body, fails="fails" in markers)]
@@ -130,7 +131,7 @@ def parse(text: str) -> list[Step]:
         kind, _, argument = found["marker"].partition(" ")
         if kind in ("run", "needs") and argument:
             steps.append(Step(line, argument, is_prerequisite=kind == "needs"))
-        elif kind in (("skip,", "file", "terminal", "prints") if argument else ("varies", "fails")):
+        elif kind in (("skip,", "runbook", "file", "terminal", "prints") if argument else ("varies", "fails")):
             markers[kind] = argument
         else:
             raise ExampleError(f"line {line}: malformed marker: {found['marker']}")
