@@ -18,8 +18,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
 
-use crate::certificate::Certificate;
 use crate::files::{Contents, revoked};
+use crate::pki::in_use::{self, InUse};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
 use crate::{Files, Options, Stream, TlsError, TlsVersion, UnresolvedHost, handshake};
@@ -104,13 +104,27 @@ impl Connector {
     /// # Errors
     /// The connection fails, or the certificate is rejected.
     pub async fn certificate_expiry(&self, uri: Uri) -> io::Result<Option<i64>> {
+        Ok(self.server_certificates(uri).await?.first().map(|leaf| leaf.cert.not_after))
+    }
+
+    /// Connects to `uri` and returns the chain that the server presents, which is empty without TLS.
+    ///
+    /// # Errors
+    /// The connection fails, or the certificate is rejected.
+    #[doc(hidden)]
+    pub async fn server_certificates(&self, uri: Uri) -> io::Result<Vec<InUse>> {
         match self.clone().open(uri).await? {
-            Opened::Plain(_) => Ok(None),
-            Opened::Tls(stream) => {
-                let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let parsed = certificate.map(|der| Certificate::parse(der)).transpose().map_err(io::Error::other)?;
-                Ok(parsed.map(|certificate| certificate.validity().1))
-            }
+            Opened::Plain(_) => Ok(Vec::new()),
+            Opened::Tls(stream) => Ok(in_use::presented(stream.get_ref().1.peer_certificates().unwrap_or_default())),
+        }
+    }
+
+    /// Returns the chain and the trusted CAs that a new connection would use. The system's CAs are omitted.
+    #[doc(hidden)]
+    pub async fn certificates(&self) -> Arc<[InUse]> {
+        match &self.tls {
+            Some(tls) => tls.certificates().await,
+            None => Arc::default(),
         }
     }
 

@@ -227,11 +227,11 @@ impl Contents {
     }
 }
 
-fn unusable(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
+pub(crate) fn unusable(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
     TlsError::Unusable { path: path.to_owned(), error: error.to_string() }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     pem::read_file(path, FILE_BYTES_MAX).map_err(|error| {
         let error = match error.kind() {
             std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
@@ -278,7 +278,7 @@ pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
     Ok(found)
 }
 
-fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningKey>, TlsError> {
+pub(crate) fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningKey>, TlsError> {
     if contains(pem, "-----BEGIN ENCRYPTED PRIVATE KEY-----") || contains(pem, "Proc-Type: 4,ENCRYPTED") {
         return Err(TlsError::Encrypted(path.to_owned()));
     }

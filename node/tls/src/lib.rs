@@ -16,6 +16,8 @@ mod files;
 mod handshake;
 mod name;
 pub mod pem;
+#[doc(hidden)]
+pub mod pki;
 mod read_ahead;
 mod refusal;
 mod reload;

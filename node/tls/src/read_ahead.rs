@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
@@ -15,17 +16,23 @@ pub(crate) struct ReadAhead<S> {
     buffer: Vec<u8>,
     /// The number of bytes of `buffer` that the caller has read.
     taken: usize,
+    _held: Option<Arc<dyn Send + Sync>>,
 }
 
 impl<S> ReadAhead<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self { stream, buffer: Vec::new(), taken: 0 }
+        Self { stream, buffer: Vec::new(), taken: 0, _held: None }
+    }
+
+    /// Keeps `value` alive until the stream is dropped.
+    pub(crate) fn holding(self, value: Arc<dyn Send + Sync>) -> Self {
+        Self { _held: Some(value), ..self }
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, buffer, taken } = self.get_mut();
+        let Self { stream, buffer, taken, .. } = self.get_mut();
         if buffer.capacity() == 0 {
             ready!(Pin::new(stream).poll_read(context, into))?;
             if into.remaining() == 0 {

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use crate::TlsError;
 use crate::files::Contents;
+use crate::pki::{InUse, in_use};
 
 /// The minimum interval between checks of the files. A check costs less than a handshake.
 const FRESH: Duration = Duration::from_millis(250);
@@ -15,6 +16,8 @@ const FRESH: Duration = Duration::from_millis(250);
 const SETTLE: Duration = Duration::from_millis(50);
 /// The maximum number of repeated reads. After that, the latest contents are used.
 const SETTLE_TIMES: u32 = 20;
+/// How long a caller waits for a check. The files may be on a disk that hangs.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds a configuration from the contents of its files.
 type Make<T> = dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync;
@@ -33,7 +36,10 @@ pub(crate) struct Reloading<T> {
 struct State<T> {
     value: Arc<T>,
     contents: Arc<Contents>,
+    certificates: Arc<[InUse]>,
     read_at: Instant,
+    /// Whether a thread is reading the files.
+    is_checking: bool,
     /// The last reload error that was logged, so that the same error is not logged again.
     problem: Option<String>,
 }
@@ -46,7 +52,8 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     ) -> Result<Arc<Self>, TlsError> {
         let contents = Contents::read(&paths)?;
         let value = Arc::new(make(&contents)?);
-        let state = State { value, contents: Arc::new(contents), read_at: Instant::now(), problem: None };
+        let (certificates, contents) = (in_use::loaded(&paths, &contents), Arc::new(contents));
+        let state = State { value, contents, certificates, read_at: Instant::now(), is_checking: false, problem: None };
         Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state) }))
     }
 
@@ -55,17 +62,24 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     pub(crate) async fn current(self: &Arc<Self>) -> Arc<T> {
         {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            if state.read_at.elapsed() < FRESH || self.paths.iter().all(Option::is_none) {
+            if state.is_checking || state.read_at.elapsed() < FRESH || self.paths.iter().all(Option::is_none) {
                 return Arc::clone(&state.value);
             }
-            state.read_at = Instant::now();
+            (state.read_at, state.is_checking) = (Instant::now(), true);
         }
         let this = Arc::clone(self);
-        let refreshed = tokio::task::spawn_blocking(move || this.refresh()).await;
-        refreshed.unwrap_or_else(|_| Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).value))
+        // After a timeout, the check continues in the background.
+        let _ = tokio::time::timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(move || this.refresh())).await;
+        Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).value)
     }
 
-    fn refresh(&self) -> Arc<T> {
+    /// Returns the certificates of the current configuration.
+    pub(crate) async fn certificates(self: &Arc<Self>) -> Arc<[InUse]> {
+        self.current().await;
+        Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).certificates)
+    }
+
+    fn refresh(&self) {
         let known = Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).contents);
         let mut found = Contents::read(&self.paths);
         for _ in 0..SETTLE_TIMES {
@@ -82,13 +96,16 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         }
         let made = match found {
             Ok(found) if found == *known => Ok(None),
-            Ok(found) => (self.make)(&found).map(|value| Some((Arc::new(value), Arc::new(found)))),
+            Ok(found) => (self.make)(&found)
+                .map(|value| Some((Arc::new(value), in_use::loaded(&self.paths, &found), Arc::new(found)))),
             Err(error) => Err(error),
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.is_checking = false;
         match made {
             Ok(None) => state.problem = None,
-            Ok(Some((value, contents))) => {
+            Ok(Some((value, certificates, contents))) => {
+                state.certificates = certificates;
                 (state.value, state.contents, state.problem) = (value, contents, None);
                 info!(files = self.files(), "reloaded certificates");
             }
@@ -101,7 +118,6 @@ impl<T: Send + Sync + 'static> Reloading<T> {
                 }
             }
         }
-        Arc::clone(&state.value)
     }
 
     fn files(&self) -> String {
@@ -156,6 +172,23 @@ mod tests {
         std::os::unix::fs::symlink("four", &next).unwrap();
         fs::rename(&next, &link).unwrap();
         wait_for(&following, "four").await;
+    }
+
+    #[tokio::test]
+    async fn a_check_that_hangs_blocks_no_caller_and_is_not_repeated() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let released = Mutex::new(released);
+        let make =
+            move |contents: &Contents| Ok(contents.get(0) != Some(b"") && released.lock().unwrap().recv().is_err());
+        let reloading = Reloading::new(vec![Some(file.path().to_owned())], make).unwrap();
+        fs::write(&file, "changed").unwrap();
+        for _ in 0..3 {
+            tokio::time::sleep(FRESH).await;
+            assert!(!*reloading.current().await);
+        }
+        assert_eq!(Arc::strong_count(&reloading), 2, "each check holds one reference");
+        drop(release);
     }
 
     #[tokio::test]

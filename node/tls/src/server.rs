@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::ServerConfig;
@@ -14,6 +14,7 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 use crate::files::{Contents, revoked};
+use crate::pki::in_use::{Connected, InUse};
 use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
@@ -28,6 +29,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Acceptor {
     config: Arc<Reloading<ServerConfig>>,
     checks_address: bool,
+    connected: Arc<Connected>,
 }
 
 impl fmt::Debug for Acceptor {
@@ -87,7 +89,20 @@ impl Acceptor {
         let checks_address = options.checks_address;
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
         let config = Reloading::new(paths, move |contents| config(&files, client_auth, &options, contents))?;
-        Ok(Self { config, checks_address })
+        Ok(Self { config, checks_address, connected: Arc::default() })
+    }
+
+    /// Returns the chain and the trusted CAs that a new connection would use.
+    #[doc(hidden)]
+    pub async fn certificates(&self) -> Arc<[InUse]> {
+        self.config.certificates().await
+    }
+
+    /// Returns up to `limit` certificates of the clients that are connected, in the order of their expiry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_certificates(&self, limit: usize) -> Vec<InUse> {
+        self.connected.earliest(limit)
     }
 
     /// Performs the TLS handshake with a client. `address` is the client's IP address, or `None` for a Unix socket.
@@ -110,13 +125,17 @@ impl Acceptor {
         let hello = read_hello(&mut io).await?;
         client.server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
         let config = self.config.current().await;
-        let io: Stream = Box::new(ReadAhead::new(io));
+        let listing = Arc::new(OnceLock::new());
+        let io: Stream = Box::new(ReadAhead::new(io).holding(listing.clone()));
         let (ended, shown) = observe(StartHandshake::from_parts(hello, io).into_stream(config)).await;
         client.ip_addresses = shown.ips.iter().map(IpAddr::to_string).collect();
         client.dns_names = shown.dns_names;
         let stream = ended?;
         if let Some(address) = address.filter(|_| self.checks_address) {
             name::check_address(&shown.ips, &client.dns_names, address).await.map_err(io::Error::other)?;
+        }
+        if let Some(chain) = stream.get_ref().1.peer_certificates() {
+            listing.get_or_init(|| self.connected.add(chain));
         }
         Ok(Accepted { stream, common_name: shown.common_name })
     }
