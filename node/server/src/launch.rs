@@ -39,6 +39,7 @@ use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Following, Member, Parts};
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::certificates::Source;
 use crate::telemetry::spans::Spans;
 use crate::v2::{self, V2};
 use crate::{console, http, task};
@@ -204,6 +205,11 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     // From here on, use the IDs recorded in the log.
     let config = &Config { cluster, member, ..config.clone() };
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
+    let tls = |listeners: &[(Listener, Security)]| listeners.iter().find_map(|(_, security)| security.tls());
+    let client_ports = [tls(&client_listeners), tls(&http_listeners), tls(&metrics_listeners)];
+    metrics.certificates.add(client_ports.into_iter().flatten().flat_map(Source::of_client_port));
+    metrics.certificates.add(tls(&peer_listeners).map(Source::PeerServer));
+    metrics.certificates.add([Source::PeerClient(connector.clone())]);
     let identity = peer::Identity { cluster, member, incarnation };
     let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, &metrics);
     let opened_streams = directory.opened_streams();

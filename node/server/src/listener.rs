@@ -90,6 +90,11 @@ pub struct Security {
 }
 
 impl Security {
+    /// Returns the acceptor if the listener serves TLS.
+    pub(crate) fn tls(&self) -> Option<Acceptor> {
+        self.tls.clone()
+    }
+
     /// Accepts TLS connections if `tls` is set, and plaintext connections if `allows_plain` is set.
     ///
     /// # Panics

@@ -43,6 +43,7 @@ use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
 use crate::task;
 use crate::telemetry::logging;
+use crate::telemetry::metrics::certificates::{Certificates, Source};
 use crate::workers::Workers;
 
 pub(super) const COMMAND: Command =
@@ -56,6 +57,7 @@ struct Proxy {
     watches: WatchDriver,
     keep_alives: KeepAlives,
     metrics: Metrics,
+    certificates: Certificates,
     workers: Workers,
     /// The proxy's own entry for member lists. If `None`, clients get the cluster's real members.
     advertised: Option<Advertised>,
@@ -81,6 +83,7 @@ impl Proxy {
             watches,
             keep_alives: KeepAlives::default(),
             metrics: Metrics::new(),
+            certificates: Certificates::default(),
             workers: Workers::default(),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
@@ -125,6 +128,8 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         info!("gRPC proxy server metrics URL serving");
         tokio::spawn(listener::serve(listener, security, Tuning::default(), routes));
     }
+    proxy.certificates.add(options.security.tls().into_iter().flat_map(Source::of_client_port));
+    proxy.certificates.add([Source::Upstream(options.dial.connector.clone())]);
     let serving = listener::serve(listener, options.security.clone(), options.tuning, routes(&proxy, &options));
     info!(next_step = next_step(address), address, "started gRPC proxy");
     tokio::select! {

@@ -1,6 +1,7 @@
 //! Prometheus metrics under etcd's names, so that etcd's dashboards and alerts work unchanged.
 
 mod calls;
+pub(crate) mod certificates;
 mod process;
 pub(crate) mod refusals;
 
@@ -61,6 +62,7 @@ macro_rules! metrics {
             registry: Registry,
             methods: BTreeMap<&'static str, Arc<MethodMetrics>>,
             requests: Vec<Option<RequestMetrics>>,
+            pub(crate) certificates: certificates::Certificates,
             /// Call counts by client library version.
             pub client_versions: ClientVersions,
             $(#[doc = $help] pub $field: kind!($kind),)*
@@ -73,6 +75,7 @@ macro_rules! metrics {
                 Self {
                     methods: new.methods(methods, detail),
                     requests: new.requests(methods),
+                    certificates: certificates::Certificates::default(),
                     client_versions: ClientVersions::new(&new),
                     $($field: new.$kind($name, $help.trim_start() $(, $more)*),)*
                     registry,

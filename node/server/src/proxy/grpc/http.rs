@@ -99,7 +99,7 @@ fn answer(health: Result<(), Unhealthy>) -> Response {
 
 async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
     let cached_replies = proxy.cache().replies();
-    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies);
+    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies) + &proxy.certificates.render().await;
     ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text).into_response()
 }
 
