@@ -6,6 +6,7 @@
 mod advice;
 mod auth;
 mod backup;
+mod cert;
 mod check;
 mod completion;
 mod doctor;
@@ -98,6 +99,30 @@ pub const COMMANDS: &[Command] = &[
     command("auth disable", "", "Disables authentication", &[], "--user root auth disable"),
     command("auth enable", "", "Enables authentication", &[], "auth enable"),
     command("auth status", "", "Shows whether authentication is enabled", &[], "auth status"),
+    command(
+        "cert create",
+        "<directory> [<member name>=<host>,...]... [options]",
+        "Creates certificates for members and clients, and their certificate authorities (CAs)",
+        cert::create::FLAGS,
+        "cert create pki m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --client root",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
+        "cert inspect",
+        "<file or directory>...",
+        "Shows certificates, and checks their expiry, issuers and keys",
+        &[],
+        "cert inspect pki -w table",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
+        "cert renew",
+        "<directory with the CA> [file or directory]... [options]",
+        "Renews certificates in place, and keeps their keys",
+        cert::renew::FLAGS,
+        "cert renew pki",
+    )
+    .of(&[Tool::Quoratectl]),
     command(
         "check datascale",
         "[options]",
@@ -555,6 +580,9 @@ async fn dispatch(c: &Context) -> Result<()> {
         "auth disable" => auth::disable(c).await,
         "auth enable" => auth::enable(c).await,
         "auth status" => auth::status(c).await,
+        "cert create" => cert::create::run(c),
+        "cert inspect" => cert::inspect::run(c),
+        "cert renew" => cert::renew::run(c),
         "check datascale" => check::datascale(c).await,
         "check perf" => check::perf(c).await,
         "compaction" => maintenance::compaction(c).await,

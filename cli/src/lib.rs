@@ -12,6 +12,7 @@ pub mod connection;
 pub mod doctor;
 pub mod download;
 mod escape;
+mod expiry;
 pub mod failure;
 pub mod json;
 mod key_range;

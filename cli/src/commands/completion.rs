@@ -146,6 +146,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
     match (command.name, number, args.split_at_dash().1) {
         ("lock" | "watch", _, Some(_))
         | ("snapshot save" | "snapshot status" | "snapshot restore" | "hashkv", 0, _) => Values::File,
+        ("cert create", 0, _) | ("cert inspect" | "cert renew", ..) => Values::File,
         ("completion", 0, _) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
         ("migrate", 0, _) if tool == Tool::Quoratectl => Values::plain(["status"]),
         ("help", 0, _) => Values::Of(first_words(program)),
@@ -175,7 +176,8 @@ fn formats(found: &Found) -> Vec<&'static str> {
     let Found::Command(command) = found else { return vec!["fields", "json", "protobuf", "simple", "table"] };
     let has_table = matches!(
         command.name,
-        "doctor"
+        "cert inspect"
+            | "doctor"
             | "endpoint hashkv"
             | "endpoint health"
             | "endpoint status"
@@ -188,6 +190,7 @@ fn formats(found: &Found) -> Vec<&'static str> {
     let has_fields = !matches!(
         command.name,
         "auth status"
+            | "cert inspect"
             | "doctor"
             | "downgrade cancel"
             | "downgrade enable"

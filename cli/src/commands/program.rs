@@ -82,6 +82,7 @@ pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
     ("auth", Section::Authentication, "Enables and disables authentication"),
     ("user", Section::Authentication, "Manages users"),
     ("role", Section::Authentication, "Manages roles"),
+    ("cert", Section::Authentication, "Creates, renews and inspects TLS certificates"),
     ("status", Section::Cluster, ""),
     ("doctor", Section::Cluster, ""),
     ("check", Section::Utility, "Runs load tests against the cluster"),

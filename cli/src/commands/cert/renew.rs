@@ -1,0 +1,145 @@
+//! `cert renew`: signs certificates again, with a new validity period.
+//!
+//! Keys do not change. A running member therefore never reads a mismatched pair, and the old and new certificates of a
+//! certificate authority (CA) verify the same signatures, so files can be distributed in any order.
+
+use std::path::{Path, PathBuf};
+
+use quorate_tls::pki::{Authority, Cert};
+
+use super::files::{self, Access, Batch, CertFile};
+use super::{CA_DAYS, CertError, DAYS, Validity, seconds};
+use crate::commands::Context;
+use crate::escape::report;
+use crate::expiry;
+use crate::failure::Failure;
+use crate::flags::Flag;
+use crate::print::write_stdout;
+
+const WITHIN: Flag = Flag::uint("within-days", "0", "renew only certificates that expire within this many days");
+
+pub(crate) const FLAGS: &[Flag] =
+    &[Flag::bool("ca", "also extend the certificate authorities (CAs), which keep their keys"), CA_DAYS, DAYS, WITHIN];
+
+/// `cert renew`.
+pub(crate) fn run(context: &Context) -> Result<(), Failure> {
+    let args = &context.args;
+    let [directory, paths @ ..] = args.positional() else {
+        return Err(Failure::bad_args("cert renew expects the <directory> that contains the CA"));
+    };
+    if args.is_given(CA_DAYS.name) && !args.bool("ca") {
+        return Err(Failure::bad_args("--ca-days requires --ca"));
+    }
+    let validity = Validity::from_flags(context)?;
+    let due = if args.is_given(WITHIN.name) { Some(validity.now + seconds(context, WITHIN.name)?) } else { None };
+
+    let _lock = files::lock(directory.as_ref())?;
+    let (ca_files, cas) = find_cas(directory.as_ref())?.into_iter().unzip();
+    let mut renewal = Renewal { cas, validity, due, extended: Vec::new() };
+    let mut targets = Vec::new();
+    if args.bool("ca") {
+        renewal.extend_cas()?;
+        targets = ca_files;
+    }
+    targets.extend(files::find_all(if paths.is_empty() { args.positional() } else { paths })?);
+    let (mut batch, mut lines, mut seen) = (Batch::default(), String::new(), std::collections::BTreeSet::new());
+    for path in targets.iter().filter(|path| seen.insert(*path)) {
+        lines += &renewal.renew_file(path, &mut batch)?;
+    }
+    batch.commit()?;
+    for ca in renewal.cas.iter().map(Authority::cert).filter(|ca| renewal.newer(ca).is_none()) {
+        if let Some(warning) = expiry::warning(ca.not_after, renewal.validity.now) {
+            report!(
+                "Warning: the CA \"{}\" {warning}. Extend it with --ca, or ask its issuer to renew it.",
+                ca.subject
+            );
+        }
+    }
+    write_stdout(if lines.is_empty() { b"Nothing to renew.\n" } else { lines.as_bytes() })
+}
+
+/// Returns the CAs in `directory` whose keys are present, with the paths of their certificates.
+fn find_cas(directory: &Path) -> Result<Vec<(PathBuf, Authority)>, CertError> {
+    let mut found = Vec::new();
+    for path in files::find(directory)? {
+        let file = CertFile::read(&path)?;
+        let Some(key) = file.key_path().filter(|_| file.certs[0].is_ca) else { continue };
+        let key = files::read_key(&key)?;
+        found.extend(file.certs.iter().filter_map(|cert| Some((path.clone(), Authority::new(cert, &key)?))));
+    }
+    if found.is_empty() { Err(CertError::NoCa(directory.to_owned())) } else { Ok(found) }
+}
+
+struct Renewal {
+    cas: Vec<Authority>,
+    validity: Validity,
+    /// Only certificates that expire before this Unix time are renewed. `None` renews all.
+    due: Option<i64>,
+    /// The new certificates of the CAs.
+    extended: Vec<Cert>,
+}
+
+impl Renewal {
+    fn is_due(&self, cert: &Cert) -> bool {
+        self.due.is_none_or(|due| cert.not_after < due)
+    }
+
+    /// Returns the CA that has signed `cert`, with the latest version of the CA's certificate.
+    fn issuer(&self, cert: &Cert) -> Option<(&Authority, &Cert)> {
+        let ca = self.cas.iter().find(|ca| cert.is_issued_by(ca.cert()))?;
+        Some((ca, self.newer(ca.cert()).unwrap_or(ca.cert())))
+    }
+
+    /// Returns the latest version of `ca`, or `None` if there is no later one.
+    fn newer(&self, ca: &Cert) -> Option<&Cert> {
+        let known = self.cas.iter().map(Authority::cert).chain(&self.extended);
+        known.filter(|it| it.supersedes(ca)).max_by_key(|it| it.not_after)
+    }
+
+    /// Extends the CAs that are due. It never shortens one.
+    fn extend_cas(&mut self) -> Result<(), CertError> {
+        let mut due: Vec<Cert> = self.cas.iter().map(|ca| ca.cert().clone()).filter(|ca| self.is_due(ca)).collect();
+        // Issuers come first, because they limit the validity of the CAs below them.
+        due.sort_by_cached_key(|ca| {
+            let above = |ca: &&Cert| Some(self.issuer(ca).filter(|_| !ca.is_issued_by(ca))?.1);
+            std::iter::successors(Some(ca), above).take(self.cas.len()).count()
+        });
+        for old in due {
+            let Some((signer, issuer)) = self.issuer(&old) else {
+                report!("Warning: the CA \"{}\" can only be extended by its issuer \"{}\".", old.subject, old.issuer);
+                continue;
+            };
+            let end = self.validity.ca_end;
+            let end = if old.is_issued_by(&old) { end } else { *self.validity.within(issuer, end)?.end() };
+            self.extended.push(signer.sign(&old, old.not_before..=end)?);
+        }
+        Ok(())
+    }
+
+    /// Adds the new content of the file at `path` to `batch`. Returns a line for each certificate that changes.
+    fn renew_file(&self, path: &Path, batch: &mut Batch) -> Result<String, CertError> {
+        let CertFile { mut text, certs, .. } = CertFile::read(path)?;
+        let mut lines = String::new();
+        for old in &certs {
+            let Some(new) = self.replacement(path, old)? else { continue };
+            text = old.replace_in(&text, &new);
+            if Cert::from_pem(path, &text)?.contains(old) {
+                return Err(CertError::Label(path.to_owned()));
+            }
+            lines += &format!("Renewed {}, {}\n", path.display(), self.validity.describe(&new));
+        }
+        if !lines.is_empty() {
+            batch.add(path, &text, Access::Everyone)?;
+        }
+        Ok(lines)
+    }
+
+    fn replacement(&self, path: &Path, old: &Cert) -> Result<Option<Cert>, CertError> {
+        if old.is_ca || !self.is_due(old) {
+            return Ok(self.newer(old).cloned());
+        }
+        let unknown = || CertError::UnknownIssuer(path.to_owned(), old.issuer.clone());
+        let (signer, issuer) = self.issuer(old).ok_or_else(unknown)?;
+        Ok(Some(signer.sign(old, self.validity.within(issuer, self.validity.leaf_end)?)?))
+    }
+}
