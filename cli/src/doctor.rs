@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_api::etcdserverpb::StatusResponse;
 
 use crate::cause::Cause;
+use crate::expiry::WARNING_DAYS;
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
@@ -13,8 +14,6 @@ const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
 /// The largest tolerated p99 latency of WAL fsyncs. It equals the default heartbeat interval.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
-/// A certificate is reported if it expires in fewer than this many days.
-const CERTIFICATE_DAYS: i64 = 30;
 
 /// The state collected from the given endpoints.
 #[derive(Clone, Debug, Default)]
@@ -234,7 +233,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             Some(days) if days < 0 => {
                 add(member, "certificate", "has an expired certificate".into(), "renew the certificate");
             }
-            Some(days) if days < CERTIFICATE_DAYS => {
+            Some(days) if days < WARNING_DAYS => {
                 add(
                     member,
                     "certificate",

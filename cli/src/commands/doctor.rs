@@ -1,5 +1,7 @@
 //! `doctor`: collects the state of every member and prints the findings of [`crate::doctor`].
 
+mod certificates;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -47,6 +49,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         catch_up(&client, cluster).await;
         notes.extend(move_notes(cluster, &reports(&client, cluster, &records).await, &context.program.name));
     }
+    let expiring = certificates::findings(client.config(), &examined, &records).await;
     let folder = context.args.string("backups");
     if !folder.is_empty() {
         progress.say("verifying the latest backup");
@@ -54,7 +57,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let report = Diagnosis { members, findings: diagnose(&examined), notes };
+    let report = Diagnosis { members, findings: [diagnose(&examined), expiring].concat(), notes };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
 use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report};
-use crate::web;
+use crate::{expiry, web};
 
 /// The number of status calls that measure a member's response time.
 const ASKED: usize = 3;
@@ -195,10 +195,10 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
         answer.quorate = version.map(str::to_owned);
     }
     if let Ok((uri, connector)) = one.config().target(endpoint)
-        && let Ok(Some(expiry)) = connector.certificate_expiry(uri).await
+        && let limit = one.config().command_timeout.unwrap_or(one.config().dial_timeout)
+        && let Ok(Ok(Some(not_after))) = timeout(limit, connector.certificate_expiry(uri)).await
     {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |now| now.as_secs());
-        answer.certificate_days = Some((expiry - i64::try_from(now).unwrap_or(i64::MAX)).div_euclid(86_400));
+        answer.certificate_days = Some((not_after - expiry::now()).div_euclid(expiry::DAY));
     }
     Ok((answer.status.header.as_ref().map_or(0, |header| header.member_id), answer))
 }
