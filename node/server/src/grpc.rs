@@ -43,6 +43,7 @@ pub use self::caller::Caller;
 pub use self::catch_up::CatchUp;
 pub(crate) use self::format::Format;
 pub use self::message::Reply;
+pub(crate) use self::reflection::PATHS as REFLECTION_PATHS;
 pub(crate) use self::resources::{Prepaid, Resources};
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
@@ -237,13 +238,14 @@ fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
+/// Returns whether a request has the content type of gRPC.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
 /// Responds to an unknown path with a gRPC status or an HTTP 404, depending on the request's content type.
-async fn unknown(request: axum::extract::Request) -> axum::response::Response {
-    let is_grpc = request
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
-    if !is_grpc {
+pub(crate) async fn unknown(request: axum::extract::Request) -> axum::response::Response {
+    if !is_grpc(request.headers()) {
         return not_found(request).await;
     }
     let path = request.uri().path().trim_start_matches('/');

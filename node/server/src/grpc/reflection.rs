@@ -10,7 +10,7 @@ use axum::routing::any;
 use tonic_reflection::server::Builder;
 use tower_service::Service as _;
 
-const PATHS: [&str; 2] = [
+pub(crate) const PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];

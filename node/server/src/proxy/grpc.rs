@@ -6,6 +6,7 @@ mod http;
 mod keep_alive;
 mod kv;
 mod members;
+mod methods;
 mod metrics;
 mod offload;
 mod options;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -20,18 +20,17 @@ use tracing::info;
 
 use super::Proxy;
 use super::kv::PendingChange;
+use super::methods::is_api_call;
 use super::upstream::lost;
-use crate::grpc::{messages, transport_error};
-use crate::listener::not_found;
+use crate::grpc::{messages, transport_error, unknown};
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    if !content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc")) {
-        return not_found(request).await;
+    if !is_api_call(&request) {
+        return unknown(request).await;
     }
     let request = match whole(request, proxy.send_bytes_max).await {
         Ok(request) => request,
