@@ -197,13 +197,16 @@ impl FieldReader<'_> {
     }
 }
 
-/// Decodes base64 as Go does: either alphabet, optional padding, and any trailing bits.
+/// Decodes base64 as Go does: either alphabet, optional padding, line breaks, and any trailing bits.
 fn bytes(text: &str) -> Option<Bytes> {
     const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
         .with_decode_allow_trailing_bits(true);
     const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
     const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
+    if text.contains('\n') || text.contains('\r') {
+        return bytes(&text.replace(['\n', '\r'], ""));
+    }
     if text.ends_with('=') && !text.len().is_multiple_of(4) {
         return None;
     }
@@ -230,6 +233,8 @@ mod tests {
         for (value, read_as) in [
             (r#""key":"-_8""#, r#""key":"+/8=""#),
             (r#""key":"YR==""#, r#""key":"YQ==""#),
+            (r#""key":"a2V5\n""#, r#""key":"a2V5""#),
+            (r#""key":"a2V5\r\nYQ==\r\n""#, r#""key":"a2V5YQ==""#),
             (r#""lease":"1e1""#, r#""lease":"10""#),
             (r#""lease":10.0"#, r#""lease":"10""#),
             (r#""lease":-9223372036854775808"#, r#""lease":"-9223372036854775808""#),
