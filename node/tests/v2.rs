@@ -122,6 +122,26 @@ async fn a_watch_whose_client_has_gone_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stop_does_not_complete_a_watch() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
+    started(&mut nodes, 1);
+    let watches = ["wait=true", "wait=true&stream=true"].map(|query| {
+        let mut stream = TcpStream::connect(("127.0.0.1", nodes[0].client_port)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "GET /v2/keys/a?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+        let head: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
+        assert!(head.iter().any(|line| line == "transfer-encoding: chunked"), "{head:?}");
+        lines
+    });
+    nodes[0].terminate();
+    for mut body in watches {
+        assert_eq!(body.next(), None, "the body must lack its last chunk");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_falls_behind_ends_with_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);

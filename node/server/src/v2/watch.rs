@@ -1,11 +1,11 @@
 //! Sends the events of v2 watches.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::body::Body;
 use futures_util::stream;
+use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::v2::{State, Watch, Watchers};
 use quorate_member::lifecycle::StreamKind;
@@ -60,13 +60,16 @@ struct Open<S> {
 }
 
 impl<S: Rows + Send + Sync + 'static> Open<S> {
-    /// Returns the next text, and whether more may follow. A member that stops ends the body, and the client asks again.
-    async fn next(&mut self) -> (String, bool) {
+    /// Returns the next text, and whether more may follow.
+    ///
+    /// Fails if the member stops serving. The body is then aborted, because clients take a complete body for a success,
+    /// and would not try another member.
+    async fn next(&mut self) -> Result<(String, bool), Error> {
         let server = &self.server;
         while server.catch_up.gate().interruption(StreamKind::Endless, false).is_none() {
             match self.body.poll(server.member.published().view.v2(), wall_clock()) {
-                WatchProgress::Send(line) => return (line, true),
-                WatchProgress::End(text) => return (text, false),
+                WatchProgress::Send(line) => return Ok((line, true)),
+                WatchProgress::End(text) => return Ok((text, false)),
                 WatchProgress::Wait => {}
             }
             let (client, woken) = oneshot::channel();
@@ -76,7 +79,7 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
                 _ = server.interrupted(StreamKind::Endless, false) => break,
             }
         }
-        (String::new(), false)
+        Err(Error::Stopped)
     }
 }
 
@@ -94,7 +97,9 @@ pub(super) fn body<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, body
     let open = Open { server, id, body, _permit: permit };
     Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open<S>>| {
         let mut open = open?;
-        let (text, continues) = open.next().await;
-        (!text.is_empty()).then(|| (Ok::<_, Infallible>(text), continues.then_some(open)))
+        match open.next().await {
+            Ok((text, continues)) => (!text.is_empty()).then(|| (Ok(text), continues.then_some(open))),
+            Err(error) => Some((Err(error), None)),
+        }
     })))
 }
