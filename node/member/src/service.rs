@@ -148,11 +148,27 @@ impl ServerState<'_> {
         self.view.logical_bytes().max(PAGE_BYTES)
     }
 
-    /// Whether adding `cost` bytes would exceed the quota. The check uses the logical size, because it is the same on
-    /// every member and shrinks immediately when history is compacted.
+    /// Whether a v3 write of `cost` bytes would exceed the quota. The check uses the logical size, because it is the same
+    /// on every member and shrinks immediately when history is compacted.
     pub(crate) fn is_beyond_quota(&self, cost: u64) -> bool {
-        let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
-        cost > 0 && self.view.logical_bytes().saturating_add(cost) >= quota
+        let exempt = if self.protects_v3_space() { self.view.v2().bytes() } else { 0 };
+        self.exceeds_quota(self.view.logical_bytes().saturating_sub(exempt), cost)
+    }
+
+    /// Whether a v2 write of `cost` bytes would exceed the quota.
+    pub(crate) fn is_beyond_v2_quota(&self, cost: u64) -> bool {
+        self.exceeds_quota(self.view.logical_bytes(), cost)
+    }
+
+    /// Whether v2 clients must be unable to stop v3 writes, because they have no v3 permissions. Their data then does not
+    /// count for v3 writes, and their writes raise no alarm. A v2 password makes no difference, because any client of an
+    /// open v2 API can create one.
+    pub(crate) fn protects_v3_space(&self) -> bool {
+        self.view.auth().is_enabled()
+    }
+
+    fn exceeds_quota(&self, used: u64, cost: u64) -> bool {
+        cost > 0 && used.saturating_add(cost) >= self.settings.quota_bytes.unwrap_or(u64::MAX)
     }
 
     /// Returns the request that raises this member's NOSPACE alarm, unless the alarm is active.

@@ -40,6 +40,7 @@ impl Host<'_> {
                     oracle::cost(&sent.op),
                     committed,
                 );
+                self.oracles.space.mark_as_v2((id.client, id.call));
                 let call = Box::new(ActiveCall { sent, call, proposed: None });
                 self.step_v2_call(now, member, call, handlers::Event::Received)?;
             }

@@ -295,7 +295,7 @@ impl Audit {
         // A member that finds a request over the quota checks it again against an up-to-date state.
         let is_beyond = |bytes: u64| cost > 0 && bytes + cost >= quota;
         let was_beyond = is_beyond(window.arrival.bytes);
-        let sizes = || window.reference.bytes(LogIndex(window.since()), window.applied);
+        let sizes = || window.reference.v3_sizes(LogIndex(window.since()), window.applied).map(|(_, bytes)| bytes);
         match answer {
             Ok(_) if was_beyond && sizes().all(is_beyond) => {
                 Err(format!("{} bytes and {cost} more exceed the quota of {quota}", window.arrival.bytes))

@@ -214,6 +214,13 @@ impl Reference {
         shown.into_iter().flatten().map(|(at, (bytes, _))| (*at, *bytes))
     }
 
+    /// Returns the part of each of the [`Reference::sizes`] that can make a v3 write exceed the quota. While
+    /// authentication is enabled, that excludes the v2 data.
+    pub(crate) fn v3_sizes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = (LogIndex, u64)> {
+        let exempt = |at| if self.monitor(at).enabled { self.state(at).v2.bytes() } else { 0 };
+        self.sizes(from, through).map(move |(at, bytes)| (at, bytes - exempt(at)))
+    }
+
     /// Whether this alarm was on after the entry.
     #[must_use]
     pub fn has_alarm(&self, alarm: Alarm, at: LogIndex) -> bool {

@@ -65,7 +65,8 @@ impl Oracles {
         let cost = self.audit.quota_cost(call.client, call.call);
         self.space.observe_arrival(now, (call.client, call.call), member, cost, reference.last_committed());
         let published = process.published();
-        let (applied, bytes) = (published.applied, published.view.logical_bytes());
+        let exempt = if published.view.auth().is_enabled() { published.view.v2().bytes() } else { 0 };
+        let (applied, bytes) = (published.applied, published.view.logical_bytes() - exempt);
         self.audit.observe_arrival(
             call.client,
             call.call,

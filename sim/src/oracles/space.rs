@@ -3,7 +3,8 @@
 //!
 //! The member must decide on a state that is not older than the request. Each alarm that it proposes therefore needs
 //! its own request that arrived at that member. Between the arrival and the alarm, some state must have had no space
-//! for the request and must not have had the alarm yet.
+//! for the request and must not have had the alarm yet. While authentication is enabled, neither v2 requests nor v2
+//! data justify an alarm.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ struct Request {
     until: LogIndex,
     /// An alarm was attributed to it.
     is_used: bool,
+    is_v2: bool,
 }
 
 /// The requests that may raise alarms.
@@ -56,9 +58,14 @@ impl Space {
     pub fn observe_arrival(&mut self, now: Nanos, call: (usize, u64), member: usize, cost: u64, committed: LogIndex) {
         if self.quota.is_some() && cost > 0 {
             let until = LogIndex(u64::MAX);
-            let request = Request { member, cost, arrived: now, since: committed, until, is_used: false };
+            let request = Request { member, cost, arrived: now, since: committed, until, is_used: false, is_v2: false };
             self.pending.insert(call, request);
         }
+    }
+
+    /// Notes that a call that has arrived belongs to the v2 API.
+    pub(crate) fn mark_as_v2(&mut self, call: (usize, u64)) {
+        self.pending.entry(call).and_modify(|request| request.is_v2 = true);
     }
 
     /// The call is answered by the state after `applied`.
@@ -102,7 +109,8 @@ impl Space {
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: id };
         let may_have_raised = |request: &Request| {
             let through = request.until.min(LogIndex(at.0 - 1));
-            let mut states = reference.sizes(request.since, through);
+            let states = reference.v3_sizes(request.since, through);
+            let mut states = states.filter(|(at, _)| !(request.is_v2 && reference.monitor(*at).enabled));
             request.member == member
                 && !request.is_used
                 && states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at))

@@ -209,13 +209,14 @@ impl Call {
             Operation::Keys(keys::Operation::Write { write, .. }) => v2::Command::Write(write.clone()),
             other => unreachable!("{other:?} has no command"),
         };
-        if !state.is_beyond_quota(command.cost()) {
+        if !state.is_beyond_v2_quota(command.cost()) {
             return Ok(Step::Request(replica::Request::Command((&command).into())));
         }
         if !is_current {
             return Ok(self.ask(replica::Request::ReadIndex, Awaited::Quota));
         }
-        Ok(self.ask(state.no_space_alarm().ok_or(Error::NoSpace)?, Awaited::Alarm))
+        let alarm = state.no_space_alarm().filter(|_| !state.protects_v3_space());
+        Ok(self.ask(alarm.ok_or(Error::NoSpace)?, Awaited::Alarm))
     }
 
     /// Returns the reply for the answer to the operation's own request.

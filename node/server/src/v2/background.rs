@@ -48,7 +48,7 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>)
     }
 }
 
-/// Once the member has caught up, warns if only the v3 API requires authentication.
+/// Once the member has caught up, warns if only one of the two APIs requires authentication.
 pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
     server.member.reached(Phase::Serving).await;
     let published = server.member.published();
@@ -56,6 +56,12 @@ pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Se
         warn!(
             "the v2 API is open to clients without credentials, although v3 authentication is enabled; enable v2 \
              authentication and remove its role `guest` as docs/guides/v2.md shows, or remove --enable-v2"
+        );
+    }
+    if published.view.v2().auth().is_enabled() && !published.view.auth().is_enabled() {
+        warn!(
+            "the v3 API is open to clients without credentials, although v2 authentication is enabled; enable v3 \
+             authentication too, because the v3 API controls the members and the backups"
         );
     }
 }

@@ -61,7 +61,7 @@ impl Model {
     }
 
     /// Returns the size that counts against the quota.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let bytes =
             |(path, node): (&String, &Node)| NODE_BYTES + path.len() + node.value.as_ref().map_or(0, String::len);
         self.nodes.iter().map(bytes).sum::<usize>() as u64
