@@ -3,6 +3,8 @@
 //! A [`Call`] takes a [`Request`] to its [`Reply`]. The caller performs each [`Step`] that the call returns, and reports
 //! the result as an [`Event`]. [`quorate_core::v2`] holds the data.
 
+#[doc(hidden)] // Internal to Quorate's packages.
+pub mod backup;
 mod call;
 mod form;
 mod json;

@@ -20,8 +20,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate_core::replica;
 use quorate_core::rows::Rows;
+use quorate_core::store::View;
 use quorate_member::budget::Cost;
 use quorate_member::status::Status;
+use quorate_member::v2::backup::{authorize_backup, backup_denied};
 use quorate_member::v2::{self, Body, Call, Credentials, Event, Reply, Step};
 
 pub(crate) use self::background::{run, warn_if_open};
@@ -48,6 +50,16 @@ impl V2 {
     pub(crate) fn new(is_enabled: bool, name: &str, directory: &Arc<Directory>) -> Self {
         let statistics = Statistics::new(name, directory);
         Self { is_enabled, watches: Watches::new(), passwords: Passwords::default(), statistics }
+    }
+}
+
+impl<S> Server<S> {
+    /// Checks that `caller` may read the v2 data in a snapshot of `view`.
+    pub(crate) async fn authorize_v2_backup(&self, caller: &Caller, view: &View) -> Result<(), Status> {
+        let credentials = credentials(caller.token().unwrap_or_default(), caller.common_name());
+        let Some(check) = authorize_backup(credentials, view)? else { return Ok(()) };
+        let is_match = self.v2.passwords.matches(&self.authenticator, check.password, check.hash).await;
+        if is_match { Ok(()) } else { Err(backup_denied()) }
     }
 }
 
@@ -109,20 +121,23 @@ async fn answer<S: Rows + Send + Sync + 'static>(server: &Server<S>, request: Re
 
 fn convert(parts: &Parts, body: Bytes) -> v2::Request {
     let text = |name: HeaderName| parts.headers.get(name).map_or_else(String::new, |it| v2::lossy(it.as_bytes()));
-    let authorization = text(header::AUTHORIZATION);
-    let credentials = match parts.extensions.get::<CommonName>() {
-        _ if !authorization.is_empty() => basic_credentials(&authorization).unwrap_or(Credentials::Malformed),
-        Some(name) => Credentials::Certificate(name.0.clone()),
-        None => Credentials::None,
-    };
+    let common_name = parts.extensions.get::<CommonName>().map(|name| name.0.as_str());
     v2::Request {
         method: parts.method.to_string(),
         path: parts.uri.path().to_owned(),
         query: parts.uri.query().unwrap_or_default().to_owned(),
         content_type: text(header::CONTENT_TYPE),
         body,
-        credentials,
+        credentials: credentials(&text(header::AUTHORIZATION), common_name),
         wall_clock: wall_clock(),
+    }
+}
+
+fn credentials(authorization: &str, common_name: Option<&str>) -> Credentials {
+    match common_name {
+        _ if !authorization.is_empty() => basic_credentials(authorization).unwrap_or(Credentials::Malformed),
+        Some(name) => Credentials::Certificate(name.to_owned()),
+        None => Credentials::None,
     }
 }
 

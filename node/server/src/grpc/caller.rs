@@ -59,6 +59,14 @@ impl Caller {
         Self::of(request.metadata(), request.extensions())
     }
 
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
+    pub(crate) fn common_name(&self) -> Option<&str> {
+        self.common_name.as_deref()
+    }
+
     pub(super) fn client(&self) -> Option<&Client> {
         self.client.as_ref()
     }

@@ -114,6 +114,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
             let metrics = server.metrics.method(SNAPSHOT);
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
             server.authorize(&caller, Access::State(Need::Root)).await?;
+            server.authorize_v2_backup(&caller, &server.member.published().view).await?;
             Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.send_snapshot(&caller, &sender, &metrics).await
             }))
@@ -208,6 +209,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let snapshot = self.snapshot();
         let author = self.author(caller, &snapshot)?;
         let super::StateSnapshot { status, published, .. } = snapshot;
+        self.authorize_v2_backup(caller, &published.view).await?;
         let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
         let read = move || {
             priority::give_way_to_clients();
