@@ -27,6 +27,7 @@ mod monitoring;
 mod moving;
 mod observe;
 mod offline;
+mod permissions;
 mod proxy;
 mod released;
 mod rolling_restart;

@@ -27,14 +27,14 @@ use crate::authority::Authority;
 use crate::process::{self, Node, cluster, free_port, http_get, run};
 
 /// A running proxy.
-struct Proxy {
+pub(crate) struct Proxy {
     process: Process,
-    port: u16,
+    pub(crate) port: u16,
 }
 
 impl Proxy {
     /// Starts `command` in front of `nodes`, and waits until it says `ready`.
-    fn start(folder: &Path, command: &str, ready: &str, nodes: &[Node], flags: &[&str]) -> Self {
+    pub(crate) fn start(folder: &Path, command: &str, ready: &str, nodes: &[Node], flags: &[&str]) -> Self {
         let endpoints: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
         let port = free_port();
         let log = folder.join(format!("{command}-{port}.log"));
@@ -50,7 +50,7 @@ impl Proxy {
         Self { process, port }
     }
 
-    fn grpc(folder: &Path, nodes: &[Node], flags: &[&str]) -> Self {
+    pub(crate) fn grpc(folder: &Path, nodes: &[Node], flags: &[&str]) -> Self {
         Self::start(folder, "grpc-proxy", "started gRPC proxy", nodes, flags)
     }
 
