@@ -11,6 +11,9 @@ use std::time::Duration;
 
 use tracing::{error, info};
 
+/// How long a report waits for room in the queue of a service manager that has stopped reading.
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A state to report to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -40,7 +43,9 @@ pub fn notify(state: State) -> io::Result<()> {
         State::Stopping => "STOPPING=1",
         State::Alive => "WATCHDOG=1",
     };
-    UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address).map(drop)
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+    socket.send_to_addr(text.as_bytes(), &address).map(drop)
 }
 
 /// Tells the service manager that the process serves, and logs that. (etcd)
