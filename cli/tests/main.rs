@@ -3,6 +3,8 @@
 //! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
 //! pass its module name, for example `--test all scripts::`.
 
+#![allow(clippy::disallowed_methods, reason = "tests open plain sockets")]
+
 mod completion;
 mod endpoints;
 mod etcdctl;

@@ -84,22 +84,28 @@ pub fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, Co
 /// Returns whether two lists of URLs resolve to the same addresses. As in etcd, a host name matches its IP address.
 #[must_use]
 pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
-    let port = |url: &Url| match url.address() {
-        Address::Tcp { port, .. } => Some(*port),
-        Address::Unix(_) => None,
-    };
-    let resolve = |url: &Url| -> Vec<SocketAddr> {
-        match url.address() {
-            Address::Tcp { host, port } => {
-                (host.as_str(), *port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
-            }
-            Address::Unix(_) => vec![],
+    are_equal_with(urls, others, |url| match url.address() {
+        Address::Tcp { host, port } => {
+            (host.as_str(), *port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
         }
-    };
+        Address::Unix(_) => vec![],
+    })
+}
+
+/// Returns whether two TCP URLs differ at most in their hosts.
+#[doc(hidden)]
+#[must_use]
+pub fn may_be_equal(url: &Url, other: &Url) -> bool {
+    let addresses = (url.address(), other.address());
+    url.is_secure() == other.is_secure()
+        && matches!(addresses, (Address::Tcp { port: a, .. }, Address::Tcp { port: b, .. }) if a == b)
+}
+
+/// Implements [`are_equal_once_resolved`] with the caller's resolver.
+#[doc(hidden)]
+pub fn are_equal_with(urls: &[Url], others: &[Url], resolve: impl Fn(&Url) -> Vec<SocketAddr>) -> bool {
     let is_equal = |url: &Url, other: &Url| {
-        // Resolve names only if the scheme and the port already match.
-        let may_be = url.is_secure() == other.is_secure() && port(url) == port(other);
-        url == other || may_be && resolve(url).iter().any(|address| resolve(other).contains(address))
+        url == other || may_be_equal(url, other) && resolve(url).iter().any(|address| resolve(other).contains(address))
     };
     urls.len() == others.len() && urls.iter().all(|url| others.iter().any(|other| is_equal(url, other)))
 }
@@ -109,12 +115,23 @@ pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
 /// # Errors
 /// The name is not in the cluster, or the URLs differ.
 pub fn own_member(cluster: &[InitialMember], name: &str, advertised: &[Url]) -> Result<NodeId, ConfigError> {
+    own_member_with(cluster, name, advertised, are_equal_once_resolved)
+}
+
+/// Implements [`own_member`] with the caller's comparison of URLs.
+#[doc(hidden)]
+pub fn own_member_with(
+    cluster: &[InitialMember],
+    name: &str,
+    advertised: &[Url],
+    are_equal: impl Fn(&[Url], &[Url]) -> bool,
+) -> Result<NodeId, ConfigError> {
     let Some(own) = cluster.iter().find(|member| member.name == name) else {
         let names = cluster.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
         let text = format!("couldn't find local name {name:?} in the initial cluster configuration, which has {names}");
         return Err(ConfigError::invalid(text));
     };
-    if are_equal_once_resolved(&own.peer_urls, advertised) {
+    if are_equal(&own.peer_urls, advertised) {
         return Ok(own.id);
     }
     let list = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");

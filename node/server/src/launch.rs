@@ -153,7 +153,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         None => config,
     };
     let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
-    let connector = config.peer_tls.connector(peer_urls)?;
+    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, extras.peer_source);
     // This precedes the listeners, so that members which start together do not wait for each other's answers.
     from_etcd::await_takeover(config, extras.migration, &connector).await?;
     let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
@@ -399,17 +399,25 @@ impl Running {
 async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Vec<(Listener, Security)>, LaunchError> {
     let acceptor = tls.acceptor(urls)?;
     let mut addresses: BTreeMap<Address, Vec<&Url>> = BTreeMap::new();
+    let has_ipv6_wildcard = |like: &Url, port| {
+        let wildcard = Address::Tcp { host: "::".to_owned(), port };
+        urls.iter().any(|url| *url.address() == wildcard && url.is_secure() == like.is_secure())
+    };
     for url in urls {
         let mut address = url.address().clone();
-        if let Address::Tcp { host, .. } = &mut address {
+        if let Address::Tcp { host, port } = &mut address {
             match host.as_str() {
                 "localhost" => "127.0.0.1".clone_into(host),
+                "" | "0.0.0.0" if has_ipv6_wildcard(url, *port) => "::".clone_into(host),
                 "" => "0.0.0.0".clone_into(host),
                 _ => {}
             }
         }
         addresses.entry(address).or_default().push(url);
     }
+    // Bind 0.0.0.0 last. Otherwise it would take the port of an IPv6 address in the same list.
+    let mut addresses = Vec::from_iter(addresses);
+    addresses.sort_by_key(|(address, _)| matches!(address, Address::Tcp { host, .. } if host == "0.0.0.0"));
     let mut listeners = Vec::new();
     for (address, urls) in addresses {
         let listener = Listener::bind(&address, reuses_ports).await.map_err(|error| {

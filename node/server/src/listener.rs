@@ -218,9 +218,6 @@ pub(crate) fn serve_clients(
 /// Accepts connections and serves each in its own task. Returns once the gate has closed and all connections have
 /// ended.
 async fn accept(listener: Listener, connections: Connections) {
-    /// The pause after a failed accept. Accepting fails when file descriptors run out, so this waits for some to be
-    /// closed.
-    const PAUSE: Duration = Duration::from_millis(50);
     let connections = Arc::new(connections);
     let local_addr = listener.address();
     let slots = Slots { free: connections.tuning.limit.slots(), local_addr: local_addr.clone() };
@@ -242,14 +239,7 @@ async fn accept(listener: Listener, connections: Connections) {
             () = &mut closed => break,
         };
         let (stream, address) = tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    warn!(error = error.to_string(), "cannot accept a connection");
-                    tokio::time::sleep(PAUSE).await;
-                    continue;
-                }
-            },
+            accepted = listener.accept() => accepted,
             Some(_) = tasks.join_next() => continue,
             () = &mut closed => break,
         };
@@ -257,7 +247,7 @@ async fn accept(listener: Listener, connections: Connections) {
     }
     // Closing the listener resets the connections in its backlog, whose clients may have sent a request already.
     while let Ok(slot) = Arc::clone(&slots.free).try_acquire_owned()
-        && let Some(Ok((stream, address))) = listener.accept().now_or_never()
+        && let Some((stream, address)) = listener.accept().now_or_never()
     {
         tasks.spawn(serve(stream, address, slot));
     }

@@ -18,10 +18,13 @@ pub mod discovery;
 pub(crate) mod etcd;
 pub mod exclusion;
 pub mod join;
+pub(crate) mod names;
 mod probe;
+mod silence;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::quorate::peer::v1 as pb;
@@ -40,6 +43,9 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
+
+/// How long a peer whose connection is alive may take to send its hello, or to answer a request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -129,6 +135,13 @@ impl Identity {
         }
         Ok((NodeId(hello.member_id), hello.peer_urls))
     }
+}
+
+/// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a
+/// member that is partly stuck, still answers them.
+async fn in_time<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
+    let timed_out = |_| tonic::Status::deadline_exceeded("timed out: the peer is connected, but does not answer");
+    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(timed_out)?
 }
 
 /// One of the two streams to a peer. It has a queue only while the stream is open.

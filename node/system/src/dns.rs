@@ -1,9 +1,10 @@
-//! Looks up DNS SRV records, which list the hosts and ports of a service. The C library resolves host names.
+//! Looks up DNS SRV records, which list the hosts and ports of a service, and PTR records, which list the names of an
+//! address. The C library resolves host names.
 
 mod resolv_conf;
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -28,6 +29,47 @@ pub struct ServiceRecord {
     pub host: String,
     /// Its port.
     pub port: u16,
+}
+
+/// A type of record that can be looked up.
+trait Record: Ord + Sized {
+    const TYPE: TYPE;
+
+    /// Converts one answer. Returns `None` if the answer should be skipped.
+    fn parse(data: &RData<'_>) -> io::Result<Option<Self>>;
+}
+
+impl Record for ServiceRecord {
+    const TYPE: TYPE = TYPE::SRV;
+
+    fn parse(data: &RData<'_>) -> io::Result<Option<Self>> {
+        let RData::SRV(srv) = data else { return Ok(None) };
+        let host = host_name(&srv.target).map_err(|host| {
+            io::Error::new(ErrorKind::InvalidData, format!("an SRV record has the invalid host name {host:?}"))
+        })?;
+        // The target "." means that the service is not offered. (RFC 2782)
+        Ok((!host.is_empty()).then_some(Self { priority: srv.priority, weight: srv.weight, host, port: srv.port }))
+    }
+}
+
+/// The host name in a PTR record.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PointerRecord(String);
+
+impl Record for PointerRecord {
+    const TYPE: TYPE = TYPE::PTR;
+
+    fn parse(data: &RData<'_>) -> io::Result<Option<Self>> {
+        let RData::PTR(pointer) = data else { return Ok(None) };
+        // As in Go, an invalid name does not hide the valid ones.
+        Ok(host_name(&pointer.0).ok().map(Self))
+    }
+}
+
+/// Returns `name` without its trailing dot. It is returned as an error if it is not a valid host name.
+fn host_name(name: &Name<'_>) -> Result<String, String> {
+    let host = name.to_string().trim_end_matches('.').to_owned();
+    if host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) { Ok(host) } else { Err(host) }
 }
 
 /// The result of looking up the TLS or the plaintext variant of a service.
@@ -57,8 +99,18 @@ async fn service_records(service: &str, domain: &str) -> io::Result<Vec<ServiceR
     look_up(&ResolvConf::read()?, &format!("_{service}._tcp.{domain}")).await
 }
 
+/// Returns the names in the PTR records of `address`. Fails if there are none.
+pub(crate) async fn pointer_records(address: IpAddr) -> io::Result<Vec<String>> {
+    let (labels, zone): (Vec<String>, _) = match address {
+        IpAddr::V4(ip) => (ip.octets().iter().rev().map(u8::to_string).collect(), "in-addr"),
+        IpAddr::V6(ip) => (format!("{:032x}", ip.to_bits()).chars().rev().map(String::from).collect(), "ip6"),
+    };
+    let records = look_up(&ResolvConf::read()?, &format!("{}.{zone}.arpa.", labels.join("."))).await?;
+    Ok(records.into_iter().map(|PointerRecord(name)| name).collect())
+}
+
 /// Tries `name` with the search domains, and returns the records of the first full name that has any.
-async fn look_up(conf: &ResolvConf, name: &str) -> io::Result<Vec<ServiceRecord>> {
+async fn look_up<R: Record>(conf: &ResolvConf, name: &str) -> io::Result<Vec<R>> {
     let invalid = |error| io::Error::new(ErrorKind::InvalidInput, format!("{name}: {error}"));
     Name::new(name).map_err(invalid)?;
     let mut failure = io::Error::new(ErrorKind::NotFound, "no such host");
@@ -75,13 +127,13 @@ async fn look_up(conf: &ResolvConf, name: &str) -> io::Result<Vec<ServiceRecord>
 }
 
 /// Queries the name servers in turn until one gives a definite answer. The list is empty if `name` has no records.
-async fn ask_servers(conf: &ResolvConf, name: Name<'_>) -> io::Result<Vec<ServiceRecord>> {
+async fn ask_servers<R: Record>(conf: &ResolvConf, name: Name<'_>) -> io::Result<Vec<R>> {
     static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
     let mut id = [0; 2];
     getrandom::fill(&mut id).map_err(io::Error::other)?;
     let mut query = Packet::new_query(u16::from_ne_bytes(id));
     query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    query.questions.push(Question::new(name, R::TYPE.into(), CLASS::IN.into(), false));
     *query.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES, version: 0 });
     let mut servers = conf.servers.clone();
     if conf.rotates {
@@ -153,8 +205,8 @@ fn is_reply_to(reply: &Packet<'_>, query: &Packet<'_>) -> bool {
     reply.id() == query.id() && reply.has_flags(PacketFlag::RESPONSE) && name(reply) == name(query)
 }
 
-/// The SRV records in `reply`, in order of priority. The list is empty if the name has none.
-fn records(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
+/// The sorted records in `reply`. The list is empty if the name has none.
+fn records<R: Record>(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<R>> {
     let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
     let reply = Packet::parse(reply).map_err(|error| invalid(error.to_string()))?;
     if !is_reply_to(&reply, query) {
@@ -170,16 +222,7 @@ fn records(reply: &[u8], query: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
     }
     let mut records = Vec::new();
     for answer in &reply.answers {
-        if let RData::SRV(srv) = &answer.rdata {
-            let host = srv.target.to_string().trim_end_matches('.').to_owned();
-            if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-                return Err(invalid(format!("an SRV record has the invalid host name {host:?}")));
-            }
-            // The target "." means that the service is not offered. (RFC 2782)
-            if !host.is_empty() {
-                records.push(ServiceRecord { priority: srv.priority, weight: srv.weight, host, port: srv.port });
-            }
-        }
+        records.extend(R::parse(&answer.rdata)?);
     }
     records.sort();
     Ok(records)

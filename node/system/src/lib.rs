@@ -1,5 +1,5 @@
-//! Operating-system services that the server, its storage and `quoratectl` share: arguments, signals, DNS, file descriptor
-//! limits, thread priorities and systemd notifications.
+//! Operating-system services that the server, its storage and `quoratectl` share: arguments, signals, networking, file
+//! descriptor limits, thread priorities and systemd notifications.
 //!
 //! In a static build, this package also links `static_nss.c`, which stops glibc from loading NSS plugins. Every program that is
 //! released as a static binary must therefore use this package.
@@ -9,6 +9,8 @@ pub mod bounded;
 pub mod dns;
 pub mod fd_limits;
 pub mod memory;
+#[doc(hidden)]
+pub mod net;
 pub mod priority;
 pub mod service_manager;
 pub mod signals;

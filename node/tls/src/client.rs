@@ -3,17 +3,21 @@
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use quorate_system::net::{self, Dialer, ProxyVariable};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
@@ -22,7 +26,7 @@ use crate::files::{Contents, revoked};
 use crate::pki::in_use::{self, InUse};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, Options, Stream, TlsError, TlsVersion, UnresolvedHost, handshake};
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake};
 
 /// Which servers are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +40,7 @@ pub enum Trust {
 /// Opens connections for tonic, with TLS for `https` URLs and without it for others. New connections use the current
 /// contents of the certificate files.
 ///
-/// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or an [`UnresolvedHost`].
+/// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or an [`UnresolvedHost`](crate::UnresolvedHost).
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<Arc<Reloading<ClientConfig>>>,
@@ -46,6 +50,9 @@ pub struct Connector {
     name: Option<String>,
     /// Whether the handshake offers HTTP/2.
     offers_http2: bool,
+    dialer: Dialer,
+    /// The proxy for `http` URLs. In Go, gRPC clients use `HTTPS_PROXY` for them, and HTTP clients use `HTTP_PROXY`.
+    plain_proxy: ProxyVariable,
 }
 
 impl fmt::Debug for Connector {
@@ -58,7 +65,14 @@ impl Connector {
     /// Creates a connector without TLS. It fails for `https` URLs.
     #[must_use]
     pub fn plain() -> Self {
-        Self { tls: None, socket: None, name: None, offers_http2: true }
+        Self {
+            tls: None,
+            socket: None,
+            name: None,
+            offers_http2: true,
+            dialer: Dialer::default(),
+            plain_proxy: ProxyVariable::Https,
+        }
     }
 
     /// Creates a connector that presents the certificate in `files`, if there is one. It verifies servers against the
@@ -78,7 +92,7 @@ impl Connector {
         files.pair()?;
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
         let config = Reloading::new(paths, move |contents| config(&files, trust, &options, contents))?;
-        Ok(Self { tls: Some(config), socket: None, name: None, offers_http2: true })
+        Ok(Self { tls: Some(config), ..Self::plain() })
     }
 
     /// Connects to the unix socket at `path`. The host in a URL is then only the name that its certificate must have.
@@ -96,7 +110,33 @@ impl Connector {
     /// Offers no application protocol (ALPN) in the handshake, for connections that use HTTP/1.1.
     #[must_use]
     pub fn for_http1(self) -> Self {
-        Self { offers_http2: false, ..self }
+        Self { offers_http2: false, plain_proxy: ProxyVariable::Http, ..self }
+    }
+
+    /// Dials as a member dials its peers: from `source` if that is set, and with timeouts that follow
+    /// `election_timeout`. (etcd: PeerDialTimeout)
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_peers(mut self, election_timeout: Duration, source: Option<IpAddr>) -> Self {
+        const MARGIN: Duration = Duration::from_secs(1);
+        let timeout = election_timeout.max(MARGIN) + MARGIN;
+        (self.dialer.connect_timeout, self.dialer.source) = (timeout, source);
+        Self { plain_proxy: ProxyVariable::Http, ..self.with_lookup_timeout(timeout) }
+    }
+
+    /// Waits at most `timeout` for the addresses of a host name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lookup_timeout(mut self, timeout: Duration) -> Self {
+        self.dialer.lookup_timeout = timeout;
+        self
+    }
+
+    /// Returns the time limit for a TCP connection, which excludes the name lookup and the TLS handshake.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial_timeout(&self) -> Duration {
+        self.dialer.connect_timeout
     }
 
     /// Connects to `uri` and returns the Unix time at which the server's certificate expires, or `None` without TLS.
@@ -144,25 +184,24 @@ impl Connector {
         let stream: Stream = match &self.socket {
             Some(path) => Box::new(UnixStream::connect(path).await?),
             None => {
-                let addresses: Vec<_> =
-                    lookup_host((host.as_str(), port)).await.map_err(UnresolvedHost::wrap)?.collect();
-                let tcp = TcpStream::connect(addresses.as_slice()).await?;
-                tcp.set_nodelay(true)?;
-                Box::new(tcp)
+                let proxy = if secure { ProxyVariable::Https } else { self.plain_proxy };
+                Box::new(self.dialer.dial_or_tunnel(&host, port, proxy).await?)
             }
         };
         if !secure {
             return Ok(Opened::Plain(stream));
         }
         let tls = self.tls.ok_or_else(|| refuse("TLS is not configured, but the URL requires it"))?;
-        let name = ServerName::try_from(self.name.unwrap_or(host))
+        let name = ServerName::try_from(self.name.unwrap_or_else(|| net::without_zone(&host).to_owned()))
             .map_err(|_| refuse("the host is not a valid TLS server name"))?;
         let mut config = tls.current().await;
         if !self.offers_http2 {
             Arc::make_mut(&mut config).alpn_protocols.clear();
         }
         let connector = TlsConnector::from(config);
-        let (connected, _) = observe(connector.connect(name, stream)).await;
+        let (connected, _) = timeout(HANDSHAKE_TIMEOUT, observe(connector.connect(name, stream)))
+            .await
+            .map_err(|_| handshake::timed_out())?;
         match connected {
             Ok(stream) => Ok(Opened::Tls(Box::new(stream))),
             Err(error) => Err(handshake::translate(&error)),

@@ -48,16 +48,9 @@ impl HandshakeError {
     }
 }
 
-/// A host name could not be resolved. It travels inside an [`io::Error`], which has no kind for this failure.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct UnresolvedHost(io::Error);
-
-impl UnresolvedHost {
-    /// Marks an error of the resolver. An operating system error, such as too many open files, is returned unchanged.
-    pub(crate) fn wrap(error: io::Error) -> io::Error {
-        if error.raw_os_error().is_some() { error } else { io::Error::new(error.kind(), Self(error)) }
-    }
+/// The error for a handshake that exceeds its time limit.
+pub(crate) fn timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")
 }
 
 /// The message for a failed handshake.

@@ -30,8 +30,10 @@ mod verifier;
 pub use cipher::CipherSuites;
 pub use client::{Connector, Trust};
 pub use files::{Files, TlsError, TlsVersion};
-pub use handshake::{Alert, HandshakeError, UnresolvedHost};
+pub use handshake::{Alert, HandshakeError};
 pub use name::{AllowedNames, common_name};
+#[doc(inline)]
+pub use quorate_system::net::LookupError as UnresolvedHost;
 pub use refusal::{Refusal, Timestamp};
 pub use self_signed::self_signed;
 pub use server::{Accepted, Acceptor, Rejected};
@@ -39,10 +41,15 @@ pub use verifier::verify_client;
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The time limit of a TLS handshake, on both sides.
+#[doc(hidden)]
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection of any kind: over TCP or a unix socket, with or without TLS.
 pub type Stream = Box<dyn Socket>;

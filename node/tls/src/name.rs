@@ -3,6 +3,9 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
+use quorate_system::net;
+use tokio::task::JoinSet;
+
 use crate::certificate::{Certificate, Names};
 use crate::refusal::Refusal;
 
@@ -114,20 +117,31 @@ pub(crate) async fn check_address(ips: &[IpAddr], names: &[String], address: IpA
     if names.is_empty() {
         return Err(Refusal::OtherName { names: format!("{ips:?}"), host: address.to_string() });
     }
-    // The system's resolver blocks, so run it on a blocking thread.
-    let found = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
-    let host = found.ok().and_then(Result::ok).unwrap_or_default();
-    if is_named(host.strip_suffix('.').unwrap_or(&host), names) {
-        return Ok(());
+    match is_in_dns(names, address).await {
+        true => Ok(()),
+        false => Err(Refusal::OtherAddress { address, names: names.to_vec() }),
     }
-    for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
-            && found.any(|it| it.ip().to_canonical() == address)
-        {
-            return Ok(());
+}
+
+/// Whether forward or reverse DNS links `address` to one of `names`. The lookups run concurrently, because name servers
+/// often leave queries for foreign zones unanswered.
+async fn is_in_dns(names: &[String], address: IpAddr) -> bool {
+    const LOOKUPS_MAX: usize = 16;
+    let (mut lookups, patterns) = (JoinSet::new(), names.to_vec());
+    lookups.spawn(async move { net::names_of(address).await.iter().any(|host| is_named(host, &patterns)) });
+    let mut waiting = names.iter().filter(|name| !name.starts_with("*.")).cloned().collect::<Vec<_>>().into_iter();
+    loop {
+        for name in waiting.by_ref().take(LOOKUPS_MAX - lookups.len()) {
+            lookups.spawn(async move {
+                net::resolve(&name, 0).await.is_ok_and(|found| found.iter().any(|it| it.ip().to_canonical() == address))
+            });
+        }
+        match lookups.join_next().await {
+            Some(Ok(true)) => return true,
+            Some(_) => {}
+            None => return false,
         }
     }
-    Err(Refusal::OtherAddress { address, names: names.to_vec() })
 }
 
 /// Whether `host`, the result of a reverse lookup, matches one of `names`. Here a wildcard matches any number of

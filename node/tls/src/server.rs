@@ -18,10 +18,7 @@ use crate::pki::in_use::{Connected, InUse};
 use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, Options, Stream, TlsError, TlsVersion, handshake, name};
-
-/// Longer than the handshake of any working client takes.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, name};
 
 /// Performs the server's side of TLS handshakes. New connections use the current contents of the certificate,
 /// certificate authority (CA) and revocation list files.
@@ -115,7 +112,7 @@ impl Acceptor {
         let error = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(accepted)) => return Ok(accepted),
             Ok(Err(error)) => error,
-            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"),
+            Err(_) => handshake::timed_out(),
         };
         let Rejected { reason, is_closed, .. } = *Rejected::new(&error);
         Err(Box::new(Rejected { reason, is_closed, ..*client }))

@@ -1,10 +1,13 @@
 //! The settings that are not fields of [`Config`](super::Config), because a new field would break programs that
 //! construct one.
 
-use quorate_etcd::config_error::ConfigError;
+use std::net::IpAddr;
 
-use super::MemoryBudget;
+use quorate_etcd::config_error::ConfigError;
+use quorate_member::url::Address;
+
 use super::flags::Flags;
+use super::{MemoryBudget, gates};
 use crate::migration::MigrationFlags;
 
 /// The settings of a member in addition to its [`Config`](super::Config).
@@ -21,6 +24,8 @@ pub struct Extras {
     pub has_log_format: bool,
     /// The flags for a move from a running etcd.
     pub migration: MigrationFlags,
+    /// The source address of connections to peers. (`--feature-gates=SetMemberLocalAddr=true`)
+    pub(crate) peer_source: Option<IpAddr>,
 }
 
 impl Extras {
@@ -37,6 +42,17 @@ impl Extras {
             learner_serves_all: flags.bool("learner-serves-all"),
         };
         let (budget, has_v2) = (MemoryBudget::from_flags(flags)?, flags.bool("enable-v2"));
-        Ok(Self { budget, has_console, has_v2, has_log_format, migration })
+        Ok(Self { budget, has_console, has_v2, has_log_format, migration, peer_source: peer_source(flags) })
     }
+}
+
+/// Returns the first advertised peer address that other machines can reach, if the gate is on. (etcd: InferLocalAddr)
+fn peer_source(flags: &Flags) -> Option<IpAddr> {
+    if !gates::is_on(flags.text("feature-gates"), gates::LOCAL_ADDRESS) {
+        return None;
+    }
+    flags.urls("initial-advertise-peer-urls").iter().find_map(|url| match url.address() {
+        Address::Tcp { host, .. } => host.parse().ok().filter(|ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified()),
+        Address::Unix(_) => None,
+    })
 }

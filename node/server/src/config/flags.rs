@@ -197,7 +197,7 @@ impl Flags {
                 warnings.push(format!("--{} has no effect on this server", flag.name));
             }
         }
-        for gate in self.list("feature-gates") {
+        for gate in self.list("feature-gates").iter().filter(|gate| !gate.starts_with(super::gates::LOCAL_ADDRESS)) {
             warnings.push(format!("feature gate {gate} has no effect on this server"));
         }
         warnings

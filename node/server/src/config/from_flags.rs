@@ -7,7 +7,7 @@ use quorate_core::NodeId;
 use quorate_core::format::codec;
 use quorate_core::replica::AutoCompaction;
 use quorate_etcd::config_error::ConfigError;
-use quorate_etcd::initial_cluster::{initial_members, own_member};
+use quorate_etcd::initial_cluster::initial_members;
 use quorate_member::service::cluster::cluster_id;
 use quorate_member::wire::Limits;
 use quorate_system::fd_limits::ConnectionLimit;
@@ -20,6 +20,7 @@ use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
 use crate::listener::Tuning;
 use crate::peer::discovery::Discovery;
+use crate::peer::names;
 use crate::telemetry::logging::{LogFormat, LogOutput};
 use crate::telemetry::metrics::Detail;
 use crate::telemetry::slow::SlowLimits;
@@ -83,9 +84,11 @@ impl Config {
             _ => ClusterState::New,
         };
         let wal_dir = Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new(""));
-        let (member, state) = match own_member(&initial_cluster, &name, &advertise_peer_urls) {
+        let has_data = holds_member(&data_dir, wal_dir.as_deref());
+        let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
+        let (member, state) = match names::own_member_blocking(&initial_cluster, &name, &advertise_peer_urls, timeout) {
             // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
-            Err(_) if holds_member(&data_dir, wal_dir.as_deref()) => (NodeId(0), ClusterState::Existing),
+            Err(_) if has_data => (NodeId(0), ClusterState::Existing),
             own => (own?, state),
         };
         let cluster = cluster_id(initial_cluster.iter().map(|member| member.id));

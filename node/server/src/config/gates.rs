@@ -1,11 +1,15 @@
-//! Validates `--feature-gates`, etcd's switches for experimental features. No gate changes Quorate's behavior.
+//! Validates `--feature-gates`, etcd's switches for experimental features. Only [`LOCAL_ADDRESS`] has an effect.
 
 use quorate_etcd::go;
 use quorate_etcd::initial_cluster::parts;
 
+/// The gate that makes a member dial its peers from its advertised address.
+pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
+
 const KNOWN: [&str; 11] = [
     "AllAlpha",
     "AllBeta",
+    LOCAL_ADDRESS,
     // Members always compare their states. Corruption on disk is detected at startup and by scrubbing.
     "CompactHashCheck",
     "InitialCorruptCheck",
@@ -16,7 +20,6 @@ const KNOWN: [&str; 11] = [
     "TxnModeWriteWithSharedBuffer",
     // Always off.
     "PriorityRequest",
-    "SetMemberLocalAddr",
     "StopGRPCServiceOnDefrag",
 ];
 
@@ -55,7 +58,7 @@ pub(super) fn check_dependencies(text: &str) -> Result<(), GateError> {
 }
 
 /// Returns whether `text` turns on an alpha gate. The gate's own setting overrides `AllAlpha`.
-fn is_on(text: &str, gate: &str) -> bool {
+pub(super) fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| {
         let given = parts(text).filter_map(|part| part.split_once('=')).filter(|(given, _)| given.trim() == name);
         given.last().and_then(|(_, value)| go::try_parse_bool(value.trim()).ok())

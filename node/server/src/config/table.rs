@@ -330,7 +330,7 @@ pub(crate) const GROUPS: &[Group] = &[
             "Ignored, because a downgrade has nothing to wait for."),
         ignored("feature-gates", Gates, "",
             "etcd's feature gates, as `NAME=true,NAME=false`. Unknown gates are refused, and known gates are \
-             ignored."),
+             ignored, except for `SetMemberLocalAddr`."),
         ignored("initial-election-tick-advance", Bool, "true",
             "Ignored, because a new cluster holds its first election immediately."),
         ignored("max-snapshots", Uint, "5",

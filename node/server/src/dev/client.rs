@@ -1,14 +1,13 @@
 //! HTTP requests to loopback ports: from the parent to the members, and from `quorate dev ACTION` to the parent.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use quorate_system::net;
 use serde_json::Value;
-use tokio::net::TcpStream;
 
 use crate::task;
 
@@ -37,8 +36,7 @@ pub(super) enum CommandError {
 pub(super) async fn send(port: u16, mut request: Request<Body>) -> io::Result<Response<Body>> {
     let host = HeaderValue::from_str(&format!("127.0.0.1:{port}")).expect("an address is a valid header value");
     request.headers_mut().insert(header::HOST, host);
-    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    stream.set_nodelay(true)?;
+    let stream = net::dial("127.0.0.1", port).await?;
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     // The request or the body reports any error of the connection.

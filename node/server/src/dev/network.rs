@@ -14,7 +14,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use tokio::io::{BufReader, copy_buf};
 use tokio::net::{UnixListener, UnixStream};
@@ -79,13 +78,9 @@ impl Network {
 
 impl Link {
     async fn accept(self, listener: UnixListener) {
-        /// The pause after a failed accept, which happens when file descriptors run out.
-        const PAUSE: Duration = Duration::from_millis(50);
         loop {
-            match listener.accept().await {
-                Ok((dialler, _)) => drop(task::spawn(self.clone().relay(dialler))),
-                Err(_) => tokio::time::sleep(PAUSE).await,
-            }
+            let (dialler, _) = quorate_system::net::until_accepted(|| listener.accept()).await;
+            task::spawn(self.clone().relay(dialler));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_system::net::BACKLOG;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::options::{Options, PORT_STEP};
@@ -54,7 +55,7 @@ impl Ports {
             }
             members.push(reservation);
         }
-        let listen = |Reservation { port, socket }| Ok(ConsolePort { port, listener: socket.listen(128)? });
+        let listen = |Reservation { port, socket }| Ok(ConsolePort { port, listener: socket.listen(BACKLOG)? });
         let console = bind(options.console_port).and_then(listen);
         let console =
             console.map_err(|error| explain(error, options.console_port, "the console".into(), "--console-port"));

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_etcd::config_error::ConfigError;
-use quorate_etcd::initial_cluster::InitialCluster;
+use quorate_etcd::initial_cluster::initial_members;
+use quorate_member::service::cluster::cluster_id;
 use quorate_storage::datadir::{has_log, holds_log, is_etcd};
 use tracing::info;
 
 use super::route::default_host;
 use crate::config::{Config, Extras, Invocation};
 use crate::peer::discovery::{Discovery, srv};
+use crate::peer::names;
 
 impl Invocation {
     /// Reads `args` (without the program's name) and the environment. If the data directory already contains a member, some errors
@@ -65,9 +67,10 @@ impl Discovery {
             ),
         };
         info!(initial_cluster = members, "discovery found the members of the cluster");
-        let InitialCluster { members, member, cluster } =
-            InitialCluster::new(&config.name, &members, token, &config.advertise_peer_urls)
-                .map_err(|error| error.to_string())?;
+        let members = initial_members(&members, token).map_err(|error| error.to_string())?;
+        let member = names::own_member(&members, &config.name, &config.advertise_peer_urls, names::NEW_MEMBER_TIMEOUT);
+        let member = member.await.map_err(|error| error.to_string())?;
+        let cluster = cluster_id(members.iter().map(|member| member.id));
         Ok(Config { initial_cluster: members, member, cluster, ..config.clone() })
     }
 }

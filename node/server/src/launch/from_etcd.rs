@@ -185,7 +185,7 @@ pub(super) async fn find_record(config: &Config, connector: &Connector) -> Resul
     let (mut found, mut refusal) = (None, None);
     // A witness may lag. It then lacks the record, or still has the one of a removed member with the same URLs.
     for witness in &witnesses {
-        match join::match_records(witness.cluster, &witness.members, &config.initial_cluster, &config.name) {
+        match join::match_records(witness.cluster, &witness.members, &config.initial_cluster, &config.name).await {
             Ok(joined) => {
                 let mut records = witnesses.iter().flat_map(|witness| &witness.members);
                 if !records.any(|record| record.id == joined.member && !record.name.is_empty()) {

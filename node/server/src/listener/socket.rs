@@ -3,19 +3,14 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fmt, io};
 
 use quorate_member::url::Address;
+use quorate_system::net;
 use quorate_tls::Stream;
-use rustix::net::{RecvFlags, sockopt};
+use rustix::net::RecvFlags;
 use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-
-/// A TCP socket accepts writes while it holds less unsent data than this. By default, a full socket accepts nothing until a
-/// third of a buffer of up to 4 MiB has drained, so a client that reads slowly would seem to have stopped.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 /// The address of a connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +61,7 @@ impl Listener {
     /// Fails if the address is in use or does not belong to this machine.
     pub async fn bind(address: &Address, reuses_port: bool) -> io::Result<Self> {
         match address {
-            Address::Tcp { host, port } if reuses_port => bind_shared(host, *port).await.map(Self::Tcp),
-            Address::Tcp { host, port } => TcpListener::bind((host.as_str(), *port)).await.map(Self::Tcp),
+            Address::Tcp { host, port } => net::listen(host, *port, reuses_port).await.map(Self::Tcp),
             Address::Unix(path) => {
                 let listener = bind_unix(path.as_ref()).await?;
                 Ok(Self::Unix(listener, SocketFile(path.into())))
@@ -84,41 +78,17 @@ impl Listener {
         }
     }
 
-    pub(super) async fn accept(&self) -> io::Result<(Accepted, RemoteAddress)> {
+    pub(super) async fn accept(&self) -> (Accepted, RemoteAddress) {
         match self {
             Self::Tcp(listener) => {
-                let (stream, address) = listener.accept().await?;
-                let _ = stream.set_nodelay(true); // A failure only affects latency.
-                let _ = keep_alive(&stream);
-                #[cfg(target_os = "linux")]
-                let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-                Ok((Accepted::Tcp(stream), RemoteAddress::Tcp(address)))
+                let (stream, address) = net::accept(listener).await;
+                (Accepted::Tcp(stream), RemoteAddress::Tcp(address))
             }
-            Self::Unix(listener, _) => Ok((Accepted::Unix(listener.accept().await?.0), RemoteAddress::Unix)),
+            Self::Unix(listener, _) => {
+                (Accepted::Unix(net::until_accepted(|| listener.accept()).await.0), RemoteAddress::Unix)
+            }
         }
     }
-}
-
-/// Enables TCP keepalive with Go's defaults, so that idle connections are closed if the client's machine disappears.
-fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
-    const PAUSE: Duration = Duration::from_secs(15);
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, PAUSE)?;
-    sockopt::set_tcp_keepintvl(stream, PAUSE)?;
-    sockopt::set_tcp_keepcnt(stream, 9)
-}
-
-/// Binds with `SO_REUSEPORT`. `SO_REUSEADDR` is always set, as in Go.
-async fn bind_shared(host: &str, port: u16) -> io::Result<TcpListener> {
-    const BACKLOG: u32 = 1024; // The same as tokio's default.
-    let address = tokio::net::lookup_host((host, port)).await?.next();
-    let address = address
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name does not resolve to an address"))?;
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }
 
 /// Binds a Unix socket. Replaces a stale socket left by a killed process, but not a socket in use or any other file.

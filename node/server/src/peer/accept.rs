@@ -110,7 +110,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
     async fn accept(&self, request: Request<Streaming<pb::Message>>) -> Answer {
         let address = request.extensions().get::<ConnectionInfo>().map(|it| it.address.to_string());
         let mut incoming = request.into_inner();
-        let hello = self.directory.identity().check(incoming.message().await?);
+        let hello = self.directory.identity().check(super::in_time(incoming.message()).await?);
         if let Err(HelloError::Member { wanted, .. }) = &hello {
             // Start scripts, such as Bitnami's, wait for etcd's wording.
             let local_member_id = format!("{:x}", self.directory.identity().member.0);

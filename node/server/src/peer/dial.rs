@@ -9,26 +9,34 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
 use quorate_member::url::{Address, Url};
-use quorate_tls::Connector;
+use quorate_tls::{Connector, HANDSHAKE_TIMEOUT};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
 use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
 use tracing::{info, warn};
 
 use super::probe::probe;
-use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED};
+use super::silence::SilenceLimit;
+use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, in_time};
 
 /// The bounds of the retry delay. It starts short because peers often start together.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(250);
-/// A peer that does not answer a ping within this time is considered dead. TCP alone would wait longer.
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of concurrent attempts to open one stream.
+const ATTEMPTS_MAX: u32 = 8;
+/// Pings make an idle peer send something.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limit for a ping on a connection that keeps accepting data.
+const PING_TIMEOUT: Duration = Duration::from_secs(120);
+/// An established connection may be silent for at least this long. (etcd: `--raft-read-timeout`)
+const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// A message takes no further frame once it holds this many bytes, because a network thread copies it in one step.
 const PACKED_BYTES: usize = 256 << 10;
 
@@ -90,7 +98,7 @@ impl Dial {
             let (url, connector) = (url.clone(), directory.connector().clone());
             async move { open_channel(&url, &connector).await }
         };
-        let channel = match staggered(attempt).await {
+        let channel = match staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await {
             Ok(channel) => channel,
             Err(error) => return chain(&error),
         };
@@ -105,8 +113,8 @@ impl Dial {
             waiting_bytes,
         };
         let answer = match kind {
-            Kind::Urgent => client.exchange(outgoing).await,
-            Kind::Bulk => client.snapshot(outgoing).await,
+            Kind::Urgent => in_time(client.exchange(outgoing)).await,
+            Kind::Bulk => in_time(client.snapshot(outgoing)).await,
         };
         let mut incoming = match answer {
             Ok(answer) => answer.into_inner(),
@@ -115,7 +123,7 @@ impl Dial {
                 return status.message().to_owned();
             }
         };
-        let end = match incoming.message().await.map(|first| identity.check(first)) {
+        let end = match in_time(incoming.message()).await.map(|first| identity.check(first)) {
             Ok(Ok((peer, _))) if peer == to => {
                 *pause = RETRY_MIN;
                 logged.clear();
@@ -154,14 +162,19 @@ impl Dial {
     }
 }
 
-/// Starts a new attempt every [`RETRY_MAX`], and returns the result of the first to finish. Packets to a peer that is
+/// Starts a new attempt every `interval`, and returns the result of the first to finish. Packets to a peer that is
 /// not up yet may be dropped, so a single attempt would notice the peer only seconds after it starts. That is too slow,
 /// because an initial member that has lost its disk listens for the others for the duration of only a few attempts.
-async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(attempt: impl Fn() -> F) -> T {
+async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    interval: Duration,
+    attempt: impl Fn() -> F,
+) -> T {
     let mut attempts = JoinSet::new();
     loop {
-        attempts.spawn(attempt());
-        if let Ok(Some(ended)) = tokio::time::timeout(RETRY_MAX, attempts.join_next()).await {
+        if attempts.len() < ATTEMPTS_MAX as usize {
+            attempts.spawn(attempt());
+        }
+        if let Ok(Some(ended)) = tokio::time::timeout(interval, attempts.join_next()).await {
             return ended.expect("no attempt panics");
         }
     }
@@ -169,9 +182,14 @@ async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(at
 
 pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Channel, tonic::transport::Error> {
     const WINDOW_BYTES: u32 = 16 << 20;
+    let silence = PING_INTERVAL + connector.dial_timeout();
+    // After a TLS handshake, the peer may have to check this member's address in DNS before it sends anything.
+    let first_silence = if url.is_secure() { silence.max(HANDSHAKE_TIMEOUT) } else { silence };
     let (url, connector) = target(url, connector);
+    let connector = connector.map_response(move |stream: TokioIo<_>| {
+        TokioIo::new(SilenceLimit::new(stream.into_inner(), first_silence, silence.max(SILENCE_MIN)))
+    });
     Endpoint::from_shared(url)?
-        .connect_timeout(PING_TIMEOUT)
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
@@ -273,6 +291,17 @@ mod tests {
             let number = begun.fetch_add(1, Ordering::Relaxed);
             async move { if number < 2 { std::future::pending().await } else { number } }
         };
-        assert_eq!(staggered(attempt).await, 2);
+        assert_eq!(staggered(RETRY_MAX, attempt).await, 2);
+    }
+
+    #[tokio::test]
+    async fn attempts_in_flight_are_limited() {
+        let begun = AtomicUsize::new(0);
+        let attempt = || {
+            begun.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(RETRY_MAX)
+        };
+        staggered(Duration::from_millis(1), attempt).await;
+        assert!(begun.into_inner() <= ATTEMPTS_MAX as usize);
     }
 }

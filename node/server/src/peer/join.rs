@@ -4,11 +4,13 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
-use quorate_etcd::initial_cluster::{InitialMember, are_equal_once_resolved};
+use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 
 use super::dial::{chain, open_channel};
+use super::names::{NEW_MEMBER_TIMEOUT, Resolved};
+use super::{ANSWER_TIMEOUT, in_time};
 
 /// The membership that a running cluster reports to a starting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +49,7 @@ pub(super) enum JoinError {
 /// # Errors
 /// Returns etcd's error message if no member answers or no answer matches `initial`.
 pub async fn join(initial: &[InitialMember], name: &str, connector: &Connector) -> Result<Joined, String> {
-    ask_all(initial, name, connector, |cluster| match_up(cluster, initial, name))
+    ask_all(initial, name, connector, |cluster| async move { match_up(&cluster, initial, name).await })
         .await
         .map_err(|error| error.to_string())
 }
@@ -62,7 +64,7 @@ pub async fn active_configs(
     (cluster, member): (ClusterId, NodeId),
     connector: &Connector,
 ) -> Result<Joined, String> {
-    ask_all(initial, name, connector, |theirs| {
+    ask_all(initial, name, connector, |theirs| async move {
         if theirs.cluster_id != cluster.0 {
             return Err(JoinError::OtherCluster { theirs: theirs.cluster_id, ours: cluster.0 });
         }
@@ -78,8 +80,8 @@ pub async fn active_configs(
             cluster,
             member,
             others: others.collect(),
-            voters: voters(theirs),
-            active_configs: voter_sets(theirs),
+            voters: voters(&theirs),
+            active_configs: voter_sets(&theirs),
         })
     })
     .await
@@ -102,16 +104,16 @@ pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> boo
     joined.active_configs.as_ref().is_some_and(|configs| configs.iter().all(has_majority))
 }
 
-async fn ask_all(
+async fn ask_all<F: Future<Output = Result<Joined, JoinError>>>(
     initial: &[InitialMember],
     name: &str,
     connector: &Connector,
-    check: impl Fn(&pb::MembersResponse) -> Result<Joined, JoinError>,
+    check: impl Fn(pb::MembersResponse) -> F,
 ) -> Result<Joined, JoinError> {
     let mut mismatch = None;
     for url in initial.iter().filter(|member| member.name != name).flat_map(|member| &member.peer_urls) {
         match ask(url, None, connector).await {
-            Ok(cluster) => match check(&cluster) {
+            Ok(cluster) => match check(cluster).await {
                 Ok(joined) => return Ok(joined),
                 Err(error) => mismatch = Some(error), // This member may lag behind the next one.
             },
@@ -153,8 +155,10 @@ async fn ask(
     incarnation: Option<pb::MemberIncarnation>,
     connector: &Connector,
 ) -> Result<pb::MembersResponse, JoinError> {
-    let channel = open_channel(url, connector).await.map_err(JoinError::Connect)?;
-    let answer = PeerClient::new(channel).members(pb::MembersRequest { incarnation }).await;
+    // A member that joins asks only once, so it must allow for slow name servers.
+    let connector = connector.clone().with_lookup_timeout(ANSWER_TIMEOUT.max(connector.dial_timeout()));
+    let channel = open_channel(url, &connector).await.map_err(JoinError::Connect)?;
+    let answer = in_time(PeerClient::new(channel).members(pb::MembersRequest { incarnation })).await;
     answer.map(tonic::Response::into_inner).map_err(JoinError::Call)
 }
 
@@ -162,7 +166,7 @@ async fn ask(
 ///
 /// # Errors
 /// Returns etcd's error message if they do not match `initial`.
-pub(crate) fn match_records(
+pub(crate) async fn match_records(
     cluster: ClusterId,
     members: &[Member],
     initial: &[InitialMember],
@@ -170,7 +174,7 @@ pub(crate) fn match_records(
 ) -> Result<Joined, String> {
     let members = members.iter().map(record).collect();
     let cluster = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
-    match_up(&cluster, initial, name).map_err(|error| error.to_string())
+    match_up(&cluster, initial, name).await.map_err(|error| error.to_string())
 }
 
 /// Converts a member record to its message.
@@ -181,11 +185,15 @@ pub(super) fn record(member: &Member) -> pb::Member {
 
 /// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.
 /// (etcd: ValidateClusterAndAssignIDs)
-fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, JoinError> {
+async fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, JoinError> {
     let refused = |why: &str| JoinError::Mismatch { cluster: describe(cluster), why: why.to_owned() };
     if cluster.members.len() != initial.len() {
         return Err(refused("member count is unequal"));
     }
+    let ours: Vec<Url> = initial.iter().flat_map(|member| member.peer_urls.clone()).collect();
+    let theirs: Vec<Url> =
+        cluster.members.iter().flat_map(|member| &member.peer_urls).flat_map(|url| url.parse()).collect();
+    let addresses = Resolved::differences(&ours, &theirs, NEW_MEMBER_TIMEOUT).await;
     let (mut member, mut others) = (None, Vec::new());
     let mut unmatched: Vec<&InitialMember> = initial.iter().collect();
     for theirs in &cluster.members {
@@ -193,7 +201,7 @@ fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str
         let Some(urls) = urls.map(sorted) else { return Err(refused("a peer URL is malformed")) };
         // Exact matches come first: they need no DNS, and several names may resolve to the same address.
         let exact = unmatched.iter().position(|ours| ours.peer_urls == urls);
-        let resolved = || unmatched.iter().position(|ours| are_equal_once_resolved(&ours.peer_urls, &urls));
+        let resolved = || unmatched.iter().position(|ours| addresses.are_equal(&ours.peer_urls, &urls));
         let Some(ours) = exact.or_else(resolved).map(|index| unmatched.swap_remove(index)) else {
             let why = format!("PeerURLs: no match found for existing member ({:x}, {:?})", theirs.id, theirs.peer_urls);
             return Err(refused(&why));
@@ -232,6 +240,15 @@ fn describe(cluster: &pb::MembersResponse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::main(flavor = "current_thread")]
+    async fn match_up(
+        cluster: &pb::MembersResponse,
+        initial: &[InitialMember],
+        name: &str,
+    ) -> Result<Joined, JoinError> {
+        super::match_up(cluster, initial, name).await
+    }
 
     fn initial(names: &[&str]) -> Vec<InitialMember> {
         let member = |name: &&str| InitialMember {

@@ -19,7 +19,7 @@ pub(super) async fn probe(mut channel: Channel, record: impl Fn(Duration)) -> In
         let request = http::Request::get("/version").body(Body::empty()).expect("the request is well-formed");
         if poll_fn(|context| channel.poll_ready(context)).await.is_ok() {
             let began = Instant::now();
-            if channel.call(request).await.is_ok() {
+            if let Ok(Ok(_)) = tokio::time::timeout(super::ANSWER_TIMEOUT, channel.call(request)).await {
                 record(began.elapsed());
             }
         }

@@ -140,7 +140,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
 }
 
 async fn bind(address: &str) -> Result<TcpListener, StartError> {
-    let listener = TcpListener::bind(address).await;
+    let listener = quorate_system::net::listen_at(address).await;
     listener.map_err(|error| StartError::new(format!("listen tcp {address}: bind: {error}")))
 }
 

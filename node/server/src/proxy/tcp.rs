@@ -1,14 +1,15 @@
 //! `gateway start`: a TCP proxy that forwards connections to cluster members without inspecting them.
 
 use std::io;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_etcd::go;
 use quorate_etcd::pflag::Args;
-use tokio::net::{TcpListener, TcpStream, lookup_host};
-use tokio::time::timeout;
+use quorate_system::net::{self, Dialer};
+use tokio::net::{TcpListener, TcpStream};
 use tracing::{info, warn};
 
 use super::command_line::Command;
@@ -39,7 +40,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
     }
     let listen_addr = flags.string("listen-addr");
     refuse_loop(listen_addr, &endpoints).await?;
-    let listener = TcpListener::bind(listen_addr).await;
+    let listener = net::listen_at(listen_addr).await;
     let listener = listener.map_err(|error| StartError::new(format!("listen tcp {listen_addr}: bind: {error}")))?;
     let retry_delay = match flags.duration("retry-delay") {
         Duration::ZERO => Duration::from_secs(300), // (etcd)
@@ -62,13 +63,12 @@ fn address(endpoint: &str) -> &str {
 
 /// Refuses endpoints that cannot be resolved, or that are the gateway itself.
 async fn refuse_loop(listen_addr: &str, endpoints: &[Endpoint]) -> Result<(), StartError> {
-    let own = lookup_host(listen_addr).await.map_err(|error| {
+    let own = resolve(listen_addr).await.map_err(|error| {
         StartError::new(format!("failed to validate listen address: --listen-addr={listen_addr}: {error}"))
     })?;
-    let own: Vec<_> = own.collect();
     for Endpoint { address: endpoint, .. } in endpoints {
         let unusable = |error: io::Error| StartError::new(format!("error parsing endpoint {endpoint:?}: {error}"));
-        for address in lookup_host(endpoint).await.map_err(unusable)? {
+        for address in resolve(endpoint).await.map_err(unusable)? {
             if own.contains(&address) {
                 let text = format!("endpoint {endpoint} should not resolve to the gateway listen addr ({listen_addr})");
                 return Err(StartError::new(text));
@@ -80,18 +80,8 @@ async fn refuse_loop(listen_addr: &str, endpoints: &[Endpoint]) -> Result<(), St
 
 /// Forwards connections until the future is dropped.
 async fn serve(listener: TcpListener, endpoints: &Arc<Endpoints>, retry_delay: Duration) {
-    /// The pause after a failed accept. Accepting fails when file descriptors run out, so this waits for some to be
-    /// closed.
-    const PAUSE: Duration = Duration::from_millis(50);
     loop {
-        let client = match listener.accept().await {
-            Ok((client, _)) => client,
-            Err(error) => {
-                warn!(error = error.to_string(), "cannot accept a connection");
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-        };
+        let (client, _) = net::accept(&listener).await;
         let endpoints = Arc::clone(endpoints);
         task::spawn(async move { forward(client, &endpoints, retry_delay).await });
     }
@@ -106,7 +96,6 @@ async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay:
         match connect(address).await {
             Ok(mut member) => {
                 endpoints.set_active(endpoint, true);
-                let _ = (client.set_nodelay(true), member.set_nodelay(true)); // A failure only affects latency.
                 // If either side breaks the connection, the other one notices.
                 let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
                 return;
@@ -123,7 +112,15 @@ async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay:
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
-    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?
+    let (host, port) = net::split_host_port(address)?;
+    let mut dialer = Dialer::default();
+    dialer.connect_timeout = CONNECT_TIMEOUT;
+    dialer.dial(host, port).await
+}
+
+async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let (host, port) = net::split_host_port(address)?;
+    net::resolve(host, port).await
 }
 
 /// Retries an inactive endpoint every `interval` until it accepts a connection.

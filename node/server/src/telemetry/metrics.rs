@@ -301,7 +301,7 @@ const FEATURES: [(&str, &str, bool); 11] = [
     ("LeaseCheckpoint", "ALPHA", true),
     ("LeaseCheckpointPersist", "ALPHA", true),
     ("PriorityRequest", "ALPHA", false),
-    ("SetMemberLocalAddr", "ALPHA", false),
+    ("SetMemberLocalAddr", "ALPHA", true),
     ("StopGRPCServiceOnDefrag", "ALPHA", false),
     ("TxnModeWriteWithSharedBuffer", "BETA", true),
 ];

@@ -12,10 +12,12 @@ use http_body_util::BodyExt as _;
 use opentelemetry::KeyValue;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{Span as _, SpanKind, Status as SpanStatus, Tracer as _, TracerProvider as _};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use opentelemetry_otlp::{self as otlp, SpanExporter, WithTonicConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
+use quorate_tls::Connector;
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 /// The collector and sampling settings.
@@ -42,10 +44,12 @@ impl Spans {
     /// # Errors
     /// Fails if the collector's address is invalid.
     pub fn new(options: &Options) -> Result<Self, String> {
+        let invalid =
+            |error: &dyn std::error::Error| format!("--distributed-tracing-address={}: {error}", options.address);
+        let endpoint = Endpoint::from_shared(format!("http://{}", options.address)).map_err(|error| invalid(&error))?;
+        let channel = endpoint.timeout(export_timeout()).connect_with_connector_lazy(Connector::plain());
         let exporter =
-            SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", options.address)).build();
-        let exporter =
-            exporter.map_err(|error| format!("--distributed-tracing-address={}: {error}", options.address))?;
+            SpanExporter::builder().with_tonic().with_channel(channel).build().map_err(|error| invalid(&error))?;
         let mut resource = Resource::builder_empty().with_service_name(options.service_name.clone());
         if !options.instance_id.is_empty() {
             resource = resource.with_attribute(KeyValue::new("service.instance.id", options.instance_id.clone()));
@@ -77,6 +81,14 @@ impl Spans {
         // The shutdown blocks on the exporter's thread.
         let _ = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
     }
+}
+
+/// Returns the time limit of one export. The exporter applies OpenTelemetry's variables only to its own channels.
+fn export_timeout() -> Duration {
+    let milliseconds = |name| std::env::var(name).ok()?.parse().ok();
+    let chosen = milliseconds(otlp::OTEL_EXPORTER_OTLP_TRACES_TIMEOUT)
+        .or_else(|| milliseconds(otlp::OTEL_EXPORTER_OTLP_TIMEOUT));
+    chosen.map_or(otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis)
 }
 
 /// Starts the span of a call, continuing the client's trace if there is one. (W3C: `traceparent`)

@@ -1,11 +1,11 @@
 //! `/etc/resolv.conf`, read by the rules of Go's resolver, which etcd uses.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::bounded;
+use crate::{bounded, net};
 
 const PATH: &str = "/etc/resolv.conf";
 /// The size limit of the file in MiB.
@@ -60,7 +60,7 @@ impl ResolvConf {
         };
         for line in text.lines() {
             match line.split_ascii_whitespace().collect::<Vec<_>>().as_slice() {
-                ["nameserver", address, ..] => conf.servers.extend(server(address)),
+                ["nameserver", address, ..] => conf.servers.extend(net::literal(address, PORT).unwrap_or_default()),
                 ["domain", domain, ..] => conf.search = domains(&[domain]),
                 ["search", list @ ..] => conf.search = domains(list),
                 ["options", options @ ..] => options.iter().for_each(|option| conf.set_option(option)),
@@ -100,15 +100,6 @@ impl ResolvConf {
         names.insert(if has_enough_dots { 0 } else { names.len() }, name.to_owned());
         names
     }
-}
-
-/// Parses a name server's address. An IPv6 address may name its interface, as in `fe80::1%eth0`.
-fn server(text: &str) -> Option<SocketAddr> {
-    let Some((address, zone)) = text.split_once('%') else {
-        return Some((text.parse::<IpAddr>().ok()?, PORT).into());
-    };
-    let by_name = || if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.name == zone)?.index;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, zone.parse().ok().or_else(by_name)?).into())
 }
 
 /// Removes trailing dots, and with them the root domain, which systemd-resolved writes as `search .`.

@@ -66,7 +66,7 @@ async fn name_server(over_udp: fn(&[u8]) -> Vec<Vec<u8>>) -> SocketAddr {
 /// The hosts that `servers` return for `name`, or the error, with the settings of the resolv.conf `text`.
 async fn hosts(servers: &[SocketAddr], text: &str, name: &str) -> String {
     let conf = ResolvConf { servers: servers.to_vec(), ..ResolvConf::parse(text, "") };
-    match look_up(&conf, name).await {
+    match look_up::<ServiceRecord>(&conf, name).await {
         Ok(records) => records.into_iter().map(|record| record.host).collect::<Vec<_>>().join(" "),
         Err(error) => error.to_string(),
     }
@@ -78,7 +78,10 @@ const FOUND: &str = "a.example.com b.example.com";
 async fn records_come_in_order_of_priority() {
     let conf = ResolvConf { servers: vec![name_server(|it| vec![reply(it)]).await], ..ResolvConf::parse("", "") };
     let record = |priority, host: &str| ServiceRecord { priority, weight: 5, host: host.to_owned(), port: 2379 };
-    assert_eq!(look_up(&conf, KNOWN).await.unwrap(), [record(1, "a.example.com"), record(2, "b.example.com")]);
+    assert_eq!(
+        look_up::<ServiceRecord>(&conf, KNOWN).await.unwrap(),
+        [record(1, "a.example.com"), record(2, "b.example.com")]
+    );
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use quorate_member::url::{Address, Url};
 use quorate_system::dns::{Offer, ServiceRecord, offers};
-use tokio::net::lookup_host;
+use quorate_system::net;
 use tracing::warn;
 
 /// Why the SRV records do not yield the initial cluster.
@@ -79,8 +79,8 @@ async fn listed(
 }
 
 async fn addresses(host: &str, port: u16) -> Vec<SocketAddr> {
-    match lookup_host((host, port)).await {
-        Ok(addresses) => addresses.collect(),
+    match net::resolve(host, port).await {
+        Ok(addresses) => addresses,
         Err(error) => {
             warn!(host, error = error.to_string(), "cannot resolve the host of a member");
             Vec::new()

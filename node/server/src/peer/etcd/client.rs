@@ -21,8 +21,6 @@ use tower_service::Service as _;
 use crate::peer::dial::{chain, target};
 use crate::task;
 
-/// The longest time to open a connection, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unused connection may be reused. etcd closes it after 5 s, which would fail a request on its way.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 
@@ -115,8 +113,7 @@ impl Client {
     async fn connect(&self, url: &Url) -> Result<Connection, String> {
         let (uri, mut connector) = target(url, &self.connector);
         let uri: Uri = uri.parse().map_err(|error| chain(&error))?;
-        let stream =
-            within(CONNECT_TIMEOUT, async { connector.call(uri).await.map_err(|error| chain(&error)) }).await?;
+        let stream = connector.call(uri).await.map_err(|error| chain(&error))?;
         let (sender, connection) = http1::handshake(stream).await.map_err(|error| chain(&error))?;
         // The task ends once the sender and its response are dropped. The request reports any error.
         task::spawn(async { drop(connection.await) });
