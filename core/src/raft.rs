@@ -280,6 +280,8 @@ mod quorum;
 mod read_index;
 mod recovery;
 mod replication;
+#[doc(hidden)]
+pub mod restored;
 mod rollback;
 mod snapshot;
 
@@ -334,7 +336,7 @@ pub struct Raft {
     votes: BTreeMap<NodeId, (Incarnation, bool)>,
     /// The leader's state. It is `Some` if and only if `role` is [`Role::Leader`].
     leader: Option<Box<Leader>>,
-    /// The progress of the bootstrap. It is used only in state [`RecoveryState::Bootstrapping`].
+    /// The progress of the bootstrap, and the initial members that started after it.
     bootstrap: Bootstrap,
     /// The incarnations of the members that this member bootstrapped the cluster with.
     bootstrap_peers: BTreeMap<NodeId, Incarnation>,

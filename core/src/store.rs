@@ -71,7 +71,7 @@ use crate::rows::{RowWrite, Rows};
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 pub use export::{Change, ChangeSize};
-pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_v2};
+pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
 
 /// The effects of a batch of entries that the [`Replica`](crate::replica::Replica) needs to know about.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,8 @@ use quorate_core::entry::{Configuration, HardState, Identity, RESTORED_LOG_START
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, TargetMembership};
 use quorate_core::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 
+mod restores;
+
 const MILLI: Duration = Duration::from_millis(1);
 
 fn config(seed: u64) -> Config {
@@ -272,7 +274,7 @@ fn members_let_a_late_starter_bootstrap_after_they_were_restarted() {
     }
 }
 
-/// The others are named as `restore` names them.
+/// The others are named as the restore of earlier releases names them.
 fn restored_disk(id: u64, incarnation: u64, state: u64) -> Recovered {
     let mut disk = new_disk(id, incarnation, &[1, 2, 3], RecoveryState::Bootstrapping, true);
     disk.config
@@ -335,6 +337,15 @@ fn a_new_cluster_begins_with_a_majority_only_if_it_is_told_to() {
         assert_eq!([1, 2, 3].map(|id| world.recovery_state(id)), [RecoveryState::Normal; 3]);
         assert!([1, 2, 3].iter().any(|id| world.raft(*id).status().role == Role::Leader));
     }
+}
+
+#[test]
+fn empty_members_found_no_cluster_next_to_a_recovering_one() {
+    let mut world = World::default();
+    world.start(new_disk(1, 11, &[1, 2, 3], RecoveryState::Recovering, false));
+    (2..=3).for_each(|id| world.start(new_disk(id, 10 + id, &[1, 2, 3], RecoveryState::Bootstrapping, false)));
+    world.run(10_000 * MILLI);
+    assert_eq!([2, 3].map(|id| world.recovery_state(id)), [RecoveryState::Bootstrapping; 2]);
 }
 
 /// An old cluster of members 1 to 3, and the disk of member 3 when it ended.

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::quorum::is_quorum;
 use super::{Body, Leader, Message, Output, Raft, Role, Transfer};
-use crate::entry::{Configuration, Payload, RESTORED_LOG_START, RecoveryState};
+use crate::entry::{Configuration, Payload, RecoveryState};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term};
 
 impl Raft {
@@ -73,12 +73,12 @@ impl Raft {
     pub(super) fn is_promotable(&self) -> bool {
         let names_us = |config: &Configuration| {
             let sets = [&config.voters, &config.outgoing];
-            sets.iter().any(|set| set.get(&self.id()).is_some_and(|incarnation| *incarnation == self.incarnation()))
+            sets.iter().any(|set| set.get(&self.id()).is_some_and(|incarnation| self.is_own_name(*incarnation)))
         };
         let config = self.log.config();
         let is_voter =
             names_us(config) || (self.log.config_index() > self.commit && names_us(&self.log.config_at(self.commit).1));
-        is_voter && self.recovery_state() == RecoveryState::Normal
+        is_voter && self.recovery_state() == RecoveryState::Normal && !self.would_begin_second_history(self.log.last())
     }
 
     /// Starts a pre-vote, which checks whether this member could win an election. (Raft thesis §9.6)
@@ -91,6 +91,7 @@ impl Raft {
         // A pre-vote does not disrupt other members, so it can be retried sooner than an election.
         let half = u64::try_from(self.config.election_timeout.as_nanos() / 2).unwrap_or(u64::MAX).max(1);
         self.election_deadline = Instant((self.now + self.config.heartbeat).0.saturating_add(self.rng.below(half)));
+        self.query_late_members(out);
         let body = Body::PreVote { last_index: self.log.last(), last_term: self.log.last_term() };
         self.request_votes(&body, out);
         self.tally_votes(out);
@@ -127,13 +128,16 @@ impl Raft {
     /// Starts an election if a quorum has granted pre-votes, or becomes the leader if a quorum has granted votes. A
     /// candidate's own vote counts only once it is durable.
     pub(super) fn tally_votes(&mut self, out: &mut Vec<Output>) {
+        if matches!(self.role, Role::Follower | Role::Leader) {
+            return;
+        }
         if self.role == Role::Candidate && self.vote_write <= self.persisted {
             self.votes.insert(self.id(), (self.incarnation(), true));
         }
         let votes = &self.votes;
         let is_granted =
             |id: NodeId, incarnation: Incarnation| votes.get(&id).is_some_and(|vote| *vote == (incarnation, true));
-        let has_won = is_quorum(self.log.config(), is_granted);
+        let has_won = is_quorum(&self.config_with_late_members(), is_granted);
         match self.role {
             Role::PreCandidate if has_won => self.campaign(false, out),
             Role::Candidate if has_won => self.become_leader(out),
@@ -163,13 +167,14 @@ impl Raft {
         self.sync_peers();
         // Members may have bootstrapped with different incarnations in their configurations. The first entry of a
         // cluster's log is therefore the leader's configuration, which all members adopt.
-        let is_restored = (self.log.start(), self.log.last()) == (RESTORED_LOG_START.0, RESTORED_LOG_START.0);
-        let is_first_entry = self.log.config_index() == LogIndex(0) || is_restored;
+        let is_first_entry = self.log.config_index() == LogIndex(0) || self.has_only_restored_state();
         reach!(BootstrapConfig if is_first_entry);
         // Members that follow etcd may also have different configurations, because each has applied its own part of the
         // log.
         let is_first_entry = is_first_entry || self.has_etcds_config();
-        let first = if is_first_entry { Payload::Config(self.log.config().clone()) } else { Payload::Empty };
+        let config = self.config_with_late_members();
+        let first =
+            if is_first_entry || config != *self.log.config() { Payload::Config(config) } else { Payload::Empty };
         self.append_new(first);
         self.start_round(out);
     }
@@ -183,7 +188,9 @@ impl Raft {
     /// Returns whether a candidate's log is at least as up-to-date as this member's log (Raft §5.4.1). If this member
     /// was rolled back, the candidate's log must also reach the committed index that this member lost.
     fn is_up_to_date(&self, last_index: LogIndex, last_term: Term) -> bool {
-        (last_term, last_index) >= (self.log.last_term(), self.log.last()) && self.rollbacks.allows_leader(last_index)
+        (last_term, last_index) >= (self.log.last_term(), self.log.last())
+            && self.rollbacks.allows_leader(last_index)
+            && !self.would_begin_second_history(last_index)
     }
 
     /// Returns whether this member may grant votes. It does not have to be a voter in its own configuration, because it

@@ -30,6 +30,7 @@
 
 use alloc::vec::Vec;
 
+use super::restored::placeholder_of;
 use super::{Body, Message, Output, Raft};
 use crate::entry::{RESTORED_LOG_START, RecoveryState};
 use crate::{Incarnation, NodeId, Term};
@@ -37,7 +38,7 @@ use crate::{Incarnation, NodeId, Term};
 /// The threshold that distinguishes an encoded incarnation from a real term in a [`Body::BootstrapReply`]. Older builds
 /// send their term, which is below this value. An encoded incarnation is a random 62-bit number, so in practice it is
 /// below this value only if it is 0, which means unknown.
-const NAMES_MIN: Term = Term(1 << 32);
+pub(super) const NAMES_MIN: Term = Term(1 << 32);
 
 /// The state of the check that a leader belongs to the same cluster as this member.
 #[derive(Clone, Debug, Default)]
@@ -84,8 +85,11 @@ impl Raft {
         let has_begun_apart = self.commit == self.log.start()
             && self.log.start() <= RESTORED_LOG_START.0
             && message.term == self.named_incarnation(from);
+        // A late restored member that no entry names yet may meet a leader that joined after the restore.
+        let is_late =
+            message.term == name(placeholder_of(to)) && (self.has_only_restored_state() || self.awaits(self.id(), to));
         self.leader_check.asked = None;
-        if is_older_build || has_begun_apart || message.term == name(self.incarnation()) {
+        if is_older_build || is_late || has_begun_apart || message.term == name(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
         } else if !self.leader_check.may_be_removed {
@@ -103,6 +107,6 @@ impl Raft {
 
 /// Encodes an incarnation as a term. The two lowest bits are dropped, because receivers ignore messages whose term is
 /// implausibly large.
-fn name(incarnation: Incarnation) -> Term {
+pub(super) fn name(incarnation: Incarnation) -> Term {
     Term(incarnation.0 >> 2)
 }

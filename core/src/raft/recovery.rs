@@ -28,7 +28,8 @@
 //! - The other member is Normal and is not a bootstrap peer. Then an earlier incarnation of the asker has, or may have,
 //!   taken part in the cluster. The asker becomes Recovering.
 //! - The other member is Recovering. It has no information about the past, so it is skipped. At most a minority may be
-//!   skipped.
+//!   skipped, and only if a Normal member agrees or the asker was restored. Otherwise the Recovering member is the
+//!   last trace of a cluster whose other disks are missing.
 //!
 //! If no answer was of the second kind, the asker becomes Normal.
 //!
@@ -44,12 +45,10 @@
 //!
 //! **A restored cluster.** A cluster that was made from a snapshot file bootstraps on top of the one state that all its
 //! members were given ([`RESTORED_LOG_START`]). It begins with a majority, as described below, because these disks were
-//! created deliberately. The restore names the other members by a placeholder incarnation, which is derived from the
-//! restored state and which no disk has. The placeholder stays in the configuration until the member joins. So a member
-//! that starts late can learn from any established member whether the cluster runs on the same restored state. If it
-//! does, the late member starts over ([`Output::StartOver`]), which is safe because its disk has made no promises yet.
-//! If not, the late member was restored alone and the others have run before. Then it stays Bootstrapping, because it
-//! would otherwise mistake the last index of its state for a position in the log of the others.
+//! created deliberately. `restored.rs` explains how its members recognize each other, and how a late one joins. A
+//! member that was restored alone, or from another backup, stays Bootstrapping, because it would otherwise mistake the
+//! last index of its state for a position in the log of the others. An empty member that hears from a restored one
+//! becomes Recovering.
 //!
 //! **Beginning with a majority** ([`Raft::begin_with_majority`]). The asker stops waiting for silent members once a
 //! majority, including itself, has agreed for [`MAJORITY_WAIT`] election timeouts. It names the silent members by an
@@ -149,8 +148,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::former_cluster::NAMES_MIN;
 use super::progress::Progress;
 use super::quorum::is_quorum;
+use super::restored::placeholder_of;
 use super::{Body, Input, Message, Output, Raft};
 use crate::entry::{Configuration, Identity, Payload, RESTORED_LOG_START, Record, RecoveryState};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
@@ -182,6 +183,14 @@ pub(super) struct Bootstrap {
     needs_majority: bool,
     /// The time since which a majority has agreed that the cluster is new.
     majority_since: Option<Instant>,
+    /// Whether a Normal member has agreed, so the cluster has already started.
+    has_started: bool,
+    /// Whether a Normal member names this restored member by its placeholder.
+    is_late: bool,
+    /// Whether a member that names this member by its placeholder has entries.
+    lacks_entries: bool,
+    /// The restored members that have started since this member's bootstrap, and that still have a placeholder.
+    pub(super) late_members: BTreeMap<NodeId, Incarnation>,
 }
 
 /// A change of the recovery state that takes effect once `write` is durable.
@@ -210,13 +219,20 @@ impl Raft {
         }
         self.bootstrap.deadline = self.now + self.config.heartbeat;
         let answers = &self.bootstrap.answers;
-        let has_agreed = |id: &NodeId| answers.get(id).is_some_and(|(_, agrees)| *agrees);
+        let needs_normal = self.needs_normal_answer();
+        let has_agreed = |id: &NodeId| !needs_normal && answers.get(id).is_some_and(|(_, agrees)| *agrees);
         let ids: Vec<NodeId> =
             self.log.config().voters.keys().copied().filter(|id| *id != self.id() && !has_agreed(id)).collect();
         for to in ids {
             self.send(to, Body::BootstrapQuery, out);
         }
         self.decide_bootstrap();
+    }
+
+    /// Returns whether a Recovering member shows that a cluster exists, and no Normal member has confirmed that this
+    /// empty member took part in its bootstrap.
+    fn needs_normal_answer(&self) -> bool {
+        !self.bootstrap.has_started && !self.is_restored() && self.bootstrap.answers.values().any(|(_, agrees)| !agrees)
     }
 
     /// Returns whether a single initial member has listened for peers long enough without being suspended. If not,
@@ -310,7 +326,8 @@ impl Raft {
                 self.bootstrap.deadline = self.now;
             }
         }
-        let is_bootstrap_peer = self.bootstrap_peers.get(&from) == Some(&incarnation);
+        let is_bootstrap_peer = self.bootstrap_peers.get(&from) == Some(&incarnation)
+            || (self.has_only_restored_state() && self.awaits(from, incarnation));
         let recovery_state = self.recovery_state();
         let body = Body::BootstrapReply { to: incarnation, recovery_state, is_bootstrap_peer };
         let message = Message { term: self.named_incarnation(from), ..self.header().with(body) };
@@ -321,6 +338,7 @@ impl Raft {
     pub(super) fn on_bootstrap_reply(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) {
         let Body::BootstrapReply { to, recovery_state, is_bootstrap_peer } = message.body else { return };
         if self.recovery_state() == RecoveryState::Normal {
+            self.note_late_member(from, message);
             return self.on_leader_answer(from, message, out);
         }
         let is_bootstrapping = self.recovery_state() == RecoveryState::Bootstrapping && self.state_change.is_none();
@@ -329,9 +347,17 @@ impl Raft {
         }
         let incarnation = message.incarnation;
         match recovery_state {
+            RecoveryState::Bootstrapping if self.has_other_state(from, message) => return,
+            RecoveryState::Bootstrapping if !self.is_restored() && message.term >= NAMES_MIN => {
+                // The sender names this member by a placeholder, so it was restored.
+                return self.change_recovery_state(RecoveryState::Recovering, None);
+            }
             RecoveryState::Bootstrapping => _ = self.bootstrap.answers.insert(from, (incarnation, true)),
-            RecoveryState::Normal if is_bootstrap_peer => {
-                _ = self.bootstrap.answers.insert(from, (incarnation, true));
+            RecoveryState::Normal if is_bootstrap_peer || self.is_named_after_restore(from, message) => {
+                self.bootstrap.has_started = true;
+                self.bootstrap.is_late |= self.is_awaited(message);
+                self.bootstrap.lacks_entries |= self.is_awaited(message) && !is_bootstrap_peer;
+                self.bootstrap.answers.insert(from, (incarnation, true));
             }
             RecoveryState::Normal if self.is_restored() && self.is_awaited(message) => {
                 self.bootstrap.deadline = Instant::FAR;
@@ -339,7 +365,14 @@ impl Raft {
             }
             // The restored state is not part of that cluster's log, so this member must not join. Removing its data
             // directory loses only the restored state, and lets it rejoin as Recovering.
-            RecoveryState::Normal if self.is_restored() => return,
+            RecoveryState::Normal if self.is_restored() => {
+                if self.knows_earlier_disk(from, message) {
+                    // The wait for missing answers begins again, so it does not end while the sender is reachable.
+                    self.bootstrap.answers.remove(&from);
+                    self.bootstrap.majority_since = None;
+                }
+                return;
+            }
             RecoveryState::Normal => {
                 reach!(LostDiskRecognized);
                 return self.change_recovery_state(RecoveryState::Recovering, None);
@@ -360,7 +393,9 @@ impl Raft {
         let config = self.log.config();
         let answers = &self.bootstrap.answers;
         let agreeing = 1 + answers.values().filter(|(_, agrees)| *agrees).count();
-        if self.state_change.is_some() || agreeing <= config.voters.len() / 2 {
+        // A late restored member needs no majority of the initial members, some of which may have been removed.
+        let may_finish = self.bootstrap.is_late || agreeing > config.voters.len() / 2;
+        if self.state_change.is_some() || !may_finish || self.needs_normal_answer() {
             self.bootstrap.majority_since = None;
             return;
         }
@@ -374,6 +409,7 @@ impl Raft {
         reach!(BootstrapWithMajority if !all);
         let incarnation = |(id, named): (&NodeId, &Incarnation)| match answers.get(id) {
             Some((incarnation, _)) => (*id, *incarnation),
+            None if *id == own && self.bootstrap.lacks_entries => (own, placeholder_of(self.incarnation())),
             None => (*id, if *id == own { self.incarnation() } else { *named }),
         };
         let voters = config.voters.iter().map(incarnation).collect();

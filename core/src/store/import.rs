@@ -20,6 +20,7 @@ use super::quota::LogicalSize;
 use super::records::RecordLoader;
 use super::rows::{self, CompactionCursor, LeaseRow, Put, Record, Totals};
 use super::{LeaseRecord, Members, Store};
+use crate::auth::local_hash;
 use crate::entry::FEATURE_LEVEL;
 use crate::format::codec;
 use crate::request::Alarm;
@@ -130,14 +131,38 @@ pub fn import_with_v2<H: History>(
     v2: &v2::State,
     write: &mut WriteRow<'_, H::Error>,
 ) -> Result<Imported, H::Error> {
+    import_with_digest(history, import, members, v2, write).map(|(imported, _)| imported)
+}
+
+/// Does the work of [`import_with_v2`], and also returns a digest of the state that does not depend on `members`.
+///
+/// # Errors
+/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
+#[doc(hidden)]
+pub fn import_with_digest<H: History>(
+    history: &H,
+    import: &Import,
+    members: Option<&Members>,
+    v2: &v2::State,
+    write: &mut WriteRow<'_, H::Error>,
+) -> Result<(Imported, u64), H::Error> {
     let indexed = IndexedHistory::new(history, import)?;
-    let mut builder = RecordBuilder::new(&indexed, import);
+    let mut hashed = import.clone();
+    if members.is_some() {
+        hashed
+            .auth
+            .users
+            .values_mut()
+            .for_each(|user| user.password = user.password.as_deref().map(local_hash::unmark));
+    }
+    let mut builder = RecordBuilder::new(&indexed, &hashed);
     history.changes(&mut |change| {
         builder.count(&change);
         Ok(())
     })?;
     let (logical_size, hash) = builder.finish(&mut |_, _, _| ());
-    let hash = if members.is_some() { 0 } else { hash ^ v2.digest() };
+    let digest = hash ^ v2.digest();
+    let hash = if members.is_some() { 0 } else { digest };
 
     let IndexedHistory { store, floor, revision, detached } = &indexed;
     let totals = Totals {
@@ -192,7 +217,7 @@ pub fn import_with_v2<H: History>(
     builder.finish(&mut record);
     written?;
     values(history, store, write)?;
-    Ok(Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() })
+    Ok((Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() }, digest))
 }
 
 /// Adds the rows of users and roles.
