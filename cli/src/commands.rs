@@ -12,6 +12,7 @@ mod completion;
 mod doctor;
 mod endpoint;
 mod examine;
+mod export;
 mod find;
 mod global;
 mod help;
@@ -30,6 +31,7 @@ mod reference;
 mod role;
 mod snapshot;
 mod status;
+mod survivor;
 mod txn;
 mod user;
 mod watch;
@@ -358,6 +360,14 @@ pub const COMMANDS: &[Command] = &[
         "role revoke-permission --prefix reader app/",
     ),
     command(
+        "snapshot export",
+        "<data directory> <filename> [options]",
+        "Writes a snapshot file from a stopped member's data",
+        export::FLAGS,
+        "snapshot export m1.etcd backup.db",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
         "snapshot restore",
         "[options] <filename>",
         "Creates a member's data directory from a snapshot or from etcd's data",
@@ -381,6 +391,22 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(ALL),
     command("status", "", "Shows the cluster's state and its members", &[], "status").of(&[Tool::Quoratectl]),
+    command(
+        "survivor compare",
+        "<report or data directory>...",
+        "Names the stopped member that has the latest data",
+        survivor::COMPARE_FLAGS,
+        "survivor compare m1.json m2.json",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
+        "survivor report",
+        "<data directory> [options]",
+        "Summarizes a stopped member's data for survivor compare",
+        survivor::REPORT_FLAGS,
+        "survivor report m1.etcd",
+    )
+    .of(&[Tool::Quoratectl]),
     command("txn", "[options]", "Runs a transaction read from stdin", txn::FLAGS, "txn --interactive"),
     command("user add", "<user name or user:password> [options]", "Adds a user", user::ADD_FLAGS, "user add ann"),
     command("user delete", "<user name>", "Deletes a user", &[], "user delete ann"),
@@ -628,10 +654,13 @@ async fn dispatch(c: &Context) -> Result<()> {
         "role grant-permission" => role::grant_permission(c).await,
         "role list" => role::list(c).await,
         "role revoke-permission" => role::revoke_permission(c).await,
+        "snapshot export" => export::export(c),
         "snapshot restore" => snapshot::restore(c),
         "snapshot save" => backup::save(c).await,
         "snapshot status" => snapshot::status(c),
         "status" => status::status(c).await,
+        "survivor compare" => survivor::compare(c),
+        "survivor report" => survivor::report(c),
         "txn" => txn::txn(c).await,
         "user add" => user::add(c).await,
         "user delete" => user::delete(c).await,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::Revision;
 use quorate_etcd::snapshot::{EtcdFile, STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
-use quorate_storage::offline::{self, OfflineError};
+use quorate_storage::offline::{self, OfflineError, Reading, Stopped};
 use quorate_storage::snapshot_file::DiskFile;
 
 use crate::commands::endpoint::CLUSTER;
@@ -27,6 +27,9 @@ pub(super) const GLOBAL_FLAGS: &[Flag] =
     &[TIMEOUT, Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w')];
 
 const DATA_DIR: Flag = Flag::string("data-dir", "", "data directory of a stopped member");
+
+pub(super) const WAL_DIR: Flag =
+    Flag::string("wal-dir", "", "directory of the member's write-ahead log, if it was copied or moved");
 
 pub(super) const DEFRAG_FLAGS: &[Flag] = &[DATA_DIR, TIMEOUT];
 /// The `defrag` flags of etcdctl and quoratectl, which work both online and offline, as in etcdctl 3.5.
@@ -62,6 +65,13 @@ pub(super) fn when_free<T, E: std::fmt::Display>(
 pub(super) fn open(context: &Context, path: &str) -> Result<DiskFile> {
     exists(Path::new(path))?;
     when_free(context, OfflineError::is_locked, || offline::open(path.as_ref()))
+}
+
+/// Reads the data of a stopped Quorate member. `wal_dir` is empty unless it overrides the log's location.
+pub(super) fn open_stopped(context: &Context, path: &str, wal_dir: &str, salvages: bool) -> Result<Stopped> {
+    exists(Path::new(path))?;
+    let reading = Reading { wal_dir: (!wal_dir.is_empty()).then_some(Path::new(wal_dir)), salvages };
+    when_free(context, OfflineError::is_locked, || Stopped::open(path.as_ref(), reading))
 }
 
 fn exists(path: &Path) -> Result<()> {

@@ -74,6 +74,7 @@ pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
     ("lease", Section::Keys, "Grants, renews and revokes leases"),
     ("member", Section::Cluster, "Manages cluster membership"),
     ("snapshot", Section::Cluster, "Saves, inspects and restores snapshots"),
+    ("survivor", Section::Cluster, "Chooses the member to keep after a lost quorum"),
     ("hashkv", Section::Cluster, ""),
     ("migrate", Section::Cluster, ""),
     ("make-mirror", Section::Utility, ""),

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::status as read;
+use quorate_member::survivor::Survivor;
 use quorate_storage::restore::{Restore, RestoreError, restore as make};
 use quorate_storage::{offline, takeover};
 
-use crate::commands::offline::{TIMEOUT, open, when_free};
+use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
@@ -125,6 +126,17 @@ fn is_etcd_folder(path: &Path) -> bool {
 /// `snapshot status`.
 pub(super) fn status(context: &Context) -> Result<()> {
     let path = context.only_argument("snapshot status requires exactly one argument")?;
-    let status = read(open(context, path)?).map_err(|error| Failure::error(error.to_string()))?;
+    let file = if offline::is_quorate(path.as_ref()) {
+        let member = open_stopped(context, path, "", false)?;
+        let Survivor { index, term, .. } = member.survivor();
+        eprintln!(
+            "The log ends at entry {index} of term {term}, and the revision includes uncommitted entries. To choose \
+             between members, use `quoratectl survivor compare`."
+        );
+        member.to_file(None).map_err(|error| Failure::error(error.to_string()))?
+    } else {
+        open(context, path)?
+    };
+    let status = read(file).map_err(|error| Failure::error(error.to_string()))?;
     context.printer.show(&status)
 }

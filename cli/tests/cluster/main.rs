@@ -13,4 +13,5 @@ mod mirror;
 mod names;
 mod server;
 mod status;
+mod survivor;
 mod terminal;

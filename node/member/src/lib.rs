@@ -32,6 +32,8 @@ pub mod quorum_info;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
 pub mod status;
+#[doc(hidden)]
+pub mod survivor;
 pub mod url;
 #[cfg(not(feature = "mutants"))]
 pub mod v2;

@@ -4,6 +4,7 @@
 //! <data-dir>/member/format           text: "quorate data directory, format 1", then "features:" and their names
 //! <data-dir>/member/wal/             the write-ahead log (see quorate_core::format::wal), or a link to it
 //! <data-dir>/member/wal.moved-<n>/   the unused original of a log that was moved to `--wal-dir`
+//! <data-dir>/member/wal-owner        the directory that made the link `wal`, so that a copy does not follow it
 //! <data-dir>/member/log-stamp        text: the log's position at the last start or stop (see boot::Stamp)
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
@@ -33,6 +34,7 @@ use crate::fjall::{FjallBackends, Options};
 
 mod inventory;
 mod log_dir;
+mod log_owner;
 mod restored_cluster;
 
 /// The format this build writes. A build that must change the layout raises it and reads both.
@@ -170,6 +172,27 @@ impl DataDir {
         Ok(Self { member, syncs_log: true, _lock: lock, wal_lock })
     }
 
+    /// Checks the format of the existing data directory `path`, and keeps servers out of it. Nothing is written.
+    pub(crate) fn open_for_reading(path: &Path) -> Result<Self, DataDirError> {
+        let (member, format) = (path.join("member"), path.join("member/format"));
+        let text = fs::read_to_string(&format).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if is_etcd(path) => DataDirError::Etcd(path.to_owned()),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
+                DataDirError::refusal(path, "it has no file member/format. Pass the member's --data-dir".to_owned())
+            }
+            _ => DataDirError::Io { path: format, error },
+        })?;
+        check_format(&text, &member)?;
+        check_no_etcd_data(path, &member)?;
+        Ok(Self { _lock: Lock::share(path, &member)?, member, syncs_log: false, wal_lock: None })
+    }
+
+    /// Keeps servers out of the log in `folder`, without writing to it.
+    pub(crate) fn lock_log_for_reading(&mut self, folder: &Path) -> Result<(), DataDirError> {
+        self.wal_lock = folder.exists().then(|| Lock::share(folder, folder)).transpose()?;
+        Ok(())
+    }
+
     /// Opens the directory as [`DataDir::open`] does. Like etcd, it waits and logs a warning while another process
     /// holds the lock.
     ///
@@ -282,7 +305,7 @@ pub(super) fn unused_name(folder: &Path, stem: &str) -> PathBuf {
 }
 
 /// The names of the entries of `folder`; none if it does not exist.
-fn names(folder: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn names(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -316,8 +339,9 @@ pub(super) async fn when_free<T, E: std::fmt::Display>(
 #[derive(Debug)]
 struct Lock {
     /// The file `member/lock`, locked by `fcntl`, which NFS passes on to the server and so to other hosts. It is closed
-    /// first, because closing it would also release the lock of this process's next `Lock`.
-    _file: File,
+    /// first, because closing it would also release the lock of this process's next `Lock`. A reader does
+    /// without it if the file is missing.
+    _file: Option<File>,
     /// The `member` directory, locked with `flock`. NFS does not send directory locks to the server, so this lock
     /// excludes only processes on the same host. These include older versions that take no other lock.
     _folder: FlockGuard,
@@ -336,6 +360,15 @@ impl Drop for FlockGuard {
 
 impl Lock {
     fn take(path: &Path, member: &Path) -> Result<Self, DataDirError> {
+        Self::new(path, member, FlockOperation::NonBlockingLockExclusive)
+    }
+
+    /// Takes locks that exclude writers only. This works on a read-only file system.
+    fn share(path: &Path, member: &Path) -> Result<Self, DataDirError> {
+        Self::new(path, member, FlockOperation::NonBlockingLockShared)
+    }
+
+    fn new(path: &Path, member: &Path, operation: FlockOperation) -> Result<Self, DataDirError> {
         let io = |path: &Path, error| DataDirError::Io { path: path.to_owned(), error };
         let check = |name: &Path, locked| match locked {
             Ok(()) => Ok(()),
@@ -345,13 +378,19 @@ impl Lock {
         // The directory comes first. A lock of `fcntl` belongs to the process, which would lose it by opening and closing
         // the file a second time.
         let folder = File::open(member).map_err(|error| io(member, error))?;
-        check(member, flock(&folder, FlockOperation::NonBlockingLockExclusive))?;
+        check(member, flock(&folder, operation))?;
         let folder = FlockGuard(folder);
         let name = member.join(LOCK);
-        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&name);
+        let file = match operation {
+            FlockOperation::NonBlockingLockShared if !name.exists() => {
+                return Ok(Self { _folder: folder, _file: None });
+            }
+            FlockOperation::NonBlockingLockShared => File::open(&name),
+            _ => File::options().write(true).create(true).truncate(false).mode(0o600).open(&name),
+        };
         let file = file.map_err(|error| io(&name, error))?;
-        check(&name, fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive))?;
-        Ok(Self { _folder: folder, _file: file })
+        check(&name, fcntl_lock(&file, operation))?;
+        Ok(Self { _folder: folder, _file: Some(file) })
     }
 }
 

@@ -48,6 +48,7 @@ mod folder;
 mod merge;
 mod pacing;
 mod progress;
+pub(crate) mod read_only;
 mod scrub;
 mod shared;
 mod stored;

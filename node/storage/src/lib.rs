@@ -14,8 +14,11 @@ pub mod datadir;
 pub mod etcd_snapshot;
 pub mod file_disk;
 pub mod fjall;
+#[doc(hidden)]
+pub mod misplaced;
 pub mod offline;
 pub mod parallel;
 pub mod restore;
+mod scratch;
 pub mod snapshot_file;
 pub mod takeover;

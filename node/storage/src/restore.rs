@@ -2,7 +2,7 @@
 //!
 //! Every member of the new cluster is restored from the same file with its own name, and is then started. A majority
 //! starts the cluster on top of the restored state (`quorate_core::entry::RESTORED_LOG_START`). Members that start
-//! later start over and receive the cluster's state. The data is built in a separate directory and moved into place
+//! later catch up like any follower. The data is built in a separate directory and moved into place
 //! once all of it is durable.
 
 use std::ops::ControlFlow;
@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_core::entry::RESTORED_LOG_START;
+use quorate_core::raft::restored;
 use quorate_core::store::{Imported, import_with_v2};
-use quorate_core::{ClusterId, Incarnation};
+use quorate_core::{ClusterId, Generation, Incarnation};
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
@@ -22,7 +23,7 @@ use quorate_member::wal;
 use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
-use crate::offline::{self, OfflineError};
+use crate::offline::{self, OfflineError, Reading, Stopped};
 use crate::snapshot_file::{DiskFile, FileError};
 
 /// The options of [`restore`]. (etcdutl: snapshot restore)
@@ -109,14 +110,6 @@ pub fn restore(
     if let Some(wal_dir) = options.wal_dir.as_ref().filter(|wal_dir| wal_dir.exists()) {
         return Err(RestoreError::WalDir(wal_dir.clone()));
     }
-    let boot = BootOptions {
-        cluster: options.initial_cluster.cluster,
-        member: options.initial_cluster.member,
-        voters: options.initial_cluster.members.iter().map(|member| member.id).collect(),
-        incarnation: Incarnation(getrandom::u64().map_err(io::Error::from)?),
-        joins: false,
-        active_configs: None,
-    };
     let file = open(options)?;
     let folders = [Some(target), options.wal_dir.as_ref()].into_iter().flatten();
     let created: Vec<&Path> =
@@ -126,7 +119,7 @@ pub fn restore(
     if part.exists() {
         fs::remove_dir_all(&part)?;
     }
-    let made = make(&file, options, &boot, &part, progress).and_then(|imported| {
+    let made = make(&file, options, &part, progress).and_then(|imported| {
         fs::rename(part.join("member"), target.join("member"))?;
         fs::remove_dir(&part)?;
         sync_dir(target)?;
@@ -147,6 +140,11 @@ fn is_missing(path: &Path) -> bool {
 fn open(options: &Restore) -> Result<EtcdFile<DiskFile>, RestoreError> {
     let file = match options.file.is_dir() {
         false if !options.skip_hash_check => DiskFile::open_checked(&options.file)?,
+        true if offline::is_quorate(&options.file) || offline::data_dir_of_state(&options.file).is_some() => {
+            let source = Stopped::open(&options.file, Reading::default())?;
+            source.check_restorable(false)?;
+            source.to_file(options.data_dir.ancestors().find(|path| !is_missing(path)))?
+        }
         _ => offline::open(&options.file)?,
     };
     Ok(EtcdFile::open(file)?)
@@ -155,7 +153,6 @@ fn open(options: &Restore) -> Result<EtcdFile<DiskFile>, RestoreError> {
 fn make(
     file: &EtcdFile<DiskFile>,
     options: &Restore,
-    boot: &BootOptions,
     path: &Path,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
 ) -> Result<Imported, RestoreError> {
@@ -165,7 +162,7 @@ fn make(
     }
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
     plan.bump = options.bump;
-    let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(boot.generation())?;
+    let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
     let mut written = 0;
     let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
@@ -176,13 +173,29 @@ fn make(
     })?;
     filling.finish()?;
     data_dir.set_restored_cluster(&options.initial_cluster)?;
+    let InitialCluster { cluster, member, ref members } = options.initial_cluster;
+    let (incarnation, placeholder) = name_state(&data_dir, cluster, imported.hash)?;
+    let voters = members.iter().map(|member| member.id).collect();
+    let boot = BootOptions { cluster, member, voters, incarnation, joins: false, active_configs: None };
     // The log says where the state is, so it comes last.
-    create_restored_log(data_dir.wal()?, wal::Options::default(), boot, awaited(boot.cluster, imported.hash))?;
+    create_restored_log(data_dir.wal()?, wal::Options::default(), &boot, placeholder)?;
     Ok(imported)
 }
 
-/// Returns the placeholder incarnation for members of a restored cluster that have not joined yet. It is the same for
-/// all members restored from one state. Its highest bit is set, so it is large for any hash.
-pub(super) fn awaited(cluster: ClusterId, state_hash: u64) -> Incarnation {
-    Incarnation((cluster.0.rotate_left(32) ^ state_hash) | 1 << 63)
+/// The generation of a restored state until its digest, and therefore its incarnation, is known.
+pub(super) const UNNAMED: Generation = Generation(0);
+
+/// Moves the state in [`UNNAMED`] to the first generation of a new incarnation. Returns that incarnation, and the
+/// placeholder for the other members that are restored from a state with this `digest`.
+pub(super) fn name_state(
+    data_dir: &DataDir,
+    cluster: ClusterId,
+    digest: u64,
+) -> io::Result<(Incarnation, Incarnation)> {
+    let placeholder = restored::placeholder(cluster.0 ^ digest);
+    let incarnation = restored::incarnation(placeholder, getrandom::u32()?);
+    let kv = data_dir.kv();
+    fs::rename(kv.join(UNNAMED.to_string()), kv.join(Generation::first(incarnation).to_string()))?;
+    sync_dir(&kv)?;
+    Ok((incarnation, placeholder))
 }

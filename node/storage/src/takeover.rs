@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
 use quorate_core::request::Member;
-use quorate_core::store::{Change, History, Import, import_with_v2};
+use quorate_core::store::{Change, History, Import, import_with_digest};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_etcd::etcd_dir::{
     DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Takeover, Unsupported, V2Store, WrittenLog, sequence,
@@ -43,7 +43,7 @@ pub use crate::datadir::is_etcd;
 use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
-use crate::restore::awaited;
+use crate::restore::{UNNAMED, name_state};
 use crate::snapshot_file::{DiskFile, FileError};
 
 /// The error of a failed takeover. etcd's data directory is unchanged.
@@ -201,6 +201,11 @@ pub fn has_v2_data(path: &Path, wal_dir: Option<&Path>) -> bool {
     log.writes_v2_data() || paths.read_snapshot(log.snapshot).is_ok_and(|((_, v2), _)| !v2.state().is_empty())
 }
 
+/// Reads the log of etcd's data directory at `path`, if the directory is waiting for a takeover.
+pub(crate) fn peek_log(path: &Path) -> Option<WrittenLog> {
+    Paths::of(path, None).read_log(peek(path)?.applied).ok()
+}
+
 /// Returns whether a running etcd has locked its database in the data directory at `path`.
 #[must_use]
 pub fn is_in_use(path: &Path) -> bool {
@@ -337,19 +342,17 @@ impl Paths {
             let plan = database.import_member(index, term)?;
             let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(generation)?;
             let history = Counted { database, changes };
-            let imported = import_with_v2(&history, &plan, Some(&members), &v2, &mut |key, value| {
+            let (imported, digest) = import_with_digest(&history, &plan, Some(&members), &v2, &mut |key, value| {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
             })?;
             filling.finish()?;
             info!(revision = imported.revision.0, keys = imported.keys, "finished importing etcd's database");
-            Ok::<_, Reason>(imported.revision)
+            Ok::<_, Reason>(digest)
         };
         if is_restored {
-            let mut log = restored(log, Incarnation(getrandom::u64().map_err(io::Error::from)?));
-            let revision = fill(RESTORED_LOG_START, log.generation)?;
-            let (own, awaited) =
-                (log.identity.member, awaited(log.identity.cluster, revision.0.cast_unsigned() ^ v2.digest()));
-            log.config.voters.iter_mut().filter(|(id, _)| **id != own).for_each(|(_, named)| *named = awaited);
+            let digest = fill(RESTORED_LOG_START, UNNAMED)?;
+            let (incarnation, placeholder) = name_state(&data_dir, log.identity.cluster, digest)?;
+            let log = restored(log, incarnation, placeholder);
             return Ok(create_log_of(data_dir.wal()?, wal::Options::default(), &log)?);
         }
         // A log that begins with its first entry needs no state.
@@ -425,8 +428,9 @@ impl Paths {
 
 /// Returns the log that `quoratectl snapshot restore` would have created instead of `log`. If the incarnation were
 /// derived from the IDs, a data directory from before the restore would count in the restored cluster.
-fn restored(log: Recovered, incarnation: Incarnation) -> Recovered {
+fn restored(log: Recovered, incarnation: Incarnation, placeholder: Incarnation) -> Recovered {
     let Recovered { identity, mut config, .. } = log;
+    config.voters.values_mut().for_each(|named| *named = placeholder);
     config.voters.insert(identity.member, incarnation);
     let (start_index, start_term) = RESTORED_LOG_START;
     Recovered {

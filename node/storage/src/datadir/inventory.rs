@@ -108,7 +108,8 @@ impl DataDir {
             }
             None => format!(
                 "If {log} or {state} was replaced by a copy, put the latest one back. {RECOVER}. Otherwise restore a \
-                 backup into a new directory, and keep this one until you have checked the result"
+                 backup into a new directory, and keep this one until you have checked the result. `quoratectl snapshot \
+                 export --salvage` saves the data that is still readable"
             ),
         };
         let reason = error.conflict().map_or_else(|| error.to_string(), Conflict::to_string);
@@ -116,12 +117,12 @@ impl DataDir {
     }
 
     /// The directory of the log, or the target of the link that stands in its place.
-    pub(super) fn log_path(&self) -> PathBuf {
+    pub(crate) fn log_path(&self) -> PathBuf {
         let wal = self.member.join("wal");
         fs::read_link(&wal).map_or(wal, |target| self.member.join(target))
     }
 
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.member.parent().expect("`member` is in the data directory")
     }
 }

@@ -33,6 +33,7 @@ impl DataDir {
         let target = folder.canonicalize().map_err(io)?;
         let inode = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()));
         if inode(&wal).ok() == Some(inode(&target).map_err(io)?) {
+            self.record_log_owner();
             return Ok(());
         }
         if !wal.is_symlink() && wal.canonicalize().is_ok_and(|wal| target.starts_with(wal)) {
@@ -49,6 +50,7 @@ impl DataDir {
             }
         }
         let aside = self.link_log(&target).map_err(io)?;
+        self.record_log_owner();
         self.wal_lock = Some(lock);
         if has_log {
             let (wal_dir, previous) = (target.display().to_string(), aside.unwrap_or(source).display().to_string());

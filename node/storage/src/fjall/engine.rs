@@ -1,7 +1,7 @@
 //! The fjall database of one generation.
 //!
-//! This is the only file that calls undocumented methods of fjall. There are two, `major_compact` and
-//! `rotate_memtable`, and each call states its reason.
+//! This is the only file that calls undocumented methods of fjall. There are three, `major_compact`,
+//! `rotate_memtable` and `worker_threads_unchecked`, and each call states its reason.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,6 +50,15 @@ impl Engine {
             .with_compaction_filter_factories(Arc::new(move |_| merges.clone()))
             .open()?;
         let rows = database.keyspace(KEYSPACE, || keyspace_options(options))?;
+        Ok(Self { rows, database })
+    }
+
+    /// Opens the database at `path` for reading, with at most `open_tables` open files. It never merges tables.
+    pub(super) fn open_idle(path: &Path, open_tables: usize) -> fjall::Result<Self> {
+        // Undocumented. With a worker, fjall starts to merge level 0 as soon as the database is open.
+        let database =
+            Database::builder(path).worker_threads_unchecked(0).max_cached_files(Some(open_tables)).open()?;
+        let rows = database.keyspace(KEYSPACE, || keyspace_options(Options::default()))?;
         Ok(Self { rows, database })
     }
 

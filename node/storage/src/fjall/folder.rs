@@ -14,7 +14,7 @@ use crate::file_disk::{free_in_background, sync_dir};
 const STRAY: &str = "stray";
 /// The directory in a generation that holds temporary copies of old snapshots.
 pub(super) const COPIES: &str = "copies";
-const JOURNAL: &str = "0.jnl";
+pub(super) const JOURNAL: &str = "0.jnl";
 
 /// The directory of an open database.
 #[derive(Debug)]
