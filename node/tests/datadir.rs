@@ -5,6 +5,7 @@
 
 mod files;
 mod runbooks;
+mod slips;
 mod table;
 
 use std::time::{Duration, Instant};

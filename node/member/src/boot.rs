@@ -37,9 +37,9 @@
 //!
 //! A member *starts over* by moving its log aside and recovering with a new incarnation, as if it had lost its disk.
 //!
-//! A member gives up only data that the other members can restore (`restorable.rs`). If they cannot, or if no member
-//! was asked and the log is inconclusive, the member does not start and its data stays unchanged. Logs and states are
-//! moved aside, never deleted.
+//! A member gives up only data that the other members can restore (`restorable.rs`). Its own log cannot prove that,
+//! because the others may be lost too. So it gives up its log only after a quorum of them has answered. Otherwise the
+//! member does not start and its data stays unchanged. Logs and states are moved aside, never deleted.
 
 use std::io;
 
@@ -61,11 +61,12 @@ mod restorable;
 #[cfg(test)]
 mod tests;
 
-use alone::go_on_alone;
+use alone::{check_has_data, check_may_be_new, go_on_alone};
 pub use conflict::{Conflict, Inventory, Stamp};
 use conflict::{check_owner, last_index};
 use log::open_checked_log;
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
+pub use restorable::is_sound_quorum;
 use restorable::{RecoveryPlan, can_lose_state, is_removed, plan};
 
 /// Where a member keeps its log and its applied state.
@@ -262,7 +263,13 @@ fn recover<S: Storage>(
         // No other member can restore this member, so unusable data must stay in place.
         options.boot.active_configs = Some(vec![vec![options.boot.member]]);
     }
+    // Until the others have been asked, none of them is known to exist.
+    options.boot.active_configs.get_or_insert_default();
     let inventory = storage.inventory()?;
+    let implies_log = inventory.as_ref().is_some_and(|inventory| inventory.implies_log(options.boot.joins));
+    if options.forces_new_cluster && !implies_log && !wal::exists(&mut storage.log()?)? {
+        check_may_be_new(&options.boot)?;
+    }
     let mut opened =
         open_checked_log(|| storage.log(), options.wal, &options.boot, &inventory.clone().unwrap_or_default())?;
     // The identity in the log overrides the configured identity.
@@ -270,6 +277,8 @@ fn recover<S: Storage>(
     if options.is_excluded {
         drop(opened);
         opened = discard_log(storage.log()?, options.wal, &boot, Damage::Excluded)?;
+    } else if options.forces_new_cluster {
+        check_has_data(&opened.recovered)?;
     }
     report(StartEvent::LogOpened(opened.result.clone()));
     // Refuse before an empty state is created, which would be in the way of the operator who puts the real one back.

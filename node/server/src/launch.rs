@@ -45,6 +45,7 @@ use crate::v2::{self, V2};
 use crate::{console, http, task};
 
 mod configure;
+mod founding;
 mod from_etcd;
 mod leaderless;
 mod observer;
@@ -156,6 +157,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, extras.peer_source);
     // This precedes the listeners, so that members which start together do not wait for each other's answers.
     from_etcd::await_takeover(config, extras.migration, &connector).await?;
+    founding::check(config, &connector).await?;
     let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
     let client_listeners = listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?;
     let http_listeners = listen(&config.listen_client_http_urls, &config.client_tls, config.reuses_ports).await?;
@@ -168,6 +170,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
     if let Some(wal_dir) = &config.wal_dir {
         data_dir.keep_log_in(wal_dir)?;
+    } else {
+        data_dir.check_log_is_not_shared()?;
     }
     data_dir.sync_log(!config.is_unsafe_without_fsync);
     if data_dir.is_removed() {

@@ -12,7 +12,7 @@ use crate::etcd::tool;
 use crate::process::{Node, cluster, real_etcd, unpack, wait_for};
 
 /// The only member of a cluster, which has stored the key `first` and is stopped.
-async fn stopped(folder: &Path, flags: &[&str]) -> Node {
+pub(super) async fn stopped(folder: &Path, flags: &[&str]) -> Node {
     let mut node = cluster(folder, 1).remove(0);
     node.add_flags(flags);
     assert_eq!(start(&mut node), Outcome::Serves);

@@ -5,7 +5,7 @@ use std::io;
 use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
-use quorate_member::boot::{BootError, BootResult};
+use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
 use quorate_member::wal;
 
 use super::Host;
@@ -15,7 +15,7 @@ use crate::env::member::{Process, Start};
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::destroy_log;
 use crate::oracles::lost_state::check_started_state;
-use crate::oracles::storage::check_boot_result;
+use crate::oracles::storage::{check_boot_result, check_log_was_replaceable};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Stream;
@@ -82,6 +82,15 @@ impl Host<'_> {
                 // The member's own log does not prove that its peers can restore it.
                 Err(BootError::AskOthers(_)) => match self.ask_members(member, id, true) {
                     Some(answer) => options = answer,
+                    // The bootstrap waits for this member, which waits for a quorum. The operator empties its disk.
+                    None if self
+                        .env
+                        .reached(member)
+                        .any(|it| it.status().recovery_state == RecoveryState::Bootstrapping) =>
+                    {
+                        destroy_log(self.env, self.oracles, now, member, 100 * MILLI, CrashKind::DiskLost);
+                        return Ok(());
+                    }
                     None => {
                         self.retry_start(now, member);
                         return Ok(());
@@ -124,6 +133,8 @@ impl Host<'_> {
             }
             Err(error) => return Err(Oracle::Recovery.violation(format!("member {member} does not start: {error:?}"))),
         };
+        check_log_was_replaceable(self.env, member, &process)?;
+        let machine = &mut self.env.machines[member];
         let had_partial_start = machine.had_partial_start;
         check_boot_result(member, machine, &process)?;
         (machine.is_log_damaged, machine.had_partial_start) = (false, false);
@@ -179,9 +190,7 @@ impl Host<'_> {
     fn start_options(&mut self, now: Nanos, machine: usize, id: NodeId) -> Option<StartOptions> {
         let initial_members: Vec<NodeId> = (0..self.env.setup.members).map(initial_member_id).collect();
         if self.env.setup.churn.is_none() {
-            // The membership is fixed, so any peer would report the initial members.
-            let active_configs = Some(vec![initial_members.clone()]);
-            return Some(StartOptions { joins: false, voters: initial_members, active_configs });
+            return Some(StartOptions { joins: false, voters: initial_members, active_configs: None });
         }
         if self.env.machines[machine].removed {
             self.env.retire(now, machine, id);
@@ -207,15 +216,18 @@ impl Host<'_> {
     }
 
     /// Asks the peers for the voters, until one of them knows member `id`. With `decides`, that peer must also know the
-    /// active configurations, which a member needs if its log or its state is unusable. The server does this in
-    /// `peer::join` and `launch::consult`.
+    /// active configurations, and a quorum of them must answer. A member needs that if its log or its state is
+    /// unusable. The server does this in `peer::join` and `launch::recover`.
     fn ask_members(&self, machine: usize, id: NodeId, decides: bool) -> Option<StartOptions> {
+        let sound = self.env.reached(machine).filter(|process| !process.quorum_info().active_configs().is_empty());
+        let sound: Vec<NodeId> = sound.map(|process| process.replica().raft().identity().member).collect();
         self.env.reached(machine).find_map(|process| {
             let members = process.published().view.members();
             members.get(id)?;
             let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
             let active_configs = Some(process.quorum_info().active_configs()).filter(|sets| !sets.is_empty());
-            (active_configs.is_some() || !decides).then_some(StartOptions { joins: true, voters, active_configs })
+            let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
+            (is_confirmed || !decides).then_some(StartOptions { joins: true, voters, active_configs })
         })
     }
 

@@ -81,6 +81,19 @@ pub(crate) fn check_boot_result(member: usize, machine: &Machine, process: &Proc
     Ok(())
 }
 
+/// Checks that a member that is not excluded discards its log only while a majority of the members runs without it.
+pub(crate) fn check_log_was_replaceable(env: &Env, member: usize, process: &Process) -> Verdict {
+    let has_discarded = matches!(process.boot_result, BootResult::Discarded { .. });
+    let running = env.machines.iter().filter(|machine| machine.process.is_some()).count();
+    // While the membership changes, a single voter may be enough to rebuild a learner.
+    let needed = if env.setup.churn.is_some() { 1 } else { env.setup.members / 2 + 1 };
+    if has_discarded && !env.machines[member].damage.is_excluded && running < needed {
+        let text = format!("member {member} discards its log while only {running} other members run");
+        return Err(Oracle::Recovery.violation(text));
+    }
+    Ok(())
+}
+
 /// Checks that the durable log names an applied state that would survive a power cut now.
 pub(crate) fn check_state_survives(env: &Env, member: usize) -> Verdict {
     let machine = &env.machines[member];

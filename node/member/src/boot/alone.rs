@@ -5,6 +5,7 @@
 //! members' records. As the only voter, it then commits these entries and all earlier ones.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
@@ -14,8 +15,36 @@ use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
 use quorate_core::{BootId, LogIndex, NodeId};
 
-use super::{BootError, OpenedLog};
+use super::{BootError, BootOptions, OpenedLog, last_index};
 use crate::disk::Disk;
+
+/// The reason for refusing a forced start that would replace a cluster by an empty or incomplete one.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "--force-new-cluster needs the cluster's data, but this member has none or had not finished copying it. Check \
+     --data-dir, choose another member with `quoratectl survivor compare`, or restore a backup. `quoratectl snapshot \
+     export --salvage` saves incomplete data, and data that was set aside"
+)]
+struct NoData;
+
+impl From<NoData> for BootError {
+    fn from(reason: NoData) -> Self {
+        Self::Io(io::Error::new(io::ErrorKind::InvalidData, reason))
+    }
+}
+
+/// Checks that a member without a log may be forced. As in etcd, the flag has no effect at the first start of a
+/// single-member cluster.
+pub(super) fn check_may_be_new(boot: &BootOptions) -> Result<(), BootError> {
+    if boot.joins || boot.voters != [boot.member] { Err(NoData.into()) } else { Ok(()) }
+}
+
+/// Checks that the owner of `log` has its cluster's data, or has never had another member.
+pub(super) fn check_has_data(log: &Recovered) -> Result<(), BootError> {
+    let has_others = log.config.members().any(|(id, _)| id != log.identity.member);
+    let is_empty = has_others && last_index(log) == LogIndex(0);
+    if is_empty || log.identity.recovery_state == RecoveryState::Recovering { Err(NoData.into()) } else { Ok(()) }
+}
 
 /// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
 /// the only member and its peer URLs are unchanged.

@@ -49,7 +49,9 @@ impl BootOptions {
     }
 
     /// Whether the other members can restore `member` according to `active_configs`, or `None` if no member was asked.
-    pub(super) fn is_restorable(&self, member: NodeId) -> Option<bool> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_restorable(&self, member: NodeId) -> Option<bool> {
         let configs = self.active_configs.as_ref()?;
         Some(!configs.is_empty() && configs.iter().all(|voters| can_restore(voters.iter(), member)))
     }

@@ -15,6 +15,13 @@ pub(super) fn can_restore<'a>(voters: impl Iterator<Item = &'a NodeId>, member: 
     others.len() >= if own.is_empty() { 1 } else { 2 }
 }
 
+/// Whether the members in `sound`, which have answered with an intact log, are a majority of each of `active_configs`.
+#[doc(hidden)]
+#[must_use]
+pub fn is_sound_quorum(active_configs: &[Vec<NodeId>], sound: &[NodeId]) -> bool {
+    active_configs.iter().all(|voters| 2 * voters.iter().filter(|id| sound.contains(id)).count() > voters.len())
+}
+
 fn can_config_restore(config: &Configuration, member: NodeId) -> bool {
     let can_restore = |voters: &BTreeMap<NodeId, Incarnation>| can_restore(voters.keys(), member);
     can_restore(&config.voters) && (config.outgoing.is_empty() || can_restore(&config.outgoing))

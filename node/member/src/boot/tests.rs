@@ -377,8 +377,27 @@ mod prepared {
     #[test]
     fn a_log_that_ends_before_the_state_is_discarded_unless_the_start_is_forced() {
         let prepared = || Prepared::new(vec![bootstrap(), Payload::Empty], 1, 2);
-        assert!(matches!(prepared().start(false), Ok((BootResult::Discarded { .. }, _))));
+        assert!(matches!(prepared().start(false), Err(BootError::AskOthers(_))), "the others may be lost");
         assert!(matches!(prepared().start(true), Err(BootError::AskOthers(_))));
+        let mut confirmed = start_options(false);
+        confirmed.boot.active_configs = Some(vec![confirmed.boot.voters.clone()]);
+        let started = start(&mut prepared(), confirmed, &mut |_| {}).unwrap();
+        assert!(matches!(started.result, BootResult::Discarded { .. }));
+    }
+
+    #[test]
+    fn a_member_without_its_clusters_data_cannot_be_forced() {
+        let without_log = || Prepared { disk: CrashDisk::default(), state: State::default() };
+        let mut recovering = Prepared::new(vec![bootstrap()], 1, 0);
+        let (mut wal, log) = wal::Wal::open(&mut recovering.disk, OPTIONS).unwrap();
+        let identity = quorate_core::entry::Identity { recovery_state: RecoveryState::Recovering, ..log.identity };
+        wal.append(&[Record::Identity(identity)]).unwrap();
+        wal.sync().unwrap();
+        for mut prepared in [without_log(), Prepared::new(vec![], 0, 0), recovering] {
+            assert!(prepared.start(true).unwrap_err().to_string().contains("needs the cluster's data"));
+        }
+        let single = StartOptions { boot: options(1, 6), ..start_options(true) };
+        assert_eq!(start(&mut without_log(), single, &mut |_| {}).unwrap().result, BootResult::Created);
     }
 
     #[test]

@@ -15,12 +15,18 @@ use quorate_member::{applier, wal};
 use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
 use quorate_storage::fjall::FjallBackends;
+use quorate_storage::offline::salvage_members;
 use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
 use crate::config::{ClusterState, Config};
 use crate::peer::join::{self, Joined};
+
+/// How long a member waits for a quorum of the others, which may also be starting.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
+/// The additional wait for a quorum if the log is damaged, because an operator cannot put the log back.
+const DAMAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The IDs and peer URLs of the other members.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
@@ -46,12 +52,22 @@ pub(super) async fn recover(
         Err(BootError::AskOthers(reason)) => *reason,
         result => return Ok((result.map_err(refusal)?, others)),
     };
+    if config.forces_new_cluster {
+        return Err(refusal(reason));
+    }
     let error = reason.conflict().map_or_else(|| reason.to_string(), Conflict::to_string);
     warn!(error, "cannot determine from the local log whether this member can be rebuilt; asking the other members");
-    let answer = match reason.conflict() {
-        Some(Conflict::LogMissing | Conflict::LogOutdated { .. }) => ask_quorum(helpers, data_dir, connector).await,
-        _ => ask_active_configs(helpers, data_dir, connector).await,
-    };
+    let mut answer = ask_quorum(helpers, data_dir, connector, QUORUM_TIMEOUT).await;
+    if answer.is_err() && matches!(reason, BootError::Damage(_)) {
+        // This reads all the data, so the members in the flags are asked first.
+        let helpers = with_recorded_members(helpers, data_dir);
+        let may_have_quorum = match ask_active_configs(&helpers, data_dir, connector).await.and_then(from_cluster) {
+            Ok((boot, _)) => boot.is_restorable(boot.member) != Some(false),
+            Err(_) => helpers.initial_cluster.len() > 2,
+        };
+        let timeout = if may_have_quorum { DAMAGE_TIMEOUT } else { Duration::ZERO };
+        answer = ask_quorum(&helpers, data_dir, connector, timeout).await;
+    }
     let others = match answer.and_then(from_cluster) {
         Ok((boot, others)) => {
             options.boot = boot;
@@ -165,14 +181,30 @@ async fn ask_active_configs(config: &Config, data_dir: &DataDir, connector: &Con
     join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(LaunchError::Join)
 }
 
-/// Asks for the active configurations until a quorum of the other members answers, for a member whose log is missing or
-/// outdated. The cause may affect several machines, such as disks that were not mounted after a power cut. If a majority
-/// started over, the cluster would stay unavailable even after the logs are back.
-async fn ask_quorum(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
-    /// How long to wait for other members that are also starting.
-    const TIMEOUT: Duration = Duration::from_secs(4);
-    const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-    let deadline = std::time::Instant::now() + TIMEOUT;
+/// Returns `config` with the members that only the data lists, because the flags may date from the first start.
+fn with_recorded_members(config: &Config, data_dir: &DataDir) -> Config {
+    let mut config = config.clone();
+    for MemberInfo { id, name, peer_urls, .. } in salvage_members(data_dir) {
+        if config.initial_cluster.iter().all(|known| known.name != name && texts(&known.peer_urls) != peer_urls) {
+            let peer_urls = peer_urls.iter().filter_map(|url| url.parse().ok()).collect();
+            config.initial_cluster.push(InitialMember { id, name, peer_urls });
+        }
+    }
+    config
+}
+
+/// Asks for the active configurations until a quorum of the other members answers, for a member that would have to give
+/// up its data. The cause may affect several machines, such as disks that were not mounted after a power cut. If a
+/// majority started over, the cluster would stay unavailable even after the logs are back.
+async fn ask_quorum(
+    config: &Config,
+    data_dir: &DataDir,
+    connector: &Connector,
+    timeout: Duration,
+) -> Result<Joined, LaunchError> {
+    const PAUSE_MAX: Duration = Duration::from_secs(2);
+    let mut pause = Duration::from_millis(250);
+    let deadline = std::time::Instant::now() + timeout;
     let has_others = config.initial_cluster.iter().any(|member| member.name != config.name);
     loop {
         let error = match ask_active_configs(config, data_dir, connector).await {
@@ -183,7 +215,8 @@ async fn ask_quorum(config: &Config, data_dir: &DataDir, connector: &Connector) 
         if !has_others || std::time::Instant::now() >= deadline {
             return Err(error);
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        tokio::time::sleep(pause.min(deadline.saturating_duration_since(std::time::Instant::now()))).await;
+        pause = PAUSE_MAX.min(2 * pause);
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
+use quorate_member::boot::is_sound_quorum;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 
@@ -100,8 +101,7 @@ pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> boo
             }
         }
     }
-    let has_majority = |voters: &Vec<NodeId>| 2 * voters.iter().filter(|id| sound.contains(id)).count() > voters.len();
-    joined.active_configs.as_ref().is_some_and(|configs| configs.iter().all(has_majority))
+    joined.active_configs.as_ref().is_some_and(|configs| is_sound_quorum(configs, &sound))
 }
 
 async fn ask_all<F: Future<Output = Result<Joined, JoinError>>>(
