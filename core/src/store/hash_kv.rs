@@ -10,6 +10,7 @@ use super::values::Values;
 use super::{View, index::Versions};
 use crate::Revision;
 use crate::error::Error;
+use crate::format::codec;
 use crate::request::KeyRange;
 use crate::rows::Rows;
 
@@ -31,6 +32,17 @@ const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(
 const BUCKET: &[u8] = b"key";
 
 impl View {
+    /// Returns the revision at which `etcdutl snapshot restore --bump-revision` last left an empty change in the imported
+    /// history. Clients never see this *bump mark*, but etcd treats it as a live key, so it is part of every later hash.
+    ///
+    /// # Panics
+    /// If its row is damaged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bump_mark(&self, rows: &dyn Rows) -> Option<Revision> {
+        rows.get(&rows::bump_mark()).map(|row| codec::decode_copying(&row).expect("the import has encoded it"))
+    }
+
     /// Hashes the history up to `revision`, or up to the current revision if it is `None`. Reads every change,
     /// including its value. (etcd: HashKV)
     ///
@@ -50,7 +62,9 @@ impl View {
         // A change at or below the floor is hashed only if it is live at `revision`. If no key exists at `revision`,
         // the changes that are live at the floor are hashed instead.
         let everything = KeyRange::From(crate::Blob::EMPTY);
-        let is_empty = !self.index.iter(&everything).any(|(_, versions)| versions.at(revision).is_some());
+        let mut bump_mark = self.bump_mark(rows);
+        let is_empty =
+            bump_mark.is_none() && !self.index.iter(&everything).any(|(_, versions)| versions.at(revision).is_some());
         let live_at = if is_empty { self.floor } else { revision };
         let is_kept = |versions: Versions<'_>, main, sub| {
             versions.at(live_at).is_some_and(|rev: Rev| (rev.main(), rev.sub()) == (main, sub))
@@ -70,12 +84,20 @@ impl View {
                     return ControlFlow::Continue(());
                 }
             }
+            if let Some(mark) = bump_mark.take_if(|mark| *mark < main) {
+                etcd_key(mark, 0, false, &mut key_bytes);
+                digest.update(&key_bytes);
+            }
             etcd_key(main, sub, record.put.is_none(), &mut key_bytes);
             etcd_value(&values, main, sub, &record, &mut value_bytes);
             digest.update(&key_bytes);
             digest.update(&value_bytes);
             ControlFlow::Continue(())
         });
+        if let Some(mark) = bump_mark {
+            etcd_key(mark, 0, false, &mut key_bytes);
+            digest.update(&key_bytes);
+        }
         Ok(KvHash { hash: digest.finalize(), revision, compacted: self.floor })
     }
 

@@ -164,7 +164,7 @@ pub fn import_with_digest<H: History>(
     let digest = hash ^ v2.digest();
     let hash = if members.is_some() { 0 } else { digest };
 
-    let IndexedHistory { store, floor, revision, detached } = &indexed;
+    let IndexedHistory { store, floor, revision, detached, bump_mark } = &indexed;
     let totals = Totals {
         index: import.index,
         term: import.term,
@@ -195,6 +195,7 @@ pub fn import_with_digest<H: History>(
     for id in members.into_iter().flat_map(Members::removed) {
         state_rows.push((rows::removed(id), codec::encode(&id)));
     }
+    state_rows.extend(bump_mark.map(|revision| (rows::bump_mark(), codec::encode(&revision))));
     users(&import.auth, &mut state_rows)?;
     state_rows.extend(v2.rows());
     state_rows.sort();
@@ -269,6 +270,8 @@ struct IndexedHistory {
     floor: Revision,
     /// The latest put of each key whose lease does not exist.
     detached: BTreeSet<(Revision, u32)>,
+    /// See [`View::bump_mark`](super::View::bump_mark).
+    bump_mark: Option<Revision>,
 }
 
 impl IndexedHistory {
@@ -286,7 +289,7 @@ impl IndexedHistory {
         };
         let mut records = RecordLoader::new(Revision(i64::MAX - 1), floor);
         let mut revision = Revision(floor.0.max(1));
-        let mut last = None;
+        let (mut last, mut bump_mark) = (None, None);
         history.changes(&mut |change| {
             let (main, sub) = (change.kv.mod_revision, change.sub);
             if last.is_some_and(|last| last >= (main, sub)) {
@@ -294,6 +297,9 @@ impl IndexedHistory {
             }
             last = Some((main, sub));
             revision = revision.max(main);
+            if change.kv.key.is_empty() {
+                bump_mark = Some(main);
+            }
             index_change(&mut store, &mut records, floor, &change)
                 .map_err(|damage| ImportError(damage.to_string()).into())
         })?;
@@ -301,7 +307,7 @@ impl IndexedHistory {
         let orphans = leases.attachments().filter(|(lease, _)| !leases.contains(*lease));
         let detached =
             orphans.filter_map(|(_, key)| store.view.index.live(&key).map(|(rev, _)| (rev.main(), rev.sub())));
-        Ok(Self { detached: detached.collect(), store, revision, floor })
+        Ok(Self { detached: detached.collect(), store, revision, floor, bump_mark })
     }
 }
 

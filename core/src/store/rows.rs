@@ -14,6 +14,7 @@
 //! | `0a` alarm kind, member ID; if excluded, incarnation | nothing: the row exists while the alarm is active |
 //! | `0b` | the target version of the downgrade in progress |
 //! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
+//! | `0c` `02` | the revision of the [bump mark](super::View::bump_mark) |
 //! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
@@ -51,6 +52,8 @@ const VALUE: u8 = 0x20;
 const LONG_VALUE: u8 = 0x21;
 /// The second byte of a removed member's row key, after [`CLUSTER`].
 const REMOVED: u8 = 0x01;
+/// The second byte of the bump mark's row key, after [`CLUSTER`].
+const BUMP_MARK: u8 = 0x02;
 
 /// The global values of the state after the last applied batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -262,6 +265,10 @@ pub(super) fn alarm(alarm: Alarm) -> Blob {
 
 pub(super) fn downgrade() -> Blob {
     Blob(Bytes::from_static(&[DOWNGRADE]))
+}
+
+pub(super) fn bump_mark() -> Blob {
+    Blob(Bytes::from_static(&[CLUSTER, BUMP_MARK]))
 }
 
 pub(super) fn record(main: Revision, sub: u32) -> Blob {

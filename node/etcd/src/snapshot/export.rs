@@ -30,6 +30,8 @@ pub struct Export<R> {
     plan: Plan,
     writer: Writer,
     phase: Phase,
+    /// The [bump mark](View::bump_mark), until it is written.
+    bump_mark: Option<Revision>,
     digest: Sha256,
 }
 
@@ -66,6 +68,10 @@ impl<R: Rows> Export<R> {
         let buckets = buckets(&view, position);
         let mut bound = Bound::default();
         view.change_sizes(|size| bound.add(REVISION_KEY_BYTES + usize::from(size.deleted), value_bytes_max(size)));
+        let bump_mark = view.bump_mark(&rows);
+        if bump_mark.is_some() {
+            bound.add(REVISION_KEY_BYTES, 0);
+        }
         let mut writer = Writer::planning();
         before_keys(&mut writer, &buckets, bound);
         after_keys(&mut writer, &buckets);
@@ -73,7 +79,7 @@ impl<R: Rows> Export<R> {
         let mut writer = Writer::new(plan);
         before_keys(&mut writer, &buckets, bound);
         let phase = Phase::Keys(FIRST.0, FIRST.1);
-        Self { view, rows, buckets, plan, writer, phase, digest: Sha256::new() }
+        Self { view, rows, buckets, plan, writer, phase, bump_mark, digest: Sha256::new() }
     }
 
     /// The file's length without its checksum.
@@ -96,15 +102,23 @@ impl<R: Rows> Export<R> {
         self.next_piece_from(|view, rows, from| view.changes_in_parallel(rows, from, parallel))
     }
 
+    fn write_bump_mark_if(&mut self, is_next: impl FnOnce(Revision) -> bool) {
+        if let Some(mark) = self.bump_mark.take_if(|mark| is_next(*mark)) {
+            self.writer.put(&revision_key(mark, 0, false), &[]);
+        }
+    }
+
     fn next_piece_from(&mut self, read: impl Fn(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
         loop {
             self.phase = match self.phase {
                 Phase::Keys(main, sub) => {
                     let (changes, next) = read(&self.view, &self.rows, (main, sub));
                     for change in changes {
+                        self.write_bump_mark_if(|mark| mark < change.kv.mod_revision);
                         let key = revision_key(change.kv.mod_revision, change.sub, change.deleted);
                         self.writer.put(&key, &value(change));
                     }
+                    self.write_bump_mark_if(|_| next.is_none());
                     next.map_or(Phase::FreePages, |(main, sub)| Phase::Keys(main, sub))
                 }
                 Phase::FreePages if !self.writer.leave_free(PIECE_PAGES) => Phase::FreePages,
