@@ -16,6 +16,8 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod adapter;
+#[doc(hidden)]
+pub mod archive;
 pub mod bolt;
 pub mod config_error;
 pub mod etcd_dir;

@@ -16,6 +16,7 @@ use quorate_core::entry::HardState;
 use quorate_core::{ClusterId, LogIndex, NodeId, Term};
 
 use super::request::{is_about_cluster, writes_v2_data};
+use crate::archive::{Position, Run};
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
@@ -291,6 +292,21 @@ impl LogReader {
             entries: self.entries,
             torn_at: self.torn_at,
         })
+    }
+
+    /// Returns the entries that were read, or none unless the log is that of `member` in `cluster`. An entry is left out
+    /// if the files do not show the term of its predecessor.
+    pub(crate) fn into_runs(self, cluster: ClusterId, member: NodeId) -> Vec<Run> {
+        if self.metadata != Some(Metadata { node: member.0, cluster: cluster.0 }) {
+            return Vec::new();
+        }
+        let run = |entries: &[RawEntry]| match self.snapshots.iter().find(|(at, _)| at.0 + 1 == entries[0].index) {
+            Some((index, term)) => Run::new(Position::new(term.0, index.0), entries.to_vec()),
+            None => Run::new(Position::of(&entries[0]), entries[1..].to_vec()),
+        };
+        // An entry at the index of a received snapshot may be one that the snapshot has replaced.
+        let is_replaced = |it: &RawEntry| self.snapshots.iter().any(|(at, term)| at.0 == it.index && term.0 != it.term);
+        self.entries.chunk_by(|a, b| a.index + 1 == b.index && !is_replaced(a)).map(run).collect()
     }
 
     fn record(&mut self, record: Record) -> Result<(), RecordError> {
