@@ -12,16 +12,22 @@
 //! | `peers.rs` | which program each member runs |
 //! | `campaign.rs` | when a Quorate member tries to become the leader |
 //! | `relay.rs` | passing entries on to an etcd whose log is too short to win an election |
-//! | `comparison.rs` | comparing this member's state with etcd's |
+//! | `comparison.rs`, `hash_budget.rs` | comparing this member's state with etcd's, and how often |
+//! | `throttle.rs` | slowing clients to the rate at which etcd applies |
+//! | `unrelated.rs` | members and clusters that were forced or restored |
 
 mod campaign;
 mod comparison;
+mod hash_budget;
 mod inbound;
 mod outbound;
 mod peers;
 mod relay;
+mod throttle;
+mod unrelated;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::replica::{self, PeerMessage, Replica, SnapshotChunk, SnapshotId};
 use quorate_core::store::KvHash;
@@ -34,6 +40,9 @@ pub use self::comparison::Verdict;
 use self::inbound::Contexts;
 use self::peers::Peers;
 use self::relay::Relay;
+pub use self::relay::Stalemate;
+use self::throttle::Throttle;
+pub use self::unrelated::is_left_behind;
 use crate::etcd_dir::incarnation;
 use crate::peer::{Answer, Message, Program, Question, Version};
 
@@ -120,6 +129,8 @@ pub struct Adapter {
     contexts: Contexts,
     campaign: Campaign,
     relay: Relay,
+    throttle: Throttle,
+    stalemate: Option<Stalemate>,
     comparison: Comparison,
     /// See [`Status::halted`].
     halted: Option<String>,
@@ -142,6 +153,10 @@ impl Turn<'_> {
 
     fn own(&self) -> NodeId {
         self.replica().raft().identity().member
+    }
+
+    fn election_timeout(&self) -> Duration {
+        self.replica().config().raft.election_timeout
     }
 
     fn with_replica<R>(&mut self, step: impl FnOnce(&mut Replica, &mut Vec<replica::Output>) -> R) -> R {
@@ -179,6 +194,8 @@ impl Adapter {
             contexts: Contexts::default(),
             campaign: Campaign::new(replica, now),
             relay: Relay::default(),
+            throttle: Throttle::default(),
+            stalemate: None,
             comparison: Comparison::new(now),
             halted: replica.is_state_lost().then(|| lost.to_owned()),
             status: Status::default(),
@@ -192,12 +209,23 @@ impl Adapter {
         &self.status
     }
 
+    /// Returns the stalemate that keeps the cluster from electing a leader, as of the last turn.
+    #[must_use]
+    pub fn stalemate(&self) -> Option<Stalemate> {
+        self.stalemate
+    }
+
     /// The latest time at which the next turn must run, apart from [`Driver::deadline`].
     #[must_use]
     pub fn deadline(&self) -> Instant {
         match self.status.is_switched {
             true => Instant::FAR,
-            false => self.peers.deadline().min(self.campaign.deadline()).min(self.comparison.deadline()),
+            false => self
+                .peers
+                .deadline()
+                .min(self.campaign.deadline())
+                .min(self.comparison.deadline())
+                .min(self.throttle.deadline()),
         }
     }
 
@@ -225,6 +253,8 @@ impl Adapter {
             self.forward_proposals(turn);
             self.run_campaign(turn);
             self.run_comparison(turn);
+            self.relay.run(turn);
+            self.stalemate = self.find_stalemate(turn);
         } else {
             self.switch(turn);
         }
@@ -242,7 +272,7 @@ impl Adapter {
             Event::Frame(from, _) | Event::Input(replica::Input::PeerConnected { from }) => {
                 self.peers.heard_quorate(*from, turn.now);
             }
-            Event::Input(replica::Input::Restored { .. }) => self.comparison = Comparison::new(turn.now),
+            Event::Input(replica::Input::Restored { .. }) => self.comparison.state_replaced(turn),
             Event::Input(_) => {}
             Event::Request(id, request) => {
                 if let Some(answer) = self.answer_unsupported(request) {
@@ -273,7 +303,7 @@ impl Adapter {
     /// Handles the switch. The state hashes of the Quorate members cover only later entries, so they would not show a
     /// difference from etcd's state. A member with such a difference therefore asks the leader to rebuild it.
     fn switch(&mut self, turn: &mut Turn<'_>) {
-        self.halted = None;
+        (self.halted, self.stalemate) = (None, None);
         if self.comparison.has_difference() {
             turn.step(replica::Input::Damaged);
         }

@@ -34,6 +34,7 @@ use crate::auth::{Authenticator, Jwt, Tokens};
 use crate::config::{AuthToken, ClusterState, Config, Extras, Tls};
 use crate::grpc::{self, Resources, Server, SlowRequests};
 use crate::listener::{self, Listener, Security, Tuning};
+use crate::migration::archive::Archive;
 use crate::migration::{Migration, Stage};
 use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
@@ -201,7 +202,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     };
     let Started { wal, applier, mut replica, .. } = started;
     let (stage, adapter) = from_etcd::follow(config, extras.migration, &mut replica, applier.published().hash);
-    let (following, outputs) = adapter.map(Following::new).unzip();
+    let archive = Arc::new(Archive::open(config, &replica));
+    let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
     let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
     if restored.is_some() && applier.members().get(member).is_some() {
         data_dir.forget_restored_cluster()?;
@@ -278,9 +280,10 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     if stage != Stage::Native {
         peer_routes = peer_routes.merge(transport.routes());
     }
+    let peer_routes = peer::etcd::hide_from_unrelated_etcd(peer_routes, &server.migration);
     if let Some(outputs) = outputs {
         // A task in `servers` that ends counts as a failed listener.
-        servers.spawn(transport.run(outputs).then(|()| std::future::pending()));
+        servers.spawn(transport.run(outputs, archive).then(|()| std::future::pending()));
     }
     for (listener, security) in peer_listeners {
         info!(address = listener.address(), "serving peer traffic");

@@ -1,12 +1,15 @@
 //! The progress of this member's move from etcd, as the handlers, the metrics and the log show it. The decisions are
 //! made in [`quorate_etcd::adapter`].
 
+pub(crate) mod archive;
+
 use std::collections::BTreeSet;
+use std::sync::{Mutex, OnceLock, Weak};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
 use quorate_core::store::{Members, View};
-use quorate_etcd::adapter::{Status, Verdict};
+use quorate_etcd::adapter::{Stalemate, Status, Verdict};
 use quorate_etcd::peer::{Obstacle, Program, Version};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -40,6 +43,14 @@ pub(crate) enum Stage {
     Native,
 }
 
+/// The state of this member's connections. etcd needs only one direction between two members, but Quorate needs both.
+pub(crate) trait Connections: Send + Sync {
+    /// Returns whether this member has opened its streams at a peer URL of `peer`.
+    fn reaches(&self, peer: NodeId) -> bool;
+    /// Returns whether `etcd` has opened its stream at a peer URL of this member.
+    fn is_reached_by(&self, etcd: NodeId) -> bool;
+}
+
 /// The state of the move, shared by the transport and the handlers.
 #[derive(Debug)]
 pub(crate) struct Migration {
@@ -48,6 +59,8 @@ pub(crate) struct Migration {
     stage_at_start: Stage,
     /// The adapter's latest status, or `None` in [`Stage::Native`].
     status: Option<watch::Sender<Status>>,
+    stalemate: Mutex<Option<Stalemate>>,
+    pub(crate) connections: OnceLock<Weak<dyn Connections>>,
 }
 
 impl Migration {
@@ -62,6 +75,8 @@ impl Migration {
             member,
             flags,
             stage_at_start: stage,
+            stalemate: Mutex::default(),
+            connections: OnceLock::new(),
             status: (stage != Stage::Native).then(|| watch::Sender::new(status)),
         }
     }
@@ -118,6 +133,14 @@ impl Migration {
             info!("the cluster has switched from etcd to Quorate; etcd members can no longer take part in it");
         }
         previous
+    }
+
+    /// Publishes the adapter's current stalemate, and logs a change.
+    pub(crate) fn set_stalemate(&self, stalemate: Option<Stalemate>) {
+        let previous = std::mem::replace(&mut *self.stalemate.lock().expect("no holder panics"), stalemate);
+        if let Some(cause) = stalemate.filter(|_| stalemate != previous) {
+            error!(reason = cause.to_string(), "stalemate: no leader can be elected; {}", Stalemate::WAY_OUT);
+        }
     }
 
     /// Returns the server version and the cluster version that clients see while this member follows etcd.
@@ -185,9 +208,18 @@ impl Migration {
             // With authentication, only users may list the members' URLs.
             let record = members.get(id).filter(|_| !view.auth().is_enabled());
             let client_urls = record.map(|member| member.client_urls.clone()).unwrap_or_default();
-            (format!("{:x}", id.0), json!({ "program": program, "version": version, "client_urls": client_urls }))
+            let mut peer = json!({ "program": program, "version": version, "client_urls": client_urls });
+            if let Some(connections) = self.connections.get().and_then(Weak::upgrade) {
+                if !connections.reaches(id) {
+                    peer["no_connection_to"] = true.into();
+                }
+                if version.is_some() && !connections.is_reached_by(id) {
+                    peer["no_connection_from"] = true.into();
+                }
+            }
+            (format!("{:x}", id.0), peer)
         });
-        json!({
+        let mut page = json!({
             "phase": phase,
             "member": format!("{:x}", self.member.0),
             "cluster_version": self.cluster_version().map(|version| version.to_string()),
@@ -195,7 +227,11 @@ impl Migration {
             "comparison": { "result": result, "revision": revision, "detail": detail },
             "halted": halted,
             "peers": peers.collect::<Map<_, _>>(),
-        })
+        });
+        if let Some(stalemate) = *self.stalemate.lock().expect("no holder panics") {
+            page["stalemate"] = stalemate.to_string().into();
+        }
+        page
     }
 }
 

@@ -31,7 +31,6 @@ use quorate_core::format::codec;
 use quorate_core::replica::{self, Replica, Request, Response};
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
-use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::disk::Disk;
@@ -56,7 +55,7 @@ mod worker_thread;
 use apply_worker::{ApplyWorker, ReadSide};
 use combiner::Combiner;
 use driver_worker::{DriverWorker, StatusSenders};
-pub(crate) use following::Following;
+pub(crate) use following::{Following, FromAdapter, ToAdapter};
 use log_worker::LogWorker;
 use queue::Queue;
 use worker::{DriverItem, LogItem, Wakeups, Worker as _};
@@ -202,6 +201,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             to_applier.clone(),
             StatusSenders { raft: status_changed, is_diverged: diverged, is_excluded: excluded, gate: gate_changed },
         );
+        let archive = following.as_ref().map(|following| Arc::clone(&following.archive));
         if let Some(following) = following {
             driver.follow(following);
         }
@@ -222,7 +222,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         });
         let shared = Arc::new(Shared {
             driver,
-            log: WorkerThread::new(to_log, LogWorker::new(wal, observer)),
+            log: WorkerThread::new(to_log, LogWorker::new(wal, archive, observer)),
             applier: WorkerThread::new(to_applier, apply_worker),
             read_side,
             epoch,
@@ -295,8 +295,8 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 
     /// Passes `inputs` to the adapter. They are dropped unless the member follows etcd.
-    pub(crate) fn receive_from_etcd(&self, inputs: impl IntoIterator<Item = adapter::Input>) {
-        self.shared.driver.send(inputs.into_iter().map(|input| DriverItem::Etcd(Box::new(input))));
+    pub(crate) fn receive_from_etcd(&self, inputs: impl IntoIterator<Item = impl Into<ToAdapter>>) {
+        self.shared.driver.send(inputs.into_iter().map(|input| DriverItem::Etcd(Box::new(input.into()))));
     }
 
     /// Returns the latest state published to readers.

@@ -10,13 +10,15 @@ use quorate_core::replica::Replica;
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, NodeId, Term};
 
-use super::{Adapter, Output, Turn};
+use super::{Adapter, Output, Stalemate, Turn};
 use crate::peer::{Kind, Message};
 
 /// The number of election timeouts that etcd gets to elect a leader, counted from its last leader or candidate.
 const WAIT_TIMEOUTS: u32 = 3;
 /// The number of election timeouts without a leader after which etcd's candidates no longer delay a campaign.
 const WAIT_TIMEOUTS_MAX: u32 = 7;
+/// The number of election timeouts without a leader after which a stalemate is reported.
+const STALEMATE_TIMEOUTS: u32 = WAIT_TIMEOUTS_MAX + 1;
 
 /// The timers of a member's campaigns.
 #[derive(Debug)]
@@ -108,6 +110,17 @@ impl Adapter {
         let voters = turn.replica().status().config.voters.keys().copied();
         let alive = voters.filter(|id| *id != turn.own() && self.peers.is_alive(*id, turn.now, timeout));
         alive.partition(|id| self.peers.is_etcd(*id))
+    }
+
+    /// Returns why there is no leader although a majority of the voters runs, if this member's log is the cause.
+    pub(super) fn find_stalemate(&self, turn: &Turn<'_>) -> Option<Stalemate> {
+        let (status, since) = (turn.replica().status(), self.campaign.leader_heard.unwrap_or(self.campaign.started));
+        if status.leader.is_some() || turn.now < since + STALEMATE_TIMEOUTS * self.campaign.election_timeout {
+            return None;
+        }
+        let (etcds, quorates) = self.live_voters(turn);
+        let has_majority = 2 * (etcds.len() + quorates.len() + 1) > status.config.voters.len();
+        etcds.iter().find_map(|id| self.relay.blocked.get(id)).copied().filter(|_| has_majority)
     }
 
     /// Returns whether all other voters except `leader` are known to have started Quorate. They may be down now.

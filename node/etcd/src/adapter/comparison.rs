@@ -1,25 +1,25 @@
 //! Compares this member's state with etcd's, because Raft does not show that both apply an entry alike.
 //!
 //! A *round* hashes the local history, and asks one etcd for its hash at the same revision. If that differs, it asks
-//! the others too, because that etcd may be the one that is wrong. A round also compares the members with the leader's.
+//! the others too, because that etcd may be the one that is wrong. [`HashBudget`] limits the rounds.
 //!
-//! etcd reads its whole database for a hash, so the pause between two rounds grows with their duration.
+//! The members are compared with the leader's on a timer of their own, because that costs etcd almost nothing.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quorate_core::request::Member;
 use quorate_core::store::KvHash;
 use quorate_core::{Instant, LogIndex, NodeId, Revision};
 
+use super::hash_budget::HashBudget;
 use super::{Adapter, Output, Turn};
 use crate::peer::{Answer, Question};
 
 /// The shortest pause between two rounds, in election timeouts. It is 1 if the round had no result.
 const PAUSE_TIMEOUTS: u32 = 5;
-/// The pause is also at least this many times the duration of the round.
+/// The pause is also this many times the duration of the round, up to [`ROUND_TIMEOUTS_MAX`], to limit the local hashing.
 const PAUSE_FACTOR: u32 = 20;
-/// The longest pause, and the time after which an unanswered round is abandoned, in election timeouts.
+/// The time after which an unanswered round is abandoned, in election timeouts.
 const ROUND_TIMEOUTS_MAX: u32 = 300;
 /// The most committed entries that a member may still have to apply when it starts a round.
 const LAG_MAX: u64 = 1000;
@@ -63,6 +63,8 @@ pub(super) struct Comparison {
     round: Option<Round>,
     /// The time at which the next round starts, or the current one is abandoned.
     due: Instant,
+    members_due: Instant,
+    budget: HashBudget,
 }
 
 #[derive(Debug)]
@@ -72,17 +74,34 @@ struct Round {
     own: Option<KvHash>,
     /// The etcd members to ask. The last one has been asked.
     etcds: Vec<NodeId>,
+    /// The time of the request that is in flight.
+    asked: Option<Instant>,
     /// An etcd with a different hash, and that hash.
     differing: Option<(NodeId, u32)>,
 }
 
 impl Comparison {
     pub(super) fn new(now: Instant) -> Self {
-        Self { history: Verdict::Unknown, confirmed: None, members: None, members_verdict: None, round: None, due: now }
+        Self {
+            history: Verdict::Unknown,
+            confirmed: None,
+            members: None,
+            members_verdict: None,
+            round: None,
+            due: now,
+            members_due: now,
+            budget: HashBudget::default(),
+        }
+    }
+
+    /// Forgets the results after a snapshot. The time that etcd has spent on them still counts.
+    pub(super) fn state_replaced(&mut self, turn: &Turn<'_>) {
+        self.end_round(None, turn);
+        *self = Self { budget: std::mem::take(&mut self.budget), ..Self::new(turn.now) };
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        self.due
+        self.due.min(self.members_due)
     }
 
     pub(super) fn verdict(&self) -> &Verdict {
@@ -95,8 +114,9 @@ impl Comparison {
 
     /// Asks the next etcd for its hash, or ends the round if none is left.
     fn ask_next(&mut self, turn: &mut Turn<'_>) {
-        let Some(Round { own: Some(own), etcds, differing, .. }) = &self.round else { return };
+        let Some(Round { own: Some(own), etcds, differing, asked, .. }) = &mut self.round else { return };
         if let Some(&to) = etcds.last() {
+            *asked = Some(turn.now);
             return turn.out.push(Output::Ask { to, question: Question::HashKv(own.revision) });
         }
         let verdict = differing.map(|(etcd, theirs)| {
@@ -111,7 +131,10 @@ impl Comparison {
 
     fn end_round(&mut self, verdict: Option<Verdict>, turn: &Turn<'_>) {
         let Some(round) = self.round.take() else { return };
-        let timeout = election_timeout(turn);
+        if let Some(sent) = round.asked {
+            self.budget.charge(sent, turn.now);
+        }
+        let timeout = turn.election_timeout();
         let shortest = if verdict.is_some() { PAUSE_TIMEOUTS * timeout } else { timeout };
         self.due =
             turn.now + (PAUSE_FACTOR * turn.now.since(round.started)).clamp(shortest, ROUND_TIMEOUTS_MAX * timeout);
@@ -126,6 +149,9 @@ impl Comparison {
         let Some(own) = round.own.filter(|own| own.revision == revision) else { return };
         if round.etcds.pop_if(|asked| *asked == from).is_none() {
             return;
+        }
+        if let Some(sent) = round.asked.take() {
+            self.budget.charge(sent, turn.now);
         }
         match answer {
             Some(Answer::HashKv { hash, compacted }) if compacted == own.compacted && hash == own.hash => {
@@ -149,7 +175,7 @@ impl Comparison {
         // If this member lags, the difference may be a change that it has not applied yet.
         let before = before.filter(|it| it.roles == roles && it.commit <= replica.applied_index());
         let since = before.map_or(turn.now, |it| it.since);
-        if turn.now >= since + MEMBER_TIMEOUTS * election_timeout(turn) {
+        if turn.now >= since + MEMBER_TIMEOUTS * turn.election_timeout() {
             let text = format!("the record of member {:x} differs from etcd's; check --max-learners", member.0);
             self.members_verdict = Some(Verdict::Different(text));
         }
@@ -157,30 +183,42 @@ impl Comparison {
     }
 }
 
-fn election_timeout(turn: &Turn<'_>) -> Duration {
-    turn.replica().config().raft.election_timeout
-}
-
 impl Adapter {
-    /// Starts a round if one is due and this member has caught up.
+    /// Reports the logical size of the history, before [`super::Input::Hashed`]. A small store is then compared often even if
+    /// the network is slow.
+    #[doc(hidden)]
+    pub fn set_history_bytes(&mut self, bytes: u64) {
+        self.comparison.budget.history_bytes = Some(bytes);
+    }
+
+    /// Starts the comparisons that are due, if this member has caught up.
     pub(super) fn run_comparison(&mut self, turn: &mut Turn<'_>) {
-        if turn.now < self.comparison.due {
+        if turn.now < self.comparison.deadline() {
             return;
         }
-        let (replica, timeout) = (turn.replica(), election_timeout(turn));
+        let (replica, timeout) = (turn.replica(), turn.election_timeout());
         let lag = replica.raft().status().commit.0 - replica.applied_index().0;
         // A fenced member never finishes starting, but must notice when the difference is gone.
         let has_started = !turn.driver.gate().holds_connections() || self.comparison.has_difference();
         let leader = self.etcd_leader(turn).filter(|_| has_started && lag <= LAG_MAX && self.halted.is_none());
-        let Some(leader) = leader else {
-            (self.comparison.round, self.comparison.due) = (None, turn.now + timeout / 4);
+        let comparison = &mut self.comparison;
+        if turn.now >= comparison.members_due {
+            comparison.members_due = turn.now + leader.map_or(timeout / 4, |_| PAUSE_TIMEOUTS * timeout);
+            turn.out.extend(leader.map(|to| Output::Ask { to, question: Question::Members }));
+        }
+        if turn.now < comparison.due {
             return;
+        }
+        comparison.end_round(None, turn);
+        let is_equal = matches!(comparison.history, Verdict::Equal(_));
+        let Some(leader) = leader.filter(|_| comparison.budget.begin_round(is_equal, turn.now)) else {
+            return comparison.due = turn.now + timeout / 4;
         };
         // The leader is asked last, because it has the most work.
         let etcds = [leader].into_iter().chain(self.peers.etcds().filter(|id| *id != leader)).collect();
-        self.comparison.round = Some(Round { started: turn.now, own: None, etcds, differing: None });
+        self.comparison.round = Some(Round { started: turn.now, own: None, etcds, asked: None, differing: None });
         self.comparison.due = turn.now + ROUND_TIMEOUTS_MAX * timeout;
-        turn.out.extend([Output::Hash, Output::Ask { to: leader, question: Question::Members }]);
+        turn.out.push(Output::Hash);
     }
 
     /// Handles [`super::Input::Hashed`].

@@ -8,7 +8,8 @@ use quorate_core::raft::{self, Body};
 use quorate_core::replica::{LeaderReply, PeerMessage, ttl_min};
 use quorate_core::{LogIndex, NodeId, Term};
 
-use super::{Adapter, Turn};
+use super::{Adapter, Turn, unrelated};
+use crate::archive::Position;
 use crate::etcd_dir::{Rules, incarnation, translate};
 use crate::peer::{Answer, Kind, Message, Question};
 
@@ -53,6 +54,12 @@ impl Adapter {
         if self.peers.is_quorate(from) {
             return; // The message is late, or a Quorate member has mistaken this one for an etcd.
         }
+        if unrelated::is_forced(turn.replica().raft()) {
+            return;
+        }
+        if unrelated::contradicts(&message, turn.replica().raft()) {
+            return self.halted = Some(unrelated::OTHER_HISTORY.to_owned());
+        }
         let (index, log_term) = (LogIndex(message.index), Term(message.log_term));
         let (mut term, commit) = (Term(message.term), LogIndex(message.commit));
         let body = match kind {
@@ -83,11 +90,11 @@ impl Adapter {
         if matches!(kind, Kind::PreVote | Kind::Vote) {
             if !self.campaign.has_recent_leader(turn.now) {
                 self.campaign.etcd_campaigns(turn.now);
-                self.relay.pass_on((from, term), (index, log_term), turn);
+                self.relay.pass_on((from, term), Position::new(log_term.0, index.0), turn);
             }
         } else if term == turn.replica().status().term {
             self.campaign.etcd_leads(term, turn.now);
-            self.relay.keep(message.entries, turn.replica().raft());
+            self.relay.keep(message, turn.replica().raft());
         }
     }
 
@@ -121,6 +128,7 @@ impl Adapter {
                 (request, LeaderReply::TimeToLive { left, index: turn.replica().raft().status().commit })
             }
             (Question::HashKv(_) | Question::Members, answer) => return self.compare(from, question, answer, turn),
+            (Question::Downgrade, answer) => return self.throttle.answered(from, answer.is_some(), turn),
             _ => return, // The replica repeats a request that gets no answer.
         };
         let boot_id = turn.replica().config().boot_id;

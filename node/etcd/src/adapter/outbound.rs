@@ -29,14 +29,30 @@ impl Adapter {
         }
     }
 
-    /// Sends the new proposals to the leader, if it is an etcd.
+    /// Sends the new proposals to the leader, if it is an etcd and has kept up with the earlier ones.
     pub(super) fn forward_proposals(&mut self, turn: &mut Turn<'_>) {
-        let (Some(leader), Some(version)) = (self.etcd_leader(turn), self.peers.oldest_etcd()) else { return };
-        for bytes in turn.with_replica(|replica, _| replica.take_proposals_for_etcd()) {
+        self.probe_etcd(turn);
+        let leader = self.etcd_leader(turn);
+        if !self.throttle.allows(leader) {
+            return;
+        }
+        let (Some(leader), Some(version)) = (leader, self.peers.oldest_etcd()) else { return };
+        let batch = turn.with_replica(|replica, _| replica.take_proposals_for_etcd());
+        if !batch.is_empty() {
+            self.throttle.sent(leader, turn.now);
+            self.probe_etcd(turn);
+        }
+        for bytes in batch {
             let envelope: Envelope = codec::decode(bytes.0).expect("the replica has checked its own proposal");
             let Some(data) = proposal::encode(&envelope, version) else { continue };
             turn.out.push(Output::Send(request(Kind::Propose, turn.own(), leader, data)));
         }
+    }
+
+    fn probe_etcd(&mut self, turn: &mut Turn<'_>) {
+        let voters = turn.replica().status().config.voters.keys().copied();
+        let etcds: Vec<NodeId> = voters.filter(|id| self.peers.is_etcd(*id) && self.peers.answers(*id)).collect();
+        self.throttle.probe(&etcds, turn);
     }
 
     /// Converts this turn's frames for etcd members, and drops those that etcd must not see. The first `earlier`

@@ -10,6 +10,9 @@ use quorate_core::{Instant, NodeId};
 use super::{Output, Turn};
 use crate::peer::{Answer, Program, Question, Version};
 
+/// A member counts as unreachable at its peer URLs after this many failed questions in a row.
+const FAILURES_MAX: u32 = 6;
+
 /// The other members, as far as they have shown themselves.
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -28,6 +31,8 @@ struct Peer {
     is_etcd: Option<bool>,
     /// The time of that message or answer, unless a question has failed since.
     heard: Option<Instant>,
+    /// The number of times in a row that [`Question::Version`] has failed.
+    failures: u32,
 }
 
 impl Peers {
@@ -62,9 +67,11 @@ impl Peers {
     /// Handles the result of [`Question::Version`].
     pub(super) fn answered(&mut self, from: NodeId, answer: Option<Answer>, now: Instant) {
         let peer = self.by_id.entry(from).or_default();
-        let Some(Answer::Version(program)) = answer else { return peer.heard = None };
-        *peer =
-            Peer { program: Some(program), is_etcd: Some(matches!(program, Program::Etcd { .. })), heard: Some(now) };
+        let Some(Answer::Version(program)) = answer else {
+            return (peer.heard, peer.failures) = (None, peer.failures.saturating_add(1));
+        };
+        let is_etcd = Some(matches!(program, Program::Etcd { .. }));
+        *peer = Peer { program: Some(program), is_etcd, heard: Some(now), failures: 0 };
         let etcds = self.by_id.values().filter_map(|peer| match peer.program? {
             Program::Etcd { server, cluster } => Some((cluster, server)),
             Program::Quorate { .. } => None,
@@ -97,6 +104,11 @@ impl Peers {
     /// Returns whether `id` has shown itself within the last `timeout`.
     pub(super) fn is_alive(&self, id: NodeId, now: Instant, timeout: Duration) -> bool {
         self.by_id.get(&id).and_then(|peer| peer.heard).is_some_and(|heard| now < heard + timeout)
+    }
+
+    /// Returns whether `id` answers questions at its peer URLs.
+    pub(super) fn answers(&self, id: NodeId) -> bool {
+        self.by_id.get(&id).is_some_and(|peer| peer.failures < FAILURES_MAX)
     }
 
     /// Returns the IDs of the members that run etcd and did not fail their last question.

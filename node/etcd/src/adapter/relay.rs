@@ -1,31 +1,85 @@
 //! Passes entries on to an etcd whose log is too short to win an election.
 //!
 //! If the leader dies while a Quorate member is ahead of the remaining etcd, the etcd cannot get that member's vote,
-//! and the Quorate members may have no majority. The member therefore keeps etcd's recent entries as it received them,
-//! and sends the missing ones as an append in the term of its own last entry. Its log is a prefix of the log of that
-//! term's leader, so the leader could have sent the same append. The answers count towards nothing.
+//! and the Quorate members may have no majority. The member therefore [archives](crate::archive) etcd's entries,
+//! and sends the missing ones as appends in the term of its own last entry. Its log is a prefix of the log of that
+//! term's leader, so the leader could have sent the same appends. The answers count towards nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use prost::Message as _;
 use quorate_core::raft::Raft;
-use quorate_core::{LogIndex, NodeId, Term};
+use quorate_core::{Instant, LogIndex, NodeId, Term};
 
-use super::{Output, Turn};
+use super::{Adapter, Output, Turn, unrelated};
+use crate::archive::{Lookup, Position, Run};
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Kind, Message};
 
-/// The most data that is kept. Entries that have left the member's log are not kept either.
+/// The most data that is kept in memory for a caller without an archive.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The data after which an append ends. (etcd: maxSizePerMsg)
 const APPEND_BYTES: usize = 1 << 20;
+/// A transfer without progress may start again after half an election timeout. That time doubles at most this often.
+const DOUBLINGS_MAX: u32 = 4;
 
-/// etcd's recent entries in their original form, because a translated entry cannot be translated back.
+/// An etcd cannot win an election, because its log is behind this member's and this member cannot send it the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Stalemate {
+    /// This member does not have the originals of all the entries that this etcd lacks.
+    #[error("etcd member {:x} lacks entries whose originals this member does not have", .0.0)]
+    MissingEntries(NodeId),
+    /// This etcd ignores the entries, because it is in a later term than the last of them.
+    #[error("etcd member {:x} lacks entries, but refuses them because it is in a later term", .0.0)]
+    LaterTerm(NodeId),
+    /// This etcd has no entry of any leader, so it may have been restored from a backup, and must not get older entries.
+    #[error("etcd member {:x} has no entry of any leader, and may have been restored from a backup", .0.0)]
+    NewLog(NodeId),
+}
+
+impl Stalemate {
+    /// The steps that end a stalemate.
+    pub const WAY_OUT: &str = "start the etcd that led last; if that does not help or is impossible, run quorate on a \
+                               majority of the voters without --forbid-unplanned-switch, which causes the switch";
+}
+
+/// The transfers since an etcd leader was last heard, and the entries that are not archived.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    entries: BTreeMap<LogIndex, RawEntry>,
+    has_archive: bool,
+    runs: VecDeque<Run>,
+    /// The encoded size of `runs`.
     bytes: usize,
-    /// For each etcd, the index after which the entries were last passed on to it.
-    sent_after: BTreeMap<NodeId, LogIndex>,
+    lookups: Vec<Lookup>,
+    found: Vec<(Lookup, Option<Run>)>,
+    transfers: BTreeMap<NodeId, Transfer>,
+    /// The etcd members whose last transfer was impossible.
+    pub(super) blocked: BTreeMap<NodeId, Stalemate>,
+}
+
+/// The transfer to one etcd. It has at most one lookup or one append in flight.
+#[derive(Debug)]
+struct Transfer {
+    lookup: Lookup,
+    /// This member's commit index when the transfer began.
+    commit: LogIndex,
+    step: Step,
+    /// The time of the last step.
+    stepped: Instant,
+    /// The number of times that the transfer has started again since the etcd last accepted an append.
+    restarts: u32,
+}
+
+#[derive(Debug)]
+enum Step {
+    Reading,
+    /// The entries between the index `after` and the start of `rest` are in flight.
+    Sending {
+        after: u64,
+        rest: Run,
+    },
+    Failed,
 }
 
 /// Returns whether the log has the translation of `raw`. An index and a term identify an entry. (Raft §5.3)
@@ -33,60 +87,137 @@ fn is_in_log(raw: &RawEntry, raft: &Raft) -> bool {
     raft.entry(LogIndex(raw.index)).is_some_and(|entry| entry.term == Term(raw.term))
 }
 
+impl Transfer {
+    /// Sends the first entries of `rest`.
+    fn send(&mut self, mut rest: Run, turn: &mut Turn<'_>) {
+        let Lookup { etcd, ours, .. } = self.lookup;
+        let mut append = Message::new(Kind::Append, turn.own().0, etcd.0, ours.term);
+        (append.index, append.log_term, append.commit) = (rest.after.index, rest.after.term, self.commit.0);
+        let mut bytes = 0;
+        let is_last = |entry: &RawEntry| {
+            bytes += entry.encoded_len();
+            bytes >= APPEND_BYTES
+        };
+        let count = rest.entries.iter().position(is_last).map_or(rest.entries.len(), |at| at + 1);
+        rest.after = rest.position_after(count);
+        append.entries = rest.entries.drain(..count).collect();
+        (self.step, self.stepped) = (Step::Sending { after: append.index, rest }, turn.now);
+        turn.out.push(Output::Send(append));
+    }
+
+    /// Returns the lookup of the entries after `theirs`.
+    fn read_after(&mut self, theirs: Position) -> Lookup {
+        (self.lookup.theirs, self.step) = (theirs, Step::Reading);
+        self.lookup
+    }
+}
+
 impl Relay {
-    /// Keeps those entries of an append that Raft has accepted, and drops the oldest entries.
-    pub(super) fn keep(&mut self, entries: Vec<RawEntry>, raft: &Raft) {
-        for raw in entries.into_iter().filter(|raw| is_in_log(raw, raft)) {
-            self.bytes += raw.data.len();
-            self.bytes -= self.entries.insert(LogIndex(raw.index), raw).map_or(0, |old| old.data.len());
-        }
-        while let Some(first) = self.entries.first_entry()
-            && (self.bytes > KEPT_BYTES_MAX || *first.key() <= raft.log_start())
-        {
-            self.bytes -= first.remove().data.len();
+    /// Handles a message from the leader: ends all transfers, and keeps the entries that Raft has accepted.
+    pub(super) fn keep(&mut self, message: Message, raft: &Raft) {
+        self.transfers.clear();
+        self.blocked.clear();
+        let mut run = Run::new(Position::new(message.log_term, message.index), message.entries);
+        let Some(last) = run.entries.iter().rposition(|raw| is_in_log(raw, raft)) else { return };
+        run.entries.truncate(last + 1);
+        self.bytes += run.encoded_len();
+        self.runs.push_back(run);
+        while self.bytes > KEPT_BYTES_MAX && !self.has_archive {
+            self.bytes -= self.runs.pop_front().expect("the bytes are those of the runs").encoded_len();
         }
     }
 
-    /// Sends `to` the entries that it may lack, if its log has `term` at `index` and is behind this member's log.
-    /// `its_term` is its current term.
-    pub(super) fn pass_on(
-        &mut self,
-        (to, its_term): (NodeId, Term),
-        (index, term): (LogIndex, Term),
-        turn: &mut Turn<'_>,
-    ) {
-        let (own, raft) = (turn.own(), turn.driver.replica().raft());
-        let Some(last) = raft.entry(raft.status().last).filter(|last| (last.term, last.index) > (term, index)) else {
+    /// Starts a transfer to the candidate `etcd`, if its log ends at `theirs` and is behind this member's log. `its_term` is
+    /// its current term.
+    pub(super) fn pass_on(&mut self, (etcd, its_term): (NodeId, Term), theirs: Position, turn: &Turn<'_>) {
+        let (raft, status) = (turn.replica().raft(), turn.replica().raft().status());
+        let Some((index, term)) = raft.last_possible_match(status.last, status.term) else { return };
+        let ours = Position::new(term.0, index.0);
+        if ours <= theirs {
+            self.blocked.remove(&etcd);
             return;
+        }
+        if its_term > term {
+            // It would ignore the append, and no leader of a later term has sent these entries.
+            self.blocked.insert(etcd, Stalemate::LaterTerm(etcd));
+            return;
+        }
+        if unrelated::may_be_restored(theirs) {
+            self.blocked.insert(etcd, Stalemate::NewLog(etcd));
+            return;
+        }
+        let pause = |restarts: u32| turn.election_timeout() / 2 * (1 << restarts.min(DOUBLINGS_MAX));
+        let restarts = match self.transfers.get(&etcd) {
+            Some(it) if matches!(it.step, Step::Reading) || turn.now < it.stepped + pause(it.restarts) => return,
+            Some(it) => it.restarts + 1,
+            None => 0,
         };
-        if its_term > last.term {
-            return; // It would ignore the append, and no leader of a later term has sent these entries.
-        }
-        let Some((after, mut previous_term)) = raft.last_possible_match(index, term) else { return };
-        let kept = |index| self.entries.get(&LogIndex(index)).filter(|raw| is_in_log(raw, raft));
-        // Only the whole rest of the log wins this member's vote. It is not kept if it ends in an entry of Quorate.
-        let Some(missing) = (after.0 + 1..=last.index.0).map(kept).collect::<Option<Vec<_>>>() else { return };
-        let mut missing = missing.into_iter().peekable();
-        while let Some(first) = missing.peek() {
-            let mut append = Message::new(Kind::Append, own.0, to.0, last.term.0);
-            (append.index, append.log_term, append.commit) = (first.index - 1, previous_term.0, raft.status().commit.0);
-            let mut bytes = 0;
-            while let Some(raw) = missing.next_if(|_| bytes < APPEND_BYTES) {
-                (bytes, previous_term) = (bytes + raw.data.len(), Term(raw.term));
-                append.entries.push(raw.clone());
-            }
-            turn.out.push(Output::Send(append));
-        }
-        self.sent_after.insert(to, after);
+        let (lookup, commit) = (Lookup { etcd, theirs, ours }, status.commit);
+        self.transfers.insert(etcd, Transfer { lookup, commit, step: Step::Reading, stepped: turn.now, restarts });
+        self.lookups.push(lookup);
     }
 
     /// Handles an etcd's reply to entries that were passed on. If its log differs before them, starts again earlier.
     pub(super) fn answered(&mut self, reply: &Message, turn: &mut Turn<'_>) {
-        let from = NodeId(reply.from);
-        if reply.reject && reply.reject_hint < reply.index && self.sent_after.get(&from) == Some(&LogIndex(reply.index))
-        {
-            self.sent_after.remove(&from);
-            self.pass_on((from, Term(reply.term)), (LogIndex(reply.reject_hint), Term(reply.log_term)), turn);
+        let Some(transfer) = self.transfers.get_mut(&NodeId(reply.from)) else { return };
+        let Step::Sending { after, rest } = &mut transfer.step else { return };
+        if reply.reject && reply.index == *after && reply.reject_hint < reply.index {
+            self.lookups.push(transfer.read_after(Position::new(reply.log_term, reply.reject_hint)));
+        } else if !reply.reject && reply.index >= rest.after.index {
+            let rest = std::mem::take(rest);
+            transfer.restarts = 0;
+            if rest.after == transfer.lookup.ours {
+                self.transfers.remove(&NodeId(reply.from));
+            } else if rest.entries.is_empty() {
+                self.lookups.push(transfer.read_after(rest.after));
+            } else {
+                transfer.send(rest, turn);
+            }
         }
+    }
+
+    /// Continues the transfers whose lookups have ended.
+    pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
+        if !self.has_archive {
+            self.found.extend(self.lookups.drain(..).map(|lookup| (lookup, lookup.trace(self.runs.iter()).ok())));
+        }
+        for (lookup, run) in self.found.drain(..) {
+            let awaits = |it: &&mut Transfer| it.lookup == lookup && matches!(it.step, Step::Reading);
+            let Some(transfer) = self.transfers.get_mut(&lookup.etcd).filter(awaits) else { continue };
+            if let Some(run) = run {
+                self.blocked.remove(&lookup.etcd);
+                transfer.send(run, turn);
+            } else {
+                self.blocked.insert(lookup.etcd, Stalemate::MissingEntries(lookup.etcd));
+                (transfer.step, transfer.stepped) = (Step::Failed, turn.now);
+            }
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Adapter {
+    /// Makes the caller responsible for keeping etcd's entries, with [`Adapter::take_runs`] and [`Adapter::take_lookups`].
+    /// Otherwise the adapter keeps the most recent ones in memory.
+    #[must_use]
+    pub fn with_archive(mut self) -> Self {
+        self.relay.has_archive = true;
+        self
+    }
+
+    /// Returns the entries to archive before the records of the last turn are written.
+    pub fn take_runs(&mut self) -> Vec<Run> {
+        self.relay.bytes = 0;
+        self.relay.runs.drain(..).collect()
+    }
+
+    /// Returns the lookups to answer with [`Adapter::found`], once all earlier runs are archived.
+    pub fn take_lookups(&mut self) -> Vec<Lookup> {
+        std::mem::take(&mut self.relay.lookups)
+    }
+
+    /// Supplies the result of `lookup`. The caller must then run a turn.
+    pub fn found(&mut self, lookup: Lookup, run: Option<Run>) {
+        self.relay.found.push((lookup, run));
     }
 }

@@ -82,7 +82,8 @@ impl Dial {
                     );
                 }
             }
-            if end == REMOVED {
+            // Until the switch only etcd's word counts, because the peer may be a canary that was forced to continue alone.
+            if end == REMOVED && !self.directory.follows_etcd() {
                 self.directory.note_own_removal();
             }
             tokio::time::sleep(pause).await;

@@ -143,6 +143,17 @@ impl Directory {
         });
     }
 
+    /// Returns whether this member still follows etcd.
+    pub(super) fn follows_etcd(&self) -> bool {
+        self.quorate_peers.borrow().is_some()
+    }
+
+    /// Returns whether the streams that this member dials to `id` are open.
+    pub(super) fn is_connected(&self, id: NodeId) -> bool {
+        let has_lanes = self.state().peers.get(&id).is_some_and(|peer| peer.urgent.is_open() && peer.bulk.is_open());
+        self.active(id).get() == 1 && (has_lanes || !self.runs_quorate(id))
+    }
+
     /// Returns whether `id` is known or assumed to run Quorate.
     pub(super) fn runs_quorate(&self, id: NodeId) -> bool {
         self.quorate_peers.borrow().as_ref().is_none_or(|peers| peers.contains(&id))

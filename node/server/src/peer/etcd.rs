@@ -11,12 +11,14 @@
 //! | `routes.rs` | etcd's paths on this member's peer port |
 //! | `snapshot.rs` | receiving a snapshot |
 //! | `survey.rs` | inspecting a running cluster before this member starts |
+//! | `unrelated.rs` | hiding a forced or restored member from etcd |
 
 mod client;
 mod link;
 mod routes;
 mod snapshot;
 pub(crate) mod survey;
+mod unrelated;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +27,7 @@ use std::time::Instant;
 
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
-use quorate_etcd::adapter::{Input, Output, Status};
+use quorate_etcd::adapter::{Output, Status};
 use quorate_etcd::peer::Program;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -34,9 +36,12 @@ use self::client::Client;
 pub(super) use self::client::QUORATE;
 use self::link::Link;
 use self::snapshot::Snapshots;
+pub(crate) use self::unrelated::hide_from_unrelated_etcd;
 use super::Directory;
 use crate::grpc::Server;
-use crate::migration::etcd_version;
+use crate::migration::archive::Archive;
+use crate::migration::{Connections, etcd_version};
+use crate::runtime::{FromAdapter, ToAdapter};
 
 /// The most requests about leases that are in flight. Each needs a connection of its own.
 const LEASE_REQUESTS_MAX: usize = 64;
@@ -48,6 +53,8 @@ pub(crate) struct Transport<S> {
     client: Client,
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     lease_requests: Semaphore,
+    /// Allows one local hash at a time.
+    hashing: Semaphore,
     snapshots: Snapshots,
     started: Instant,
 }
@@ -61,16 +68,24 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             client: Client::new(directory.connector()),
             links: Mutex::default(),
             lease_requests: Semaphore::new(LEASE_REQUESTS_MAX),
+            hashing: Semaphore::new(1),
             snapshots: Snapshots::new(data_dir),
             started: Instant::now(),
         })
     }
 
-    /// Carries out the adapter's outputs. Returns after the switch, and closes all connections to etcd.
-    pub(crate) async fn run(self: Arc<Self>, mut outputs: mpsc::UnboundedReceiver<Vec<Output>>) {
+    /// Carries out the adapter's outputs. After the switch, closes all connections to etcd and deletes `archive`.
+    pub(crate) async fn run(self: Arc<Self>, mut turns: mpsc::UnboundedReceiver<FromAdapter>, archive: Arc<Archive>) {
+        self.server.migration.connections.get_or_init(|| Arc::<Self>::downgrade(&self));
         let (mut tasks, mut etcds) = (JoinSet::new(), BTreeMap::new());
-        while let Some(outputs) = outputs.recv().await {
+        while let Some(FromAdapter { outputs, lookups, stalemate }) = turns.recv().await {
             while tasks.try_join_next().is_some() {}
+            self.server.migration.set_stalemate(stalemate);
+            for lookup in lookups {
+                let (member, archive) = (self.server.member.clone(), Arc::clone(&archive));
+                tasks
+                    .spawn_blocking(move || member.receive_from_etcd([ToAdapter::Found(lookup, archive.find(lookup))]));
+            }
             for output in outputs {
                 match output {
                     Output::Send(message) => self.send(&message),
@@ -85,6 +100,9 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                     Output::Changed(status) => self.changed(&status, &mut etcds, &mut tasks),
                 }
             }
+        }
+        if !self.server.migration.follows_etcd() {
+            tokio::task::spawn_blocking(move || archive.delete());
         }
     }
 
@@ -116,12 +134,25 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
 
     /// Hashes the published state. This reads all of its history.
     fn hash(&self) {
+        let Ok(_turn) = self.hashing.try_acquire() else { return }; // The adapter gets the result of the earlier one.
         let published = self.server.member.published();
         let hash = published.view.hash_kv(&published.rows, None);
-        self.server.member.receive_from_etcd(hash.ok().map(Input::Hashed));
+        self.server
+            .member
+            .receive_from_etcd(hash.ok().map(|hash| ToAdapter::Hashed(hash, published.view.logical_bytes())));
     }
 
     fn link(&self, id: NodeId) -> Arc<Link> {
         Arc::clone(self.links.lock().expect("no holder panics").entry(id).or_default())
+    }
+}
+
+impl<S: Rows + Send + Sync + 'static> Connections for Transport<S> {
+    fn reaches(&self, peer: NodeId) -> bool {
+        self.directory.is_connected(peer)
+    }
+
+    fn is_reached_by(&self, etcd: NodeId) -> bool {
+        self.link(etcd).stream.is_open()
     }
 }

@@ -11,19 +11,22 @@ use quorate_member::wal::Wal;
 
 use super::Observer;
 use super::worker::{DriverItem, LogItem, Worker};
+use crate::migration::archive::Archive;
 
 /// The log is marked after it has been idle for this long. See [`LogWriter::mark`].
 const LOG_IDLE: Duration = Duration::from_millis(100);
 
 pub(super) struct LogWorker<D> {
     log: LogWriter<D>,
+    /// Set if the member followed etcd when it started.
+    archive: Option<Arc<Archive>>,
     observer: Arc<dyn Observer>,
     mark_at: Option<Instant>,
 }
 
 impl<D: Disk> LogWorker<D> {
-    pub(super) fn new(wal: Wal<D>, observer: Arc<dyn Observer>) -> Self {
-        Self { log: LogWriter::new(wal), observer, mark_at: Some(Instant::now() + LOG_IDLE) }
+    pub(super) fn new(wal: Wal<D>, archive: Option<Arc<Archive>>, observer: Arc<dyn Observer>) -> Self {
+        Self { log: LogWriter::new(wal), archive, observer, mark_at: Some(Instant::now() + LOG_IDLE) }
     }
 
     fn fatal(&self, error: &std::io::Error) -> ! {
@@ -47,6 +50,9 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
             self.log.add(records, through);
         }
         self.mark_at = Some(now + LOG_IDLE);
+        if let Some(archive) = &self.archive {
+            archive.flush();
+        }
         self.log.append().unwrap_or_else(|error| self.fatal(&error));
         let appended = Instant::now();
         let write = self.log.sync().unwrap_or_else(|error| self.fatal(&error));

@@ -6,7 +6,6 @@ use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
-use quorate_etcd::adapter;
 use quorate_member::applier;
 use quorate_member::driver::Event;
 use tokio::sync::oneshot;
@@ -48,7 +47,7 @@ pub(super) enum DriverItem {
     /// A client's request, and the channel for its response.
     Request(Request, Answer),
     /// An input for the adapter. It is boxed to keep the other items small.
-    Etcd(Box<adapter::Input>),
+    Etcd(Box<super::ToAdapter>),
 }
 
 /// An item for the log: records to store, and the last write among them.

@@ -25,8 +25,10 @@ use crate::peer::dial::chain;
 
 /// A stream or a request is given up after this long without a byte. (etcd: ConnReadTimeout)
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The pause before a stream is dialled again. (etcd)
+/// The first pause before a stream is dialled again, and the pause after a failed POST.
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
+/// The longest pause before a stream is dialled again.
+const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The timeout of [`Question::HashKv`], for which etcd reads its whole database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(240);
 /// The most bytes of a refusal's text that are read.
@@ -111,9 +113,8 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
 
     async fn keep_posting(&self, to: NodeId) {
         let link = self.link(to);
+        let (mut queue, mut waiting_bytes) = link.posts.open();
         loop {
-            // A failure replaces the queue, because its messages are stale by then.
-            let (mut queue, waiting_bytes) = link.posts.open();
             while let Some(message) = queue.recv().await.and_then(|mut batch| batch.pop()) {
                 waiting_bytes.fetch_sub(message.len(), Ordering::Relaxed);
                 let post = |url| async move {
@@ -126,11 +127,14 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                     break;
                 }
             }
+            // A failure replaces the queue, because its messages are stale by then.
+            (queue, waiting_bytes) = link.posts.open();
+            tokio::time::sleep(REDIAL_PAUSE).await;
         }
     }
 
     async fn keep_receiving(&self, from: NodeId) {
-        let (link, peer) = (self.link(from), format!("{:x}", from.0));
+        let (link, peer, mut pause) = (self.link(from), format!("{:x}", from.0), REDIAL_PAUSE);
         loop {
             let reason = match self.at_url(from, |url| self.dial(from, url)).await {
                 Ok(body) => {
@@ -138,7 +142,10 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                     info!(peer, "opened the stream from an etcd peer");
                     self.directory.note_connected(from);
                     let Err(reason) = self.receive(from, body).await;
-                    self.directory.note_disconnected(from);
+                    if !self.directory.runs_quorate(from) {
+                        self.directory.note_disconnected(from);
+                    }
+                    pause = REDIAL_PAUSE;
                     reason
                 }
                 Err(reason) => reason,
@@ -146,7 +153,8 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             if !self.directory.runs_quorate(from) && link.is_new_failure(&reason) {
                 warn!(peer, reason, "lost the stream from an etcd peer");
             }
-            tokio::time::sleep(REDIAL_PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(REDIAL_PAUSE_MAX);
         }
     }
 

@@ -1,7 +1,7 @@
 //! etcd's paths on the peer port of a member whose log was begun by etcd.
 //!
-//! An etcd exits if it gets 410 for a stream or 403 for a message. So no route answers 403, and streams get 410 only
-//! after the switch.
+//! An etcd exits if it gets 410 for a stream or 403 for a message. So no route answers 403, and only an etcd that the
+//! switch has left behind gets 410.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use axum::routing::{any, post};
 use futures_util::stream;
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
-use quorate_etcd::adapter::Input;
+use quorate_etcd::adapter::{Input, is_left_behind};
 use quorate_etcd::peer::frames;
 use quorate_etcd::peer::http::{self, header, path};
 use quorate_member::service::CLUSTER_VERSION;
@@ -121,11 +121,14 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     }
 
     fn open_stream(self: &Arc<Self>, stream: Stream, request: &Request) -> Result<Response, Refusal> {
-        let to = self.admit(request.headers(), (StatusCode::GONE, REMOVED))?;
+        let is_for_this_member = hex(request.headers(), header::RAFT_TO) == Some(self.directory.identity().member.0);
+        let sender = hex(request.headers(), header::SERVER_FROM).map(NodeId).filter(|_| is_for_this_member);
+        let must_exit = sender.is_some_and(|etcd| is_left_behind(etcd, &self.server.member.status().raft));
+        let to = self.admit(request.headers(), if must_exit { (StatusCode::GONE, REMOVED) } else { NOT_FOLLOWING })?;
         if request.uri().path().rsplit('/').next() != Some(&format!("{:x}", to.0)) {
             return Err((StatusCode::NOT_FOUND, "invalid from"));
         }
-        if hex(request.headers(), header::RAFT_TO) != Some(self.directory.identity().member.0) {
+        if !is_for_this_member {
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
         if self.server.migration.cluster_version().is_none() {

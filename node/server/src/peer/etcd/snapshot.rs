@@ -6,12 +6,13 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use quorate_core::replica::{SnapshotChunk, SnapshotId};
 use quorate_core::rows::Rows;
 use quorate_core::{Incarnation, NodeId};
@@ -22,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
 use super::Transport;
+use super::client::within;
 use super::link::next_bytes;
 
 /// The spool file, relative to the data directory.
@@ -30,8 +32,14 @@ const SPOOL: &str = "member/etcd-snapshot.part";
 const PIECES_MAX: usize = 16;
 /// The time after which a chunk without an acknowledgement is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// The time after which a chunk is given up. The last one is acknowledged only once the whole state is loaded.
+/// The time after which converting or storing a chunk is given up. The first one needs two passes over the database, and the
+/// last one is acknowledged only once the whole state is loaded.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time after which a write to the spool file is given up.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The bounds of the time for which transfers are refused after a failed one. etcd would send its database again at once.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The state that all transfers share.
 pub(super) struct Snapshots {
@@ -40,6 +48,8 @@ pub(super) struct Snapshots {
     turn: Arc<Semaphore>,
     /// The number of transfers that have begun.
     begun: AtomicU64,
+    /// If the last transfer has failed: its end, and the pause after it.
+    failure: Mutex<Option<(Instant, Duration)>>,
     /// The latest acknowledgement: the snapshot, the chunk, and whether the snapshot is installed.
     acknowledged: watch::Sender<Option<(SnapshotId, u64, bool)>>,
 }
@@ -53,8 +63,19 @@ impl Snapshots {
             spool,
             turn: Arc::new(Semaphore::new(1)),
             begun: AtomicU64::new(0),
+            failure: Mutex::default(),
             acknowledged: watch::Sender::new(None),
         }
+    }
+
+    fn is_pausing(&self) -> bool {
+        self.failure.lock().expect("no holder panics").is_some_and(|(ended, pause)| ended.elapsed() < pause)
+    }
+
+    fn transfer_ended(&self, has_failed: bool) {
+        let mut failure = self.failure.lock().expect("no holder panics");
+        let pause = failure.map_or(PAUSE_MIN, |(_, pause)| (2 * pause).min(PAUSE_MAX));
+        *failure = has_failed.then(|| (Instant::now(), pause));
     }
 
     /// Handles [`quorate_etcd::adapter::Output::SnapshotAck`].
@@ -86,6 +107,9 @@ impl Drop for Spool {
 impl<S: Rows + Send + Sync + 'static> Transport<S> {
     /// Receives and installs the snapshot in `body`. The error is the reason why it was not installed.
     pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), String> {
+        if self.snapshots.is_pausing() {
+            return Err("the last snapshot could not be installed; try again later".to_owned());
+        }
         let (peer, began) = (format!("{:x}", from.0), Instant::now());
         info!(peer, "receiving a snapshot from etcd");
         let result = async {
@@ -97,6 +121,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             self.install(message, spool).await
         };
         let result = result.await;
+        self.snapshots.transfer_ended(result.is_err());
         match &result {
             Ok(()) => info!(peer, took = format!("{:.1?}", began.elapsed()), "installed the snapshot from etcd"),
             Err(reason) => warn!(peer, reason, "did not install the snapshot from etcd"),
@@ -122,13 +147,13 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         let mut next = Some(first);
         while let Some(piece) = next {
             received.inc_by(piece.len() as u64);
-            next = match pieces.send(piece).await {
+            next = match within(WRITE_TIMEOUT, pieces.send(piece).map(Ok)).await? {
                 Ok(()) => next_bytes(&mut body).await?,
                 Err(_) => None, // Writing has failed.
             };
         }
         drop(pieces);
-        let written = writing.await.map_err(|error| error.to_string())?;
+        let written = within(WRITE_TIMEOUT, writing.map(Ok)).await?.map_err(|error| error.to_string())?;
         Ok((message, written.map_err(|error| format!("cannot write {}: {error}", self.snapshots.spool.display()))?))
     }
 
@@ -144,7 +169,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 converted.blocking_send(chunk).map_err(|_| "the transfer has ended")
             })
         });
-        while let Some(chunk) = chunks.recv().await {
+        while let Some(chunk) = within(CHUNK_TIMEOUT, chunks.recv().map(Ok)).await? {
             if self.deliver(chunk).await? {
                 return Ok(());
             }

@@ -9,13 +9,16 @@ use futures_util::stream::FuturesUnordered;
 use quorate_core::ClusterId;
 use quorate_core::request::Member;
 use quorate_etcd::peer::{Answer, Program, Question, Survey};
-use quorate_member::url::Url;
+use quorate_member::url::{Address, Url};
+use quorate_system::net::resolve;
 use quorate_tls::Connector;
 
 use super::client::Client;
 
 /// The timeout of [`Question::Downgrade`], for which etcd needs a leader.
 const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for a host name. It allows for the 5 s after which a resolver asks its second name server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A running etcd, or a Quorate member that follows etcd.
 #[derive(Debug)]
@@ -61,6 +64,10 @@ impl Surveyor {
     }
 
     async fn ask(&self, url: &Url) -> Option<(Program, Option<Witness>)> {
+        if let Address::Tcp { host, port } = url.address() {
+            // A slow name server must not make a running etcd look absent. The request reuses the answer, or fails.
+            let _ = tokio::time::timeout(LOOKUP_TIMEOUT, resolve(host, *port)).await;
+        }
         let Ok(Answer::Version(program)) = self.client.ask(url, ClusterId(0), Question::Version, self.timeout).await
         else {
             return None;

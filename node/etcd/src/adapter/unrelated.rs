@@ -1,0 +1,45 @@
+//! Keeps a member from harming an etcd cluster that has the same IDs, but no longer the same history. That happens after
+//! `--force-new-cluster` or a restore, on either side.
+
+use quorate_core::NodeId;
+use quorate_core::raft::{self, Raft};
+
+use crate::archive::Position;
+use crate::peer::{Kind, Message};
+
+/// The reason for halting at a message that [`contradicts`] the log.
+pub(super) const OTHER_HISTORY: &str = "etcd's leader lacks entries that this member has committed, so etcd was \
+                                        restored from a backup or has lost data; remove this member, and add it again";
+
+/// Returns whether a member that has applied the switch, and has this `status`, may tell `etcd` to exit.
+///
+/// A member that was forced to continue alone has removed that etcd, whose cluster may still be serving. A member without a
+/// leader may be the last one of a cluster that was restored with etcd.
+#[doc(hidden)]
+#[must_use]
+pub fn is_left_behind(etcd: NodeId, status: &raft::Status) -> bool {
+    status.leader.is_some() && status.config.members().any(|(id, _)| id == etcd)
+}
+
+/// Returns whether the log makes this member a cluster of its own. Its new term would then depose etcd's leader.
+pub(super) fn is_forced(raft: &Raft) -> bool {
+    !raft.has_etcds_config() && raft.status().config.members().count() == 1
+}
+
+/// Returns whether a log that ends at `end` may be one that a restore has created. Such a log has the same positions as the
+/// start of the former cluster's log, all in term 1, so that cluster's entries would seem to continue it.
+pub(super) fn may_be_restored(end: Position) -> bool {
+    end.term == 1
+}
+
+/// Returns whether `message` comes from a current leader that lacks a committed entry, which Raft rules out. (Raft §5.4.3)
+/// The reply would acknowledge entries that the leader does not have.
+pub(super) fn contradicts(message: &Message, raft: &Raft) -> bool {
+    let status = raft.status();
+    if message.kind() != Kind::Append || message.term < status.term.0 {
+        return false;
+    }
+    let Some((commit, term)) = raft.last_possible_match(status.commit, status.term) else { return false };
+    let mut positions = message.entries.iter().map(|it| (it.index, it.term)).chain([(message.index, message.log_term)]);
+    positions.any(|(index, its_term)| index <= commit.0 && its_term > term.0)
+}
