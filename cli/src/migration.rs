@@ -24,6 +24,8 @@ pub(crate) struct Facts {
     /// The names of the active alarms.
     pub(crate) alarms: Vec<String>,
     pub(crate) hashes: Hashes,
+    /// The members whose peer URLs accept no connection from this machine, if that was tested.
+    pub(crate) closed_peer_urls: Vec<u64>,
 }
 
 /// The facts about one member.
@@ -59,6 +61,8 @@ pub(crate) enum Hashes {
     Compared { revision: i64, by_member: Vec<(u64, u32)> },
     /// There are no comparable hashes, for this reason.
     Unknown(String),
+    /// No hashes were requested, because they stall etcd and the next step is not safe anyway.
+    Skipped,
 }
 
 impl Hashes {

@@ -14,7 +14,7 @@ use crate::cause::{Cause, awaited_members, probe};
 use crate::client::Client;
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
 use crate::failure::{Failure, Result};
-use crate::migration::report::{DIVERGED, HALTED, Report};
+use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
 use crate::{expiry, web};
 
 /// The number of status calls that measure a member's response time.
@@ -63,7 +63,7 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Recor
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
 fn is_running(cause: &Cause) -> bool {
-    matches!(cause.kind, "starting" | HALTED | DIVERGED | LEARNER)
+    matches!(cause.kind, "starting" | HALTED | DIVERGED | STALEMATE | LEARNER)
 }
 
 /// Fetches the reports of the members that run Quorate, and returns them by member ID.

@@ -3,6 +3,7 @@
 mod hashes;
 mod instructions;
 mod output;
+mod peers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +22,9 @@ use crate::commands::{Context, client_of};
 use crate::doctor::{self, Cluster, Examined};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
-use crate::migration::plan::Plan;
+use crate::migration::plan::{Plan, needs_hashes};
 use crate::migration::report::Report;
-use crate::migration::{Facts, Member, Program};
+use crate::migration::{Facts, Hashes, Member, Program};
 use crate::progress::Progress;
 use crate::web;
 
@@ -41,18 +42,23 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
     let (examined, records) = examine_all(&client).await?;
     let mut cluster = only_cluster(examined)?;
+    peers::mark_forced(&client, &mut cluster).await;
     catch_up(&client, &mut cluster).await;
     let (members, cluster_version) = members(&client, &cluster, &records, &http_endpoints).await;
-    progress.say("comparing the hashes");
-    let facts = Facts {
+    let mut facts = Facts {
         leader: cluster.leader().map(|(leader, _)| leader).filter(|leader| *leader != 0),
         cluster_version,
         is_downgrading: is_downgrading(&client, &cluster, &members).await,
         has_v2_data: has_v2_data(client.config(), &members, &http_endpoints).await,
         alarms: cluster.alarms_in_status().into_iter().collect(),
-        hashes: hashes::compare(&client, &members, context.args.is_given("command-timeout")).await,
+        hashes: Hashes::Skipped,
+        closed_peer_urls: peers::closed_urls(&members, client.config().dial_timeout).await,
         members,
     };
+    if needs_hashes(&facts) {
+        progress.say("comparing the hashes");
+        facts.hashes = hashes::compare(&client, &facts.members, context.args.is_given("command-timeout")).await;
+    }
     drop(progress);
     let plan = Plan::new(&facts);
     context.printer.show(&Output::new(cluster.id, &facts, &plan, &Shell::new(context)))?;

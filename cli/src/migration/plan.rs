@@ -184,6 +184,7 @@ fn obstacle(obstacle: &Obstacle) -> Problem {
 /// Returns the problems that do not depend on etcd's version or on the size of the cluster.
 fn health_problems(facts: &Facts) -> Vec<Problem> {
     let mut problems: Vec<Problem> = facts.members.iter().filter_map(|member| of_member(facts, member)).collect();
+    problems.extend(connection_problems(facts));
     let mut add = |kind, text: String| problems.push(Problem { kind, text });
     if facts.leader.is_none() {
         // The other checks need a leader, or would only repeat this problem.
@@ -198,6 +199,7 @@ fn health_problems(facts: &Facts) -> Vec<Problem> {
     }
     match &facts.hashes {
         Hashes::Unknown(why) => add("hashes-unknown", format!("the hashes could not be compared: {why}")),
+        Hashes::Skipped => {}
         hashes if hashes.agree() => {}
         Hashes::Compared { revision, .. } => {
             // A majority of Quorate members can share one bug, so etcd is the reference for as long as it leads.
@@ -212,6 +214,46 @@ fn health_problems(facts: &Facts) -> Vec<Problem> {
         add("downgrade-unknown", format!("could not check for a downgrade: {why}"));
     }
     problems
+}
+
+/// Returns whether the voters should be hashed. An etcd applies nothing while it hashes, so it is spared while the operator
+/// waits for a member anyway. If a member has diverged, the hashes show which one is wrong.
+pub(crate) fn needs_hashes(facts: &Facts) -> bool {
+    let of_members = facts.members.iter().filter_map(|member| of_member(facts, member));
+    let problems: Vec<Problem> = of_members.chain(connection_problems(facts)).collect();
+    facts.has_switched() || problems.is_empty() || problems.iter().any(|problem| problem.kind == DIVERGED)
+}
+
+/// Returns a problem for each running member that cannot be dialled. etcd works if one of two members can dial the other,
+/// so an outdated peer URL or a firewall goes unnoticed until both run Quorate.
+fn connection_problems(facts: &Facts) -> Vec<Problem> {
+    let running = || facts.members.iter().filter(|member| member.lag.is_ok() && !facts.has_switched());
+    let fails = |from: &Member, to: &Member| {
+        from.report.as_ref().is_some_and(|it| it.no_connection_to.contains(&to.id))
+            || to.report.as_ref().is_some_and(|it| it.no_connection_from.contains(&from.id))
+    };
+    // A firewall may keep this machine from all peer URLs, or from all but its own.
+    let is_closed = |member: &Member| facts.closed_peer_urls.contains(&member.id);
+    let is_in_peer_network = facts.has_majority(|voter| !is_closed(voter));
+    let problem = |to: &Member| {
+        let names: Vec<&str> = running().filter(|from| fails(from, to)).map(|from| from.name.as_str()).collect();
+        let (from, otherwise) = match names.is_empty() {
+            false => (names.join(", "), "if a member has just started, wait"),
+            true if is_closed(to) && is_in_peer_network => {
+                ("this machine".to_owned(), "if only this machine is blocked, run this command on a member")
+            }
+            true => return None,
+        };
+        let text = format!(
+            "{} cannot be reached at {} from {from}, and Quorate needs connections in both directions: check its \
+             --listen-peer-urls, its certificate and any firewall or proxy, or correct the URL with \"member update\"; \
+             {otherwise}",
+            to.name,
+            to.peer_urls.join(",")
+        );
+        Some(Problem { kind: "peer-unreachable", text })
+    };
+    running().filter_map(problem).collect()
 }
 
 fn of_member(facts: &Facts, member: &Member) -> Option<Problem> {
@@ -239,7 +281,9 @@ fn of_member(facts: &Facts, member: &Member) -> Option<Problem> {
         ),
         Ok(0) if member.runs_quorate() && !is_compared && !has_switched => (
             "not-compared",
-            "has not compared its state with etcd's yet: wait; if the latest revision is compacted, write a key".into(),
+            "has not compared its state with etcd's yet: wait; if the latest revision is compacted, write a key; \
+             if that does not help, restart it"
+                .into(),
         ),
         Ok(0) => return None,
     };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_etcd::adapter::Stalemate;
 use quorate_etcd::peer::{Obstacle, Version};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -15,6 +16,8 @@ use crate::web;
 pub(crate) const HALTED: &str = "halted";
 /// The [`Cause::kind`] of a member whose state differs from etcd's.
 pub(crate) const DIVERGED: &str = "diverged";
+/// The [`Cause::kind`] of a member whose log keeps etcd from electing a leader.
+pub(crate) const STALEMATE: &str = "stalemate";
 
 /// The parsed page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +28,12 @@ pub(crate) struct Report {
     pub(crate) comparison: Comparison,
     /// Why the member has stopped following etcd, if it has.
     pub(crate) halted: Option<String>,
+    /// Why the member's log keeps etcd from electing a leader, if it does.
+    pub(crate) stalemate: Option<String>,
+    /// The members at whose peer URLs this member has no connection.
+    pub(crate) no_connection_to: Vec<u64>,
+    /// The etcd members that have no connection at this member's peer URLs.
+    pub(crate) no_connection_from: Vec<u64>,
     /// The program that the member saw last on each other member.
     pub(crate) programs: BTreeMap<u64, Program>,
     /// The client URLs of the other members.
@@ -74,6 +83,7 @@ impl Report {
         let comparison = &page["comparison"];
         let peers = || page["peers"].as_object().into_iter().flatten();
         let urls = peers().filter_map(|(_, peer)| peer["client_urls"].as_array()).flatten();
+        let marked = |field: &str| peers().filter(|(_, it)| it[field] == true).filter_map(|(hex, _)| id(hex)).collect();
         Some(Self {
             member: id(page["member"].as_str()?)?,
             phase: match page["phase"].as_str()? {
@@ -88,19 +98,29 @@ impl Report {
                 _ => Comparison::Unknown,
             },
             halted: page["halted"].as_str().map(str::to_owned),
+            stalemate: page["stalemate"].as_str().map(str::to_owned),
+            no_connection_to: marked("no_connection_to"),
+            no_connection_from: marked("no_connection_from"),
             programs: peers().filter_map(|(hex, peer)| Some((id(hex)?, program(peer)?))).collect(),
             client_urls: urls.filter_map(|url| url.as_str().map(str::to_owned)).collect(),
         })
     }
 
-    /// Returns why the member refuses clients, if it has halted or its state differs from etcd's.
+    /// Returns the stalemate that the member reports, with the way out.
+    fn stalemate(&self) -> Option<Cause> {
+        let problem =
+            format!("is in a stalemate with etcd, so no leader can be elected ({})", self.stalemate.as_ref()?);
+        Some(Cause { kind: STALEMATE, problem, advice: Stalemate::WAY_OUT.to_owned() })
+    }
+
+    /// Returns why the member cannot serve clients, if it has halted, its state differs from etcd's, or it is in a stalemate.
     pub(crate) fn refusal(&self) -> Option<Cause> {
         let (kind, problem) = match (self.phase, &self.halted, &self.comparison) {
             (Phase::Following, Some(why), _) => (HALTED, format!("has stopped following etcd ({why})")),
             (Phase::Following, None, Comparison::Different(how)) => {
                 (DIVERGED, format!("has a different state than etcd ({how})"))
             }
-            _ => return None,
+            _ => return self.stalemate(),
         };
         let advice = match self.halted == Some(Obstacle::V2Data.to_string()) {
             true => "start quorate on the other members to finish the move, or go back as migrate status shows",

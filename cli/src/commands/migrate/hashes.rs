@@ -1,10 +1,9 @@
 //! Hashes the key-value history of all voters up to one revision, while clients write and compact.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb::{HashKvRequest, HashKvResponse, ResponseHeader, StatusRequest};
-use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::client::{Client, Config};
@@ -13,8 +12,10 @@ use crate::migration::{Hashes, Member};
 
 /// The number of attempts. A compaction that has not finished on all members can spoil an attempt.
 const ATTEMPTS: u32 = 4;
-/// The pause between two attempts.
+/// The first pause between two attempts. It doubles each time.
 const PAUSE: Duration = Duration::from_millis(250);
+/// After this time only hashes that differ are checked again, and only once, because every hash stalls an etcd.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// The timeout for a hash, unless `--command-timeout` is given. etcd reads its whole database for a hash.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,12 +31,14 @@ pub(super) async fn compare(client: &Client, members: &[Member], is_timeout_give
         Some((member, Arc::new(Client::new(config).ok()?.silent())))
     });
     let voters: Vec<Voter<'_>> = voters.collect();
+    let began = Instant::now();
     let mut hashes = attempt(&voters, true).await.unwrap_or_else(Hashes::Unknown);
     for number in 1..ATTEMPTS {
-        if hashes.agree() || voters.is_empty() {
+        let may_retry = began.elapsed() < RETRY_WITHIN || (number == 1 && matches!(hashes, Hashes::Compared { .. }));
+        if hashes.agree() || voters.is_empty() || !may_retry {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PAUSE * (1 << (number - 1))).await;
         hashes = attempt(&voters, number % 2 == 0).await.unwrap_or_else(Hashes::Unknown);
     }
     hashes
@@ -62,25 +65,18 @@ async fn attempt(voters: &[Voter<'_>], names_revision: bool) -> Result<Hashes, S
     Ok(Hashes::Compared { revision, by_member })
 }
 
-/// Calls all voters concurrently. Returns the responses in the order of `voters`, or the first error.
+/// Calls one voter at a time, so that the others keep serving. Returns the responses in order, or the first error.
 async fn ask_all<T, F>(voters: &[Voter<'_>], call: impl Fn(Arc<Client>) -> F) -> Result<Vec<T>, String>
 where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Status>> + Send + 'static,
+    F: Future<Output = Result<T, Status>>,
 {
-    let mut calls = JoinSet::new();
-    for (at, (_, client)) in voters.iter().enumerate() {
-        let response = call(Arc::clone(client));
-        calls.spawn(async move { (at, response.await) });
-    }
-    let mut responses = calls.join_all().await;
-    responses.sort_by_key(|(at, _)| *at);
     let explain = |name: &str, status: &Status| match status.message().ends_with("permission denied") {
         true => "that needs the root role; retry with --user root".to_owned(),
         false => format!("{name} failed with: {}", status_text(status)),
     };
-    responses
-        .into_iter()
-        .map(|(at, response)| response.map_err(|status| explain(&voters[at].0.name, &status)))
-        .collect()
+    let mut responses = Vec::new();
+    for (member, client) in voters {
+        responses.push(call(Arc::clone(client)).await.map_err(|status| explain(&member.name, &status))?);
+    }
+    Ok(responses)
 }

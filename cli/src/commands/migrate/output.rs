@@ -41,6 +41,7 @@ impl<'a> Output<'a> {
             && by_member.len() > 1
         {
             heading.push(format!("The hashes of {} voters agree at revision {revision}.", by_member.len()));
+            heading.extend(facts.members.iter().filter_map(|member| earlier_comparison(member, *revision)));
         }
         let mut next = vec![match plan.next {
             Step::Wait if plan.stage == Stage::Switched => "The move is NOT complete:".to_owned(),
@@ -113,6 +114,15 @@ fn comparison(member: &Member) -> Option<&'static str> {
     })
 }
 
+/// Describes the last comparison of a canary if it was before `revision`. A learner refuses `HashKV`, and compares a large
+/// store only every few hours.
+fn earlier_comparison(member: &Member, revision: i64) -> Option<String> {
+    let report = member.report.as_ref().filter(|report| member.is_learner && report.phase == Phase::Following)?;
+    let (Comparison::Equal(compared), name) = (&report.comparison, &member.name) else { return None };
+    (*compared < revision)
+        .then(|| format!("{name} was last compared at revision {compared}; restart it to compare it now."))
+}
+
 /// Wraps the sentences, and indents each command on one line.
 fn lines(parts: &[Part]) -> Vec<String> {
     let lines = |part: &Part| match part {
@@ -155,7 +165,7 @@ impl Show for Output<'_> {
             Step::Done => ("none", ""),
         };
         let hashes = match &facts.hashes {
-            Hashes::Unknown(_) => Object::new().string("result", "unknown"),
+            Hashes::Unknown(_) | Hashes::Skipped => Object::new().string("result", "unknown"),
             Hashes::Compared { revision, .. } => {
                 let result = if facts.hashes.agree() { "equal" } else { "different" };
                 Object::new().string("result", result).raw("revision", revision)

@@ -32,6 +32,7 @@ fn cluster(words: &str) -> Facts {
         is_downgrading: Ok(false),
         has_v2_data: false,
         alarms: Vec::new(),
+        closed_peer_urls: Vec::new(),
         hashes: Hashes::Compared { revision: 9, by_member: vec![(1, 5), (2, 5)] },
     }
 }
@@ -126,7 +127,10 @@ fn there_is_a_way_back_if_the_only_quorate_member_has_crashed() {
 #[test]
 fn each_problem_is_named() {
     type Change = fn(&mut Facts);
-    let table: [(Change, &str); 14] = [
+    let table: [(Change, &str); 17] = [
+        (|it| it.members[1].report.as_mut().unwrap().no_connection_to = vec![4], "peer-unreachable"),
+        (|it| it.members[1].report.as_mut().unwrap().no_connection_from = vec![1, 3], "peer-unreachable"),
+        (|it| it.closed_peer_urls = vec![3], "peer-unreachable"),
         (|it| it.members[1].lag = Ok(3), "lagging"),
         (|it| it.members[2].program = Program::Unknown, "unidentified"),
         (|it| it.members[1].report = None, "no-report"),
@@ -171,4 +175,15 @@ fn a_majority_of_quorate_risks_an_unplanned_switch_unless_it_is_forbidden() {
         report.forbids_unplanned_switch = true;
     }
     assert!(!risks(&facts));
+}
+
+#[test]
+fn a_machine_outside_the_peer_network_proves_nothing() {
+    assert_eq!(summary(&Facts { closed_peer_urls: vec![2, 3], ..cluster("E e e") }), "Etcd, replace m2, Unneeded");
+}
+
+#[test]
+fn etcd_is_not_hashed_while_a_member_is_awaited() {
+    let needs = ["E q e", "E e ql", "E q- e", "S s s-"].map(|it| needs_hashes(&cluster(it)));
+    assert_eq!(needs, [true, true, false, true]);
 }
