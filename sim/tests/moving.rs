@@ -5,7 +5,7 @@ use quorate_sim::moving::{Count, Counts, run};
 #[test]
 fn a_few_seeds_pass_and_reach_every_important_situation() {
     let mut counts = Counts::default();
-    for seed in 0..40 {
+    for seed in 0..50 {
         let report = run(seed, false);
         assert_eq!(report.violation, None, "seed {seed}");
         counts.merge(&report.counts);

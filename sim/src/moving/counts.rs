@@ -51,6 +51,10 @@ counts! {
     Halts "halted members",
     Stalemates "stalemates",
     Undecided "undecided histories",
+    Maintenances "failures after a maintenance",
+    Floods "floods of a stalled etcd",
+    SlowHashes "hashes of a large store",
+    ForcedCanaries "forced canaries",
 }
 
 /// The number of times that each [`Count`] was reached.

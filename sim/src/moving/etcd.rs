@@ -94,6 +94,10 @@ impl Etcd {
         self.disk
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.term
+    }
+
     fn id(&self) -> NodeId {
         NodeId(self.raft.id)
     }
@@ -128,10 +132,7 @@ impl Etcd {
                     self.configure();
                 }
             }
-            Packet::Ask { question, process } => {
-                let answer = self.answer(question, cx);
-                cx.send(from, Packet::Answer { question, process, answer });
-            }
+            Packet::Ask { question, process } => self.asked(from, question, process, cx),
             Packet::Answer { question, answer, .. } => clients::renewal_answered(question, answer, cx),
             Packet::Frame(_) | Packet::Dial => {}
         }
@@ -257,6 +258,11 @@ impl Process for Etcd {
         for input in inputs.drain(..) {
             self.raft.now = cx.now;
             match input {
+                Input::Packet(from, Packet::Gone)
+                    if cx.oracles.switch.at.is_none() && !cx.oracles.state.members.is_removed(cx.id) =>
+                {
+                    return Err(Oracle::Harm.violation(format!("member {from} makes etcd {} exit", cx.id)));
+                }
                 Input::Packet(from, packet) => self.receive(from, packet, cx),
                 Input::Call(call) => self.serve(call, cx),
                 Input::Stop => self.stop(cx),

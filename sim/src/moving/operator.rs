@@ -4,6 +4,8 @@
 
 mod drills;
 mod ending;
+mod stalemate;
+mod trials;
 
 use std::collections::VecDeque;
 
@@ -113,6 +115,9 @@ impl World {
             Step::Replace { id, is_graceful } => self.replace(id, is_graceful),
             Step::TimedSwitch(id) => return Ok(self.begin_timed_switch(id)),
             Step::SingleFailure => return Ok(self.begin_single_failure()),
+            Step::Maintenance => return Ok(self.begin_maintenance()),
+            Step::Flood(id) => return Ok(self.begin_flood(id)),
+            Step::Force(id) => return self.force_canary(id),
             Step::StallAppliers(time) => {
                 for id in self.running(|_, machine| !machine.runs_etcd()) {
                     self.machine_mut(id).stalled_applier_until = self.now() + time;

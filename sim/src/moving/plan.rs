@@ -14,6 +14,8 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest TTL, which follows from the election timeout.
 pub(crate) const TTL_MIN: Ttl = Ttl(2);
+/// The time that etcd needs to hash a large store.
+pub(crate) const HASH_TIME: Duration = Duration::from_millis(200);
 /// The user and the role that have only some permissions.
 pub(crate) const USER: &str = "alice";
 
@@ -43,6 +45,12 @@ pub(crate) enum Step {
     TimedSwitch(NodeId),
     /// Lets one member of a healthy cluster fail, and checks the time until there is a leader.
     SingleFailure,
+    /// Keeps the only etcd follower down for a while, and starts it when the leader fails. Checks that it is elected.
+    Maintenance,
+    /// Stalls the appliers of all etcd members, and checks that a client of this Quorate member has to wait for them.
+    Flood(NodeId),
+    /// Restarts this canary with `--force-new-cluster` while it is still a member, and later stops it.
+    Force(NodeId),
     /// Stalls the appliers of all Quorate members.
     StallAppliers(Nanos),
     /// Drops everything that is sent to an etcd for a moment, so that nothing commits.
@@ -63,6 +71,8 @@ pub(crate) struct Plan {
     pub(crate) forbids_unplanned_switch: bool,
     /// Whether the answer 410 never reaches an etcd, which must not matter for safety.
     pub(crate) loses_410: bool,
+    /// Whether the store counts as so large that etcd needs [`HASH_TIME`] to hash it.
+    pub(crate) is_large: bool,
     pub(crate) etcd_kept_entries: u64,
     pub(crate) quorate_kept_entries: u64,
     /// The time until which random faults are injected. With 0, only the operator's steps disturb the cluster.
@@ -99,6 +109,7 @@ pub(crate) fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
 
 impl Plan {
     pub(crate) fn draw(mut rng: Rng) -> Self {
+        let trials = rng.split(1);
         let version = pick(&mut rng, &[Version::new(3, 5, 37), Version::new(3, 6, 18), Version::new(3, 7, 5)]);
         let founders = pick(&mut rng, &[3, 3, 5]);
         let plan = Self {
@@ -106,6 +117,7 @@ impl Plan {
             learners_max: if version.minor == 5 { 1 } else { pick(&mut rng, &[1, 2]) },
             forbids_unplanned_switch: rng.chance(1, 3),
             loses_410: rng.chance(1, 3),
+            is_large: false,
             etcd_kept_entries: pick(&mut rng, &[5, 30, 5000]),
             quorate_kept_entries: pick(&mut rng, &[30, 5000]),
             faults_until: if rng.chance(2, 5) { 0 } else { (15 + rng.below(30)) * SECOND },
@@ -117,7 +129,28 @@ impl Plan {
         let mut script =
             Script { plan, rng, etcds: (1..=founders).map(NodeId).collect(), quorates: Vec::new(), canary: None };
         script.write();
-        script.plan
+        script.plan.with_trials(trials)
+    }
+
+    /// Adds the situations in which a Quorate member could harm etcd.
+    fn with_trials(mut self, mut rng: Rng) -> Self {
+        // These steps wait for a second comparison, or leave a member that cannot run alone.
+        let is_intact = !self.steps.iter().any(|step| matches!(step, Step::Differ(_) | Step::WriteUntranslatable));
+        self.is_large = is_intact && rng.chance(1, 3);
+        for step in std::mem::take(&mut self.steps) {
+            match step {
+                Step::AwaitServing(id) if self.is_calm() && is_intact => {
+                    self.steps.push(step);
+                    self.steps.extend(rng.chance(1, 4).then_some(Step::Flood(id)));
+                    self.steps.extend(rng.chance(2, 3).then_some(Step::Maintenance));
+                }
+                Step::Change(MemberChange::Remove { id, .. }) if is_intact => {
+                    self.steps.extend([Step::Force(id), step])
+                }
+                step => self.steps.push(step),
+            }
+        }
+        self
     }
 
     /// Returns whether the run has no random faults.

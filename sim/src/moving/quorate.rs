@@ -2,6 +2,7 @@
 
 mod applying;
 mod disk;
+mod forced;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
+use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_core::replica::{self, Replica, Response, SnapshotChunk, SnapshotId};
@@ -18,6 +20,7 @@ use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::{Members, Store, View};
 use quorate_core::{Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term};
 use quorate_etcd::adapter::{self, Adapter, Status};
+use quorate_etcd::archive::{Lookup, Reader, Run, Writer};
 use quorate_etcd::etcd_dir::incarnation;
 use quorate_etcd::peer::{self, Answer, Message, Question};
 use quorate_jepsen::history::{self, Op};
@@ -29,12 +32,18 @@ use quorate_member::log_writer::LogWriter;
 
 pub(crate) use self::disk::Disk;
 use super::call::{Call, Reply, Request, author};
-use super::plan::{ELECTION_TIMEOUT, Plan};
+use super::counts::Count;
+use super::plan::{ELECTION_TIMEOUT, HASH_TIME, Plan};
 use super::process::{Action, Context, Input, Packet, Process};
 use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::addresses::CLUSTER;
+
+/// The size that a large store reports.
+const LARGE_BYTES: u64 = 100 << 20;
+/// Once it has a result, a member may make etcd hash for one part in this many of the time.
+const HASH_SHARE: u32 = 1000;
 
 /// A running Quorate member.
 pub(crate) struct Quorate {
@@ -52,6 +61,14 @@ pub(crate) struct Quorate {
     watch: Option<usize>,
     /// Whether the adapter waits for the hash of the published state.
     is_hash_wanted: bool,
+    /// The time at which this process last asked an etcd for a hash.
+    hash_asked: Option<Instant>,
+    disk: Disk,
+    archive: (Writer<SimDisk>, Reader<SimDisk>),
+    /// The entries to archive before the next write to the log.
+    runs: Vec<Run>,
+    /// The lookups to answer in the next turn.
+    lookups: Vec<Lookup>,
 }
 
 impl Quorate {
@@ -66,7 +83,7 @@ impl Quorate {
         let (published, learners_max) = (applier.published(), plan.learners_max);
         let config = adapter::Config { forbids_unplanned_switch: plan.forbids_unplanned_switch, learners_max };
         Ok(Self {
-            adapter: Adapter::new(config, &mut replica, published.hash, now),
+            adapter: Adapter::new(config, &mut replica, published.hash, now).map(Adapter::with_archive),
             driver: Driver::new(replica),
             events: Vec::new(),
             log: LogWriter::new(wal),
@@ -76,12 +93,35 @@ impl Quorate {
             reads: BTreeMap::new(),
             watch: None,
             is_hash_wanted: false,
+            hash_asked: None,
+            disk: disk.clone(),
+            archive: disk.open_archive(),
+            runs: Vec::new(),
+            lookups: Vec::new(),
         })
     }
 
     /// Returns the adapter's status, until the member refuses etcd's protocol.
     pub(crate) fn following(&self) -> Option<&Status> {
         self.adapter.as_ref().map(Adapter::status).filter(|status| !status.is_switched)
+    }
+
+    pub(crate) fn reports_stalemate(&self) -> bool {
+        self.adapter.as_ref().is_some_and(|adapter| adapter.stalemate().is_some())
+    }
+
+    fn flush_archive(&mut self) {
+        self.archive.0.append(&std::mem::take(&mut self.runs)).expect("the disk does not fail");
+    }
+
+    /// Checks a request for the hash of a large store. (Invariant 10)
+    fn check_hash_request(&mut self, cx: &mut Context<'_>) -> Verdict {
+        cx.oracles.counts.add(Count::SlowHashes, 1);
+        let has_result = self.following().is_some_and(|status| status.verdict != adapter::Verdict::Unknown);
+        if self.hash_asked.replace(cx.local).is_some_and(|at| has_result && cx.local < at + HASH_SHARE * HASH_TIME) {
+            return Err(Oracle::Harm.violation(format!("member {} keeps stalling etcd with hashes", cx.id)));
+        }
+        Ok(())
     }
 
     fn replica(&self) -> &Replica {
@@ -101,7 +141,7 @@ impl Quorate {
             Packet::Answer { question, answer, .. } => return Some(adapter::Input::Answer { from, question, answer }),
             Packet::Gone if cx.oracles.state.members.is_removed(cx.id) => cx.out.push(Action::Exit),
             Packet::Gone => {}
-            _ if !follows_etcd && cx.plan.loses_410 => {}
+            _ if !follows_etcd && (cx.plan.loses_410 || !adapter::is_left_behind(from, self.replica().status())) => {}
             _ if !follows_etcd => cx.send(from, Packet::Gone),
             Packet::Dial => {}
             Packet::Etcd(bytes) => {
@@ -117,7 +157,7 @@ impl Quorate {
 
     fn serve(&mut self, Call { id, user, request }: Call, cx: &mut Context<'_>) {
         // A fenced member passes this check, so that the replica itself has to refuse.
-        if !matches!(self.driver.gate().phase(), Phase::Serving | Phase::HandingOver) {
+        if !matches!(self.driver.gate().phase(), Phase::Serving | Phase::HandingOver) || self.disk.is_forced {
             return cx.reply(id, Err(Error::NotSupportedForLearner));
         }
         let write = |command| replica::Request::CommandBy(author(&self.published.view, user), command);
@@ -149,7 +189,12 @@ impl Quorate {
     fn perform_adapter_output(&mut self, output: adapter::Output, cx: &mut Context<'_>) -> Verdict {
         match output {
             adapter::Output::Send(message) => cx.send_message(&message)?,
-            adapter::Output::Ask { to, question } => cx.ask(to, question),
+            adapter::Output::Ask { to, question } => {
+                if cx.plan.is_large && matches!(question, Question::HashKv(_)) {
+                    self.check_hash_request(cx)?;
+                }
+                cx.ask(to, question);
+            }
             adapter::Output::Hash => self.is_hash_wanted = true,
             adapter::Output::SnapshotAck { .. } => {} // The etcd sends its snapshot again if it hears nothing.
             adapter::Output::Changed(status) => {
@@ -173,6 +218,11 @@ impl Quorate {
             }
         }
         cx.oracles.log.check_records(&effects.records, self.replica().raft())?;
+        for record in &effects.records {
+            if let Record::Snapshot { index, term, .. } = record {
+                self.disk.originals_after.set((term.0, index.0));
+            }
+        }
         if let Some(through) = effects.persist_through {
             self.log.add(effects.records, through);
         }
@@ -238,17 +288,33 @@ impl Process for Quorate {
                 Input::MoveLeader(_) => {}
             }
         }
+        if !self.lookups.is_empty() {
+            self.flush_archive();
+        }
         let (mut effects, mut outputs) = (driver::Effects::default(), Vec::new());
         match &mut self.adapter {
             Some(adapter) => {
+                adapter.set_history_bytes(if cx.plan.is_large {
+                    LARGE_BYTES
+                } else {
+                    self.published.view.logical_bytes()
+                });
+                for lookup in self.lookups.drain(..) {
+                    adapter.found(lookup, self.archive.1.find(lookup).expect("the disk does not fail"));
+                }
                 adapter.turn(
                     cx.local,
                     &mut self.driver,
                     (&mut self.events, &mut from_etcd),
                     (&mut effects, &mut outputs),
                 );
+                self.runs.extend(adapter.take_runs());
+                self.lookups = adapter.take_lookups();
             }
             None => self.driver.turn(cx.local, &mut self.events, &mut effects),
+        }
+        if self.disk.is_forced {
+            return self.perform_alone(effects, outputs, cx);
         }
         self.perform(effects, cx)?;
         outputs.into_iter().try_for_each(|output| self.perform_adapter_output(output, cx))?;
@@ -258,14 +324,19 @@ impl Process for Quorate {
     }
 
     fn deadline(&self) -> Instant {
-        match self.events.is_empty() && !self.is_hash_wanted {
+        match self.events.is_empty() && !self.is_hash_wanted && self.lookups.is_empty() {
             true => self.driver.deadline().min(self.adapter.as_ref().map_or(Instant::FAR, Adapter::deadline)),
             false => Instant(0),
         }
     }
 
     fn begin_sync(&mut self) -> bool {
-        self.log.can_append() && self.log.append().map(|_| true).expect("the disk does not fail")
+        if !self.log.can_append() {
+            return false;
+        }
+        self.flush_archive();
+        self.log.append().expect("the disk does not fail");
+        true
     }
 
     fn finish_sync(&mut self, _: &mut Context<'_>) -> Verdict {

@@ -17,8 +17,8 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::{Etcd, request};
 use crate::moving::call::{Call, Reply, Request, author};
-use crate::moving::plan::ELECTION_TIMEOUT;
-use crate::moving::process::{Context, Process as _};
+use crate::moving::plan::{ELECTION_TIMEOUT, HASH_TIME};
+use crate::moving::process::{Context, Packet, Process as _};
 
 /// The calls that an etcd has not answered yet. They have no timeout.
 pub(super) struct Waiting {
@@ -28,11 +28,25 @@ pub(super) struct Waiting {
     writes: BTreeMap<u64, u64>,
     /// The reads by their call, each with its read index once that is known.
     reads: BTreeMap<u64, (RangeRequest, Option<u64>)>,
+    answers: Vec<Delayed>,
+}
+
+/// An answer on the peer URLs that is sent at `due`, or later once the entry at `index` is applied.
+struct Delayed {
+    due: Instant,
+    index: u64,
+    to: NodeId,
+    packet: Packet,
 }
 
 impl Waiting {
     pub(super) fn new(member: NodeId, rng: &mut Rng) -> Self {
-        Self { last_id: member.0 << 48 | rng.next_u64() >> 17, writes: BTreeMap::new(), reads: BTreeMap::new() }
+        Self {
+            last_id: member.0 << 48 | rng.next_u64() >> 17,
+            writes: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            answers: Vec::new(),
+        }
     }
 
     fn next_id(&mut self) -> u64 {
@@ -105,9 +119,25 @@ impl Etcd {
         }
     }
 
-    /// Answers the reads whose read index is applied.
+    /// Handles a request on the peer URLs. The commit index stands in for the read index of [`Question::Downgrade`].
+    pub(super) fn asked(&mut self, to: NodeId, question: Question, process: u64, cx: &mut Context<'_>) {
+        let packet = Packet::Answer { question, process, answer: self.answer(question, cx) };
+        let (due, index) = match question {
+            Question::HashKv(_) if cx.plan.is_large => (cx.local + HASH_TIME, 0),
+            Question::Downgrade => (cx.local, self.raft.commit),
+            _ => return cx.send(to, packet),
+        };
+        self.waiting.answers.push(Delayed { due, index, to, packet });
+    }
+
+    /// Answers the reads whose read index is applied, and the requests on the peer URLs that are ready.
     pub(super) fn finish_reads(&mut self, cx: &mut Context<'_>) {
         let (applied, state) = (self.raft.applied, &self.state);
+        let now = cx.local;
+        for Delayed { to, packet, .. } in self.waiting.answers.extract_if(.., |it| it.due <= now && it.index <= applied)
+        {
+            cx.send(to, packet);
+        }
         self.waiting.reads.retain(|call, (range, index)| {
             let is_ready = index.is_some_and(|index| index <= applied);
             if is_ready {
@@ -131,7 +161,8 @@ impl Etcd {
                 Some(Answer::HashKv { hash: hash.hash, compacted: hash.compacted })
             }
             Question::KeepAlive { lease, .. } => self.renew(lease, cx),
-            Question::Downgrade | Question::TimeToLive { .. } => None,
+            Question::Downgrade => self.leader().map(|_| Answer::Downgrade(false)),
+            Question::TimeToLive { .. } => None,
         }
     }
 

@@ -15,7 +15,7 @@ use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
 /// The time after a single failure within which another leader must commit: ten election timeouts.
-const FAILOVER_MAX: Nanos = 10 * SECOND;
+pub(super) const FAILOVER_MAX: Nanos = 10 * SECOND;
 /// The longest time that a write to a Quorate member may take during a planned switch.
 const PAUSE_MAX: Nanos = SECOND;
 /// The time before a leader's failure in which its messages reach only Quorate members.
@@ -31,6 +31,12 @@ pub(super) enum Drill {
     Failed(NodeId, Nanos),
     /// The last etcd was told to stop at this time, and these puts were sent since.
     Switching(Nanos, Vec<u64>),
+    /// This etcd follower is down for maintenance.
+    Maintenance(NodeId),
+    /// The etcd members apply nothing until this time, and a client has sent these puts to this member, one after another.
+    Flooding(Nanos, Vec<u64>, NodeId),
+    /// This canary runs alone.
+    Forced(NodeId),
 }
 
 impl Drill {
@@ -76,6 +82,9 @@ impl World {
             Drill::Failing(victim) => Ok(self.fail(victim)),
             Drill::Failed(victim, at) => self.await_leader(victim, at),
             Drill::Switching(at, puts) => self.time_switch(at, puts),
+            Drill::Maintenance(follower) => self.end_maintenance(follower),
+            Drill::Flooding(until, puts, to) => self.flood(until, puts, to),
+            Drill::Forced(id) => self.stop_forced_canary(id),
             Drill::None => unreachable!("the caller has checked that a drill runs"),
         }
     }

@@ -11,52 +11,18 @@ use crate::moving::clients::all_keys;
 use crate::moving::counts::Count;
 use crate::moving::plan::Program;
 use crate::moving::world::{World, place};
-use crate::oracles::{Oracle, Verdict, Violation};
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
-
-/// The time without faults and without a commit after which the operator stops waiting for etcd.
-const STALEMATE_AFTER: Nanos = 20 * SECOND;
+use crate::oracles::Violation;
+use crate::time::{Nanos, SECOND};
 
 #[derive(Debug, Default)]
 pub(super) struct Ending {
     /// Whether the operator has given up on etcd before a switch.
-    is_stalemate: bool,
+    pub(super) is_stalemate: bool,
     /// The time at which the clients stopped, and the revision that the cluster had then.
     stopped: Option<(Nanos, Revision)>,
 }
 
 impl World {
-    /// Handles the one situation in which neither program may be able to lead: a Quorate voter is ahead of every etcd
-    /// voter and cannot pass its entries on, and Quorate has no majority or must not campaign. The operator then
-    /// allows the switch and completes the move.
-    pub(super) fn resolve_stalemate(&mut self) -> Verdict {
-        let is_stuck = self.now() > self.oracles.last_commit.0.max(self.faults.over_at) + STALEMATE_AFTER;
-        if !is_stuck || self.oracles.switch.at.is_some() || self.operator.ending.is_stalemate {
-            return Ok(());
-        }
-        let voters = self.voters();
-        if voters.iter().any(|id| self.machine(*id).process().is_none()) {
-            return Ok(()); // The operator is replacing that member.
-        }
-        let longest = |runs_etcd| {
-            let machines = voters.iter().map(|id| self.machine(*id)).filter(|it| it.runs_etcd() == runs_etcd);
-            machines.filter_map(|machine| Some(machine.process()?.log_position())).max()
-        };
-        let quorates = voters.iter().filter(|id| self.machine(**id).quorate().is_some()).count();
-        let may_switch = 2 * quorates > voters.len() && !self.plan.forbids_unplanned_switch;
-        if may_switch || longest(true).is_none_or(|etcd| Some(etcd) >= longest(false)) {
-            return Err(Oracle::Liveness.violation(format!("the voters {voters:?} are healthy, but commit nothing")));
-        }
-        self.note(Kind::Check, NodeId(0), 0, || "operator: stalemate".into());
-        self.oracles.counts.add(Count::Stalemates, 1);
-        (self.operator.ending.is_stalemate, self.operator.since) = (true, None);
-        self.operator.steps.clear();
-        (self.plan.forbids_unplanned_switch, self.oracles.switch.is_unplanned_forbidden) = (false, false);
-        self.running(|_, machine| !machine.runs_etcd()).into_iter().for_each(|id| self.kill(id, false, MILLI));
-        Ok(())
-    }
-
     pub(super) fn end_run(&mut self) -> Result<Progress, Violation> {
         let is_switched = self.oracles.switch.at.is_some();
         let is_back = self.plan.goes_back && !is_switched && !self.operator.ending.is_stalemate;

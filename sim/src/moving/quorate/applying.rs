@@ -34,6 +34,10 @@ impl Quorate {
         if let Err(error) = self.applier.turn(cx.local, &mut self.applier_inputs, &mut effects) {
             return Err(Oracle::Backend.violation(format!("member {} cannot store its state: {error}", cx.id)));
         }
+        if self.disk.is_forced {
+            self.applied_alone(effects);
+            return Ok(());
+        }
         cx.oracles.state.check_changes(cx.now, cx.id, effects.changes.as_deref().unwrap_or_default())?;
         for output in effects.outputs() {
             match output {

@@ -1,11 +1,14 @@
 //! The data directory of a Quorate member: how it is created for a move, and how a member starts from it.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_core::entry::{FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::rng::Rng;
 use quorate_core::store::{Members, Store};
 use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft, replica, watch};
+use quorate_etcd::archive::{Position, Reader, Run, Writer};
 use quorate_etcd::etcd_dir::{self, DatabaseInfo, Replay, SnapshotContents, Unsupported, WrittenLog, incarnation};
 use quorate_member::backend::{Backends as _, Filling as _};
 use quorate_member::boot::{self, BootError, BootOptions, StartOptions, Started};
@@ -21,6 +24,8 @@ use crate::plan::addresses::CLUSTER;
 const WAL: wal::Options = wal::Options { segment_bytes: 16 << 10 };
 /// The number of applied entries after which the state is flushed.
 const FLUSH_ENTRIES: u64 = 40;
+/// The size of the archive of etcd's entries. It makes a transfer span several files.
+const ARCHIVE_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
 pub(crate) struct Disk {
@@ -28,12 +33,24 @@ pub(crate) struct Disk {
     backends: SimBackends,
     /// The cluster has excluded the incarnation on this disk.
     pub(crate) is_excluded: bool,
+    /// The member starts with `--force-new-cluster`.
+    pub(crate) is_forced: bool,
+    archive: SimDisk,
+    /// For the oracles: the term and the index of the last entry that the member has received only as part of a state.
+    pub(crate) originals_after: Rc<Cell<(u64, u64)>>,
 }
 
 impl Disk {
     /// Returns an empty directory. A member that starts on it joins a cluster that has switched.
     pub(crate) fn empty(rng: Rng) -> Self {
-        Self { log: SimDisk::new(), backends: SimBackends::new(rng, FLUSH_ENTRIES), is_excluded: false }
+        Self {
+            log: SimDisk::new(),
+            backends: SimBackends::new(rng, FLUSH_ENTRIES),
+            is_excluded: false,
+            is_forced: false,
+            archive: SimDisk::new(),
+            originals_after: Rc::default(),
+        }
     }
 
     /// Returns the directory of a member that joins an etcd cluster of `members` without any data.
@@ -86,7 +103,17 @@ impl Disk {
         let mut filling = disk.backends.fill(log.generation).expect("the backend does not fail");
         etcd.rows.iter().for_each(|(key, value)| filling.row(&key, value).expect("the backend does not fail"));
         filling.finish().expect("the backend does not fail");
+        // The server reads these entries from etcd's own files, which the model does not have.
+        let (index, term) = etcd.log.start;
+        let inherited = Run::new(Position::new(term, index), etcd.log.entries.iter().cloned().collect());
+        disk.open_archive().0.append(&[inherited]).expect("the disk does not fail");
+        disk.originals_after.set((term, index));
         Ok(disk.with_log(&log))
+    }
+
+    pub(super) fn open_archive(&self) -> (Writer<SimDisk>, Reader<SimDisk>) {
+        let writer = Writer::open(self.archive.clone(), ARCHIVE_BYTES).expect("the disk does not fail");
+        (writer, Reader::new(self.archive.clone(), None))
     }
 
     fn with_log(self, log: &Recovered) -> Self {
@@ -98,6 +125,7 @@ impl Disk {
     pub(crate) fn crash(&self, power_cut: Option<&mut Rng>) {
         if let Some(rng) = power_cut {
             self.log.power_cut(rng);
+            self.archive.power_cut(&mut rng.split(0));
         }
         self.backends.crash();
     }
@@ -116,7 +144,7 @@ impl Disk {
             boot: BootOptions { cluster: CLUSTER, member: id, voters, incarnation, joins: true, active_configs },
             is_excluded: self.is_excluded,
             begins_with_majority: false,
-            forces_new_cluster: false,
+            forces_new_cluster: self.is_forced,
             wal: WAL,
             applier: applier_config(id, rng),
             replica: replica_config(id, plan, rng),
