@@ -15,6 +15,7 @@
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a key of bucket `key`, with sub 0 |
 //! | | `confState` | the voters, in JSON |
 //! | | `storageVersion` | text, since 3.6 |
+//! | | `quorateIncarnations` | 8 bytes for each voter, big endian; optional, and ignored by etcd |
 //!
 //! The buckets `cluster`, `members` and `members_removed` exist but are empty, because a restored cluster gets new
 //! members, as it does with etcd's tools. In etcd's own data directory, the last two list the members by hexadecimal
@@ -23,6 +24,7 @@
 mod export;
 mod hash;
 mod import;
+mod lineage;
 mod migration;
 mod status;
 pub mod stream;
@@ -30,6 +32,8 @@ pub mod stream;
 pub use export::{Export, RaftPosition};
 pub use hash::HashError;
 pub use import::{EtcdFile, SnapshotError};
+#[doc(hidden)]
+pub use lineage::Discontinuity;
 pub use migration::{STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
 pub use status::{FileStatus, status};
 
@@ -53,6 +57,7 @@ mod names {
     pub(super) const CONF_STATE: &[u8] = b"confState";
     pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
+    pub(super) const INCARNATIONS: &[u8] = b"quorateIncarnations";
     pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
     pub(super) const TERM: &[u8] = b"term";

@@ -15,7 +15,7 @@ use quorate_core::parallel::Parallel;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
 use quorate_core::store::{AuthState, Change, ChangeSize, LeaseRecord, User, View};
-use quorate_core::{LogIndex, NodeId, Revision, Term};
+use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
 use quorate_member::wire::response;
 use sha2::{Digest as _, Sha256};
 
@@ -65,7 +65,17 @@ impl<R: Rows> Export<R> {
     /// `view` was published with.
     #[must_use]
     pub fn new(view: View, rows: R, position: &RaftPosition) -> Self {
-        let buckets = buckets(&view, position);
+        Self::with_incarnations(view, rows, position, &[])
+    }
+
+    /// Plans a file that also records the voters' `incarnations`, which distinguish clusters with the same ID.
+    pub(super) fn with_incarnations(
+        view: View,
+        rows: R,
+        position: &RaftPosition,
+        incarnations: &[Incarnation],
+    ) -> Self {
+        let buckets = buckets(&view, position, incarnations);
         let mut bound = Bound::default();
         view.change_sizes(|size| bound.add(REVISION_KEY_BYTES + usize::from(size.deleted), value_bytes_max(size)));
         let bump_mark = view.bump_mark(&rows);
@@ -162,7 +172,7 @@ fn bucket(writer: &mut Writer, name: &[u8], keys: &BTreeMap<Vec<u8>, Vec<u8>>) {
     keys.iter().for_each(|(key, value)| writer.put(key, value));
 }
 
-fn buckets(view: &View, position: &RaftPosition) -> Buckets {
+fn buckets(view: &View, position: &RaftPosition, incarnations: &[Incarnation]) -> Buckets {
     let empty: [&[u8]; 3] = [b"cluster", b"members", b"members_removed"];
     let mut buckets: Buckets = empty.into_iter().map(|name| (name, BTreeMap::new())).collect();
     auth(view, &mut buckets);
@@ -178,6 +188,9 @@ fn buckets(view: &View, position: &RaftPosition) -> Buckets {
     insert(names::CONSISTENT_INDEX, position.applied.0.to_be_bytes().to_vec());
     insert(names::TERM, position.term.0.to_be_bytes().to_vec());
     insert(names::CONF_STATE, format!(r#"{{"voters":[{voters}],"auto_leave":false}}"#).into_bytes());
+    if !incarnations.is_empty() {
+        insert(names::INCARNATIONS, incarnations.iter().flat_map(|it| it.0.to_be_bytes()).collect());
+    }
     if view.compacted().0 > 0 {
         let floor = revision_key(view.compacted(), 0, false);
         insert(names::SCHEDULED_COMPACTION, floor.clone());

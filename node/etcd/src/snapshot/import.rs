@@ -97,16 +97,22 @@ impl<S: Source> EtcdFile<S> {
     /// # Errors
     /// It is malformed.
     pub fn v2(&self) -> Result<v2::State, SnapshotError> {
-        let (mut loader, mut is_outdated) = (v2::Loader::default(), false);
-        self.each(b"cluster", |key, _| {
-            is_outdated |= key == b"clusterVersion";
-            Ok(())
-        })?;
+        let mut loader = v2::Loader::default();
         let damaged = |key: &[u8], damage: v2::Damaged| malformed(names::V2, key, damage.to_string());
-        if !is_outdated {
+        if !self.has_run_in_etcd()? {
             self.each(names::V2, |key, value| loader.add(key, value).map_err(|damage| damaged(key, damage)))?;
         }
         loader.finish().map_err(|damage| damaged(b"", damage))
+    }
+
+    /// Whether the file has a cluster version, which only a running etcd writes.
+    pub(super) fn has_run_in_etcd(&self) -> Result<bool, SnapshotError> {
+        let mut has_version = false;
+        self.each(b"cluster", |key, _| {
+            has_version |= key == b"clusterVersion";
+            Ok(())
+        })?;
+        Ok(has_version)
     }
 
     /// The learners of etcd's Raft configuration. etcd 3.4 does not store it here.
@@ -173,7 +179,7 @@ impl<S: Source> EtcdFile<S> {
         Ok(Members::new(members, removed))
     }
 
-    fn leases(&self) -> Result<Vec<LeaseRecord>, SnapshotError> {
+    pub(super) fn leases(&self) -> Result<Vec<LeaseRecord>, SnapshotError> {
         let mut leases = Vec::new();
         self.each(names::LEASE, |key, value| {
             let lease = LeaseValue::decode(value).map_err(|error| malformed(names::LEASE, key, error.to_string()))?;
@@ -205,7 +211,7 @@ impl<S: Source> EtcdFile<S> {
         Ok(alarms)
     }
 
-    fn auth(&self) -> Result<AuthState, SnapshotError> {
+    pub(super) fn auth(&self) -> Result<AuthState, SnapshotError> {
         let mut auth = AuthState::default();
         self.each(names::AUTH, |key, value| {
             let wrong = || malformed(names::AUTH, key, format!("{value:?}"));

@@ -9,6 +9,7 @@ use quorate_core::Blob;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::parallel::Parallel;
+use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
 use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
@@ -50,7 +51,9 @@ impl<S: Rows> SnapshotStream<S> {
         check_snapshot(author, &published, status)?;
         let voters = status.raft.config.voters.keys().copied().collect();
         let position = RaftPosition { applied: published.applied, term: status.raft.term, voters };
-        let export = Export::new(published.view.clone(), Pinned(published), &position);
+        let mut incarnations: Vec<_> = status.raft.config.voters.values().copied().collect();
+        incarnations.retain(|incarnation| *incarnation != UNKNOWN_INCARNATION);
+        let export = Export::with_incarnations(published.view.clone(), Pinned(published), &position, &incarnations);
         Ok(Self { remaining: export.bytes(), export, rest: Bytes::new() })
     }
 

@@ -16,18 +16,18 @@ use sha2::{Digest as _, Sha256};
 use super::*;
 use crate::bolt::Writer;
 
-struct Member {
-    store: Store,
+pub(super) struct Member {
+    pub(super) store: Store,
     rows: MemRows,
 }
 
 impl Member {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let rows = MemRows::default();
         Self { store: Store::load(NodeId(1), &rows).unwrap(), rows }
     }
 
-    fn apply(&mut self, command: Command) {
+    pub(super) fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
         let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
         let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
@@ -36,7 +36,7 @@ impl Member {
         self.rows.write(&batch.writes);
     }
 
-    fn put(&mut self, key: &str, value: &[u8], lease: Option<i64>) {
+    pub(super) fn put(&mut self, key: &str, value: &[u8], lease: Option<i64>) {
         let (key, value) = (Blob::copy(key.as_bytes()), Blob::copy(value));
         let lease = lease.map(LeaseId);
         let flags = (false, false, false);
@@ -44,15 +44,19 @@ impl Member {
         self.apply(Command::Put(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease }));
     }
 
-    fn delete(&mut self, key: &str) {
+    pub(super) fn delete(&mut self, key: &str) {
         let range = KeyRange::Key(Blob::copy(key.as_bytes()));
         self.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
     }
 
     fn file(&self) -> (Vec<u8>, Vec<u8>) {
+        self.file_of(&[])
+    }
+
+    pub(super) fn file_of(&self, incarnations: &[Incarnation]) -> (Vec<u8>, Vec<u8>) {
         let voters = vec![NodeId(7), NodeId(9)];
         let position = RaftPosition { applied: self.store.applied().0, term: Term(3), voters };
-        let mut export = Export::new(self.store.view(), &self.rows, &position);
+        let mut export = Export::with_incarnations(self.store.view(), &self.rows, &position, incarnations);
         let mut pieces: Vec<Vec<u8>> = std::iter::from_fn(|| export.next_piece()).collect();
         let checksum = pieces.pop().unwrap();
         let file = pieces.concat();
@@ -61,7 +65,7 @@ impl Member {
     }
 }
 
-fn restored(file: &Bytes) -> Result<(Imported, Member), SnapshotError> {
+pub(super) fn restored(file: &Bytes) -> Result<(Imported, Member), SnapshotError> {
     let file = EtcdFile::open(file.clone())?;
     let mut rows = MemRows::default();
     let done = import(&file, &file.import(LogIndex(1), Term(1))?, &mut |key, value| {
