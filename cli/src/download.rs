@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::SnapshotResponse;
-use quorate_etcd::snapshot::{has_checksum, status as read};
+use quorate_etcd::snapshot::{FileStatus, has_checksum, status as read};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::error::DownloadError;
 use self::error::VerifyError;
@@ -65,10 +65,32 @@ pub fn part_of(path: &Path) -> PathBuf {
 /// Whether a user is watching the download.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Care {
-    /// A user is watching, and can interrupt a stalled download.
+    /// A user is watching, so the download waits for a connection indefinitely. It then fails after a minute without data.
     Attended,
     /// The download fails after a minute without data, and the file is verified before it is renamed.
     Unattended,
+}
+
+/// The slowest acceptable download: each `bytes` must arrive within `window`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pace {
+    bytes: u64,
+    pub(crate) window: Duration,
+}
+
+impl Pace {
+    /// Below this pace, another endpoint is worth trying.
+    pub(crate) const FAST: Self = Self { bytes: 1 << 20, window: Duration::from_secs(10) };
+    /// Any download that makes progress.
+    pub(crate) const ANY: Self = Self { bytes: 1, window: Duration::from_secs(60) };
+}
+
+/// The requirements for an unattended download, whose file is verified before it is renamed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requirements {
+    pub(crate) pace: Pace,
+    /// The lowest revision that the snapshot may have.
+    pub(crate) revision: Option<i64>,
 }
 
 /// Whether `path` is a device, a pipe or an open file descriptor such as `/dev/stdout`. Such a path must be written in
@@ -86,7 +108,7 @@ pub fn is_stream(path: &Path) -> bool {
 /// A message for the user if the snapshot is incomplete or cannot be written.
 pub async fn stream(client: &Client, path: &Path) -> Result<String, String> {
     let written = match OpenOptions::new().write(true).open(path) {
-        Ok(mut file) => receive(client, &mut file, Care::Attended).await,
+        Ok(mut file) => receive(client, &mut file, None).await,
         Err(error) => Err(DownloadError::Open(path.to_owned(), error)),
     };
     written.map_err(|error| error.to_string())
@@ -98,7 +120,8 @@ pub async fn stream(client: &Client, path: &Path) -> Result<String, String> {
 /// # Errors
 /// A message for the user. A failure before the rename leaves `path` unchanged.
 pub async fn download(client: &Client, part: PathBuf, path: &Path, care: Care) -> Result<String, String> {
-    save_to_file(client, part, path, care).await.map_err(|error| error.to_string())
+    let requirements = (care == Care::Unattended).then_some(Requirements { pace: Pace::ANY, revision: None });
+    save_to_file(client, part, path, requirements).await.map_err(|error| error.to_string())
 }
 
 /// Implements [`download`] with a typed error.
@@ -106,19 +129,23 @@ pub(crate) async fn save_to_file(
     client: &Client,
     part: PathBuf,
     path: &Path,
-    care: Care,
+    requirements: Option<Requirements>,
 ) -> Result<String, DownloadError> {
     if path.is_dir() {
         return Err(DownloadError::IsDirectory(path.to_owned()));
     }
     let mut part = Part::create(part)?;
-    let version = receive(client, &mut part.file, care).await?;
+    let version = receive(client, &mut part.file, requirements.map(|it| it.pace)).await?;
     part.file.sync_all().map_err(DownloadError::Sync)?;
-    if care == Care::Unattended {
+    if let Some(Requirements { revision, .. }) = requirements {
         // Downgrade the lock, because the verification takes a shared lock of its own.
         part.file.try_lock_shared().map_err(|error| DownloadError::Relock(error.into()))?;
         let path = part.path.clone();
-        tokio::task::spawn_blocking(move || check_file(&path)).await??;
+        // A new store has revision 1, which its file does not record.
+        let found = tokio::task::spawn_blocking(move || check_file(&path)).await??.revision.max(1);
+        if let Some(expected) = revision.filter(|expected| found < *expected) {
+            return Err(DownloadError::Outdated { found, expected });
+        }
     }
     std::fs::rename(&part.path, path).map_err(|error| DownloadError::Rename {
         from: part.path.clone(),
@@ -135,34 +162,47 @@ pub(crate) async fn save_to_file(
 /// # Errors
 /// A message for the user that describes the damage.
 pub fn verify(path: &Path) -> Result<(), String> {
-    check_file(path).map_err(|error| error.to_string())
+    check_file(path).map(drop).map_err(|error| error.to_string())
 }
 
-fn check_file(path: &Path) -> Result<(), VerifyError> {
+fn check_file(path: &Path) -> Result<FileStatus, VerifyError> {
     let file = DiskFile::open_checked(path).map_err(|error| match error {
         // The expected and actual checksums would not help the user.
         FileError::Checksum { .. } => VerifyError::WrongChecksum,
         FileError::Unchecked => VerifyError::NoChecksum,
         error => VerifyError::Open(error.into()),
     })?;
-    read(file).map(drop).map_err(|error| VerifyError::Corrupt(error.into()))
+    read(file).map_err(|error| VerifyError::Corrupt(error.into()))
 }
 
-/// Writes the stream to `file`. Returns the version of the server's storage, if it names one.
-async fn receive(client: &Client, file: &mut File, care: Care) -> Result<String, DownloadError> {
+/// Writes the stream to `file`. Returns the version of the server's storage, if it names one. Without a `pace`, the
+/// download is attended.
+async fn receive(client: &Client, file: &mut File, pace: Option<Pace>) -> Result<String, DownloadError> {
     let waiting = Progress::endless("waiting for the first bytes");
-    let idle_limit = if care == Care::Unattended { Duration::from_secs(60) } else { Duration::MAX };
-    let late = |_| DownloadError::Stalled(idle_limit);
+    let (is_attended, pace) = (pace.is_none(), pace.unwrap_or(Pace::ANY));
+    let late = |_| DownloadError::Stalled(pace);
+    let opening = async {
+        if is_attended {
+            client.connect().await?;
+        }
+        Ok::<_, DownloadError>(timeout(pace.window, client.snapshot_stream()).await.map_err(late)??)
+    };
     let opened = tokio::select! {
-        opened = timeout(idle_limit, client.snapshot_stream()) => opened.map_err(late)?,
+        opened = opening => opened,
         never = tell_why_waiting(client.config(), |why| waiting.note(why)) => match never {},
     };
     let mut stream = opened?;
     let (mut version, mut received) = (String::new(), Received::default());
     let (mut waiting, mut progress) = (Some(waiting), None);
-    while let Some(chunk) = timeout(idle_limit, stream.message()).await.map_err(late)?? {
+    let (mut since, mut goal) = (Instant::now(), pace.bytes);
+    while let Some(chunk) =
+        timeout(pace.window.saturating_sub(since.elapsed()), stream.message()).await.map_err(late)??
+    {
         file.write_all(&chunk.blob).map_err(DownloadError::Write)?;
         received.add(&chunk);
+        if received.bytes >= goal {
+            (since, goal) = (Instant::now(), received.bytes + pace.bytes);
+        }
         drop(waiting.take());
         let progress = progress.get_or_insert_with(Progress::bytes);
         progress.set_total(received.bytes + received.remaining);

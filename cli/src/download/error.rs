@@ -2,10 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use tonic::Status;
 
+use super::Pace;
 use crate::failure::{rpc_error, status_text};
 use crate::go::system_error;
 
@@ -22,8 +22,10 @@ pub(crate) enum DownloadError {
     JustSaved(PathBuf),
     #[error("{}", call_text(.0))]
     Call(#[from] Status),
-    #[error("no data received for {} s", .0.as_secs())]
-    Stalled(Duration),
+    #[error("{} data received for {} s", if *.0 == Pace::ANY { "no" } else { "little or no" }, .0.window.as_secs())]
+    Stalled(Pace),
+    #[error("the snapshot has revision {found}, but the cluster had already reached {expected}")]
+    Outdated { found: i64, expected: i64 },
     #[error("the snapshot ended {0} bytes too early")]
     Truncated(u64),
     #[error("sha256 checksum not found [bytes: {0}]")]
@@ -42,6 +44,14 @@ pub(crate) enum DownloadError {
     Rename { from: PathBuf, to: PathBuf, error: io::Error },
     #[error("could not fsync {}: {}", .0.display(), system_error(.1))]
     SyncDirectory(PathBuf, io::Error),
+}
+
+impl DownloadError {
+    /// Whether the endpoint or the network is at fault, so that another endpoint may succeed.
+    pub(crate) fn is_remote(&self) -> bool {
+        use DownloadError::{Call, Invalid, NoChecksum, Outdated, Stalled, Truncated};
+        matches!(self, Call(_) | Stalled(_) | Outdated { .. } | Truncated(_) | NoChecksum(_) | Invalid(_))
+    }
 }
 
 /// etcdctl's message for a failed snapshot call. Unlike other commands, it includes the gRPC code with etcd's errors.

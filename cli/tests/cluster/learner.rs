@@ -25,6 +25,10 @@ async fn a_call_or_login_that_a_learner_refuses_goes_to_the_next_endpoint() {
         assert!(error.contains("rpc not supported for learner"), "{words:?}: {error}");
     }
 
+    let backups = second.path().join("backups");
+    let (code, _, error) = run(&learner.endpoint, &["snapshot", "save", backups.to_str().unwrap(), "--once"]);
+    assert_eq!(code, Some(0), "a learner can prove that its backup is current: {error}");
+
     for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
         let (code, _, error) = run(&voter.endpoint, words);
         assert_eq!(code, Some(0), "{words:?}: {error}");
