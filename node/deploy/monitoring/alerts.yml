@@ -101,3 +101,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is using more than 80% of its file descriptor limit"
+
+      # The delay gives tools that renew 30 days before the expiry, such as cert-manager, time to do so.
+      - alert: QuorateCertificateExpiring
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} depends on the certificate {{ $labels.subject }}, which has less than 30 days left"
+
+      - alert: QuorateCertificateExpiryImminent
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} depends on the certificate {{ $labels.subject }}, which has expired or has less than 7 days left"

@@ -300,3 +300,43 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is using more than 80% of its file descriptor limit"
+
+  # QuorateCertificateExpiring: the CA has 30 days left after 10 minutes, and is renewed after 80.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate",instance="a",kind="ca",subject="CN=ca"}'
+        values: '2592600x80 stale'
+      - series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate",instance="a",kind="leaf",subject="CN=a"}'
+        values: '31536000x90'
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: QuorateCertificateExpiring
+        exp_alerts: []
+      - eval_time: 75m
+        alertname: QuorateCertificateExpiring
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, kind: ca, subject: CN=ca, severity: warning}
+            exp_annotations:
+              summary: "a of quorate depends on the certificate CN=ca, which has less than 30 days left"
+      - eval_time: 82m
+        alertname: QuorateCertificateExpiring
+        exp_alerts: []
+
+  # QuorateCertificateExpiryImminent: the certificate has 7 days left after 5 minutes, and has expired after 10.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate",instance="a",subject="CN=a"}'
+        values: '605100x9 0x5'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorateCertificateExpiryImminent
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: QuorateCertificateExpiryImminent
+        exp_alerts: &imminent
+          - exp_labels: {job: quorate, instance: a, subject: CN=a, severity: critical}
+            exp_annotations:
+              summary: "a of quorate depends on the certificate CN=a, which has expired or has less than 7 days left"
+      - eval_time: 12m
+        alertname: QuorateCertificateExpiryImminent
+        exp_alerts: *imminent
