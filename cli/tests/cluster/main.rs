@@ -1,6 +1,7 @@
 //! Runs quoratectl as a process against members that run inside the test.
 
 mod backup;
+mod cert;
 mod check;
 mod command;
 mod completion;
