@@ -379,11 +379,14 @@ async fn transfer(cluster: &Cluster, rng: &mut Rng) {
 /// Downloads a snapshot from a member.
 pub(crate) async fn snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<Vec<u8>> {
     cluster.id(number).await?; // This renews an expired token.
-    let mut parts =
-        cluster.connection(number).stream("/etcdserverpb.Maintenance/Snapshot", pb::SnapshotRequest {}).await?;
-    let mut bytes = Vec::new();
-    while let Some(part) = parts.next().await {
-        bytes.extend_from_slice(&wire::message::<pb::SnapshotResponse>(part?).blob);
-    }
-    Ok(bytes)
+    let download = async {
+        let mut parts =
+            cluster.connection(number).stream("/etcdserverpb.Maintenance/Snapshot", pb::SnapshotRequest {}).await?;
+        let mut bytes = Vec::new();
+        while let Some(part) = parts.next().await {
+            bytes.extend_from_slice(&wire::message::<pb::SnapshotResponse>(part?).blob);
+        }
+        Ok(bytes)
+    };
+    tokio::time::timeout(RECOVERY_MAX, download).await.context("downloading a snapshot")?
 }

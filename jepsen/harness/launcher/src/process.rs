@@ -13,6 +13,10 @@ use crate::{Error, Result};
 
 /// The pause between two checks while waiting for a process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A process that has not exited after this time hangs.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A probe gets at least this long, even at the end of a wait.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// The number of lines that [`Process::log_tail`] returns.
 const TAIL_LINES: usize = 15;
 
@@ -97,10 +101,9 @@ impl Process {
         }
     }
 
-    /// Waits without a timeout until the process has exited.
+    /// Waits until the process has exited, for at most ten minutes.
     pub fn wait(&mut self) -> Result<ExitStatus> {
-        let mut child = self.child.take().ok_or_else(|| self.not_running())?;
-        child.wait().map_err(|error| self.control_error(error))
+        self.wait_timeout(EXIT_TIMEOUT)
     }
 
     /// Waits until the process has exited, for at most `timeout`.
@@ -110,7 +113,8 @@ impl Process {
             self.check_timeout(began, timeout, "it has not exited")?;
             std::thread::sleep(POLL_INTERVAL / 2);
         }
-        self.wait()
+        let mut child = self.child.take().ok_or_else(|| self.not_running())?;
+        child.wait().map_err(|error| self.control_error(error))
     }
 
     /// Returns whether the process has been started and has not exited.
@@ -134,12 +138,17 @@ impl Process {
         mut probe: impl FnMut() -> F,
     ) -> Result<Duration> {
         let began = Instant::now();
-        while let Err(reason) = probe().await {
+        loop {
+            let limit = timeout.saturating_sub(began.elapsed()).max(PROBE_TIMEOUT_MIN);
+            let reason = match tokio::time::timeout(limit, probe()).await {
+                Ok(Ok(_)) => return Ok(began.elapsed()),
+                Ok(Err(reason)) => format!("{reason:#}"),
+                Err(_) => "no response".to_owned(),
+            };
             self.check_running()?;
             self.check_timeout(began, timeout, reason)?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(began.elapsed())
     }
 
     /// Blocks the thread until `probe` succeeds. Fails if the process exits or `timeout` passes.
@@ -222,6 +231,12 @@ mod tests {
     fn a_timeout_reports_why_the_last_probe_failed() {
         let error = shell("exec sleep 60").block_until_ready(Duration::ZERO, |_| Err::<(), _>("no leader"));
         assert!(matches!(&error, Err(Error::Timeout { reason, .. }) if reason == "no leader"), "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn a_probe_that_hangs_times_out() {
+        let error = shell("exec sleep 60").wait_until_ready(Duration::ZERO, std::future::pending::<Result<()>>).await;
+        assert!(matches!(&error, Err(Error::Timeout { reason, .. }) if reason == "no response"), "{error:?}");
     }
 
     #[test]

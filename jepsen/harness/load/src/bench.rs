@@ -15,6 +15,7 @@ use tonic::transport::Endpoint;
 
 use crate::Setup;
 use crate::cluster::Cluster;
+use crate::deadline::{HANG_TIMEOUT, within};
 use crate::http2::Connection;
 use crate::report::{Cell, DO_NOTHING, Op, Report, Sample, percentile};
 use crate::users::{self, User};
@@ -149,7 +150,8 @@ async fn fill(endpoints: &[String], count: u64) -> Result<(), Failure> {
     for endpoint in endpoints {
         let endpoint =
             Endpoint::from_shared(format!("http://{endpoint}")).map_err(|e| Failure::error(e.to_string()))?;
-        channels.push(endpoint.connect().await.map_err(|e| Failure::bad_connection(e.to_string()))?);
+        channels
+            .push(endpoint.timeout(HANG_TIMEOUT).connect().await.map_err(|e| Failure::bad_connection(e.to_string()))?);
     }
     let tasks: Vec<_> = (0..FILLERS)
         .map(|i| {
@@ -187,8 +189,10 @@ async fn measure(cluster: &Cluster, op: Op, clients: usize, time: Duration) -> R
         connected[at].1.push(User::new(op, client as u64));
     }
     let (start, cpu) = (Instant::now(), cluster.cpu_micros());
-    let tasks: Vec<_> =
-        connected.into_iter().map(|(c, users)| tokio::spawn(users::run(c, users, start + time))).collect();
+    let tasks: Vec<_> = connected
+        .into_iter()
+        .map(|(c, users)| tokio::spawn(within(time + HANG_TIMEOUT, users::run(c, users, start + time))))
+        .collect();
     let (mut latencies, mut errors) = (Vec::new(), 0);
     for task in tasks {
         let (mut taken, failed) = task.await.map_err(|e| Failure::error(e.to_string()))?.map_err(lost)?;

@@ -24,6 +24,7 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Data, cpu_micros};
+use crate::deadline::HANG_TIMEOUT;
 use crate::{Setup, until_interrupted};
 use connection::Connection;
 use control_plane::ControlPlane;
@@ -256,7 +257,8 @@ impl Target<'_> {
         let limit = Duration::from_millis(self.flags.limit_ms);
         let tasks = LocalSet::new();
         let trial = async {
-            let control_plane = ControlPlane::start(&self.endpoints, objects, &load, limit).await?;
+            let start = tokio::time::timeout(HANG_TIMEOUT, ControlPlane::start(&self.endpoints, objects, &load, limit));
+            let control_plane = start.await.map_err(|_| Failure::error("timed out starting the watches"))??;
             let (begun, before) = (Instant::now(), self.used());
             control_plane.run(&load, &progress).await;
             let (now, seconds) = (self.used(), begun.elapsed().as_secs_f64());

@@ -7,6 +7,7 @@ mod certificates;
 mod cluster;
 mod comparison;
 mod cost;
+mod deadline;
 mod do_nothing;
 mod http2;
 mod kill9;

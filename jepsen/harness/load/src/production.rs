@@ -17,6 +17,7 @@ use crate::Setup;
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, Data};
 use crate::comparison::{Binaries, Server, grouped, table, turns};
+use crate::deadline::{HANG_TIMEOUT, bounded, within};
 use crate::kubernetes::measurement::ms;
 use crate::report::median;
 
@@ -158,9 +159,9 @@ async fn measure(flags: &Flags, cluster: &Cluster, tls: &Certificates, workload:
     command.args(workload.arguments()).arg(format!("-duration={}s", flags.seconds));
     command.arg("-cacert").arg(&tls.ca).arg("-cert").arg(&tls.cert).arg("-key").arg(&tls.key);
     let mut client = GoClient::start(command.args(cluster.endpoints()))?;
-    client.line().await?;
+    bounded(client.line()).await?;
     let before = cluster.cpu_micros();
-    let line = client.line().await?;
+    let line = within(Duration::from_secs(flags.seconds) + HANG_TIMEOUT, client.line()).await?;
     let server_micros = (cluster.cpu_micros() - before) as f64;
     let numbers: Result<Vec<f64>, _> = line.split(' ').map(str::parse).collect();
     let Ok(&[calls, failed, micros, p50_micros, p99_micros, client_micros]) = numbers.as_deref() else {

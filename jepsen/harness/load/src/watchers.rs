@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio::task::JoinSet;
 
+use crate::deadline::bounded;
 use crate::http2::{Connection, Received};
 
 const WATCHERS: usize = 200;
@@ -39,7 +40,7 @@ impl Watchers {
             }
             let (mut received, mut created) = (Vec::new(), 0);
             while created < WATCHERS / CONNECTIONS {
-                connection.receive(&mut received).await?;
+                bounded(connection.receive(&mut received)).await?;
                 created += received.drain(..).count();
             }
             let events = Arc::clone(&watchers.events);

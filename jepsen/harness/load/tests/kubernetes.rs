@@ -54,7 +54,9 @@ async fn servers_that_go_away_carry_nothing() {
     let mut client = KvClient::connect(cluster.members[0].client_url.clone()).await.unwrap();
     let events =
         RangeRequest { key: "/registry/events/".into(), range_end: "/registry/events0".into(), ..Default::default() };
+    let began = std::time::Instant::now();
     while client.range(events.clone()).await.unwrap().into_inner().kvs.is_empty() {
+        assert!(began.elapsed().as_secs() < 300, "the measurement has not begun");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     cluster.processes[0].kill();

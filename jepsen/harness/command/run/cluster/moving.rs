@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use quorate_api::etcdserverpb as pb;
 
 use super::{CALL_TIMEOUT, Cluster, read, write};
@@ -84,9 +84,10 @@ impl Cluster {
             command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&config.data_dir);
             command.args(["--name", &config.name, "--initial-cluster", &self.initial_cluster()]);
             command.args(["--initial-advertise-peer-urls", &config.advertised_peer_url]);
-            let output = tokio::task::spawn_blocking(move || command.output()).await?;
-            let output = output.with_context(|| etcdutl.display().to_string())?;
-            ensure!(output.status.success(), "etcdutl failed: {}", String::from_utf8_lossy(&output.stderr));
+            let mut process = quorate_launcher::Process::new("etcdutl", self.dir.join("etcdutl.log"));
+            process.start(&mut command)?;
+            let status = tokio::task::block_in_place(|| process.wait())?;
+            ensure!(status.success(), "etcdutl failed: {}", process.log_tail());
             self.set_program(number, program, Vec::new());
         }
         // A token names a log index, and etcd would wait until its new log has reached that index.

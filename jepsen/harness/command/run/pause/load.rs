@@ -104,6 +104,10 @@ impl Load {
             if !was_never_sent(&status) {
                 return Err(status.message().to_owned());
             }
+            // Another member is tried at once, but the same member only after a pause.
+            if is_connected.load(Ordering::Relaxed) {
+                sleep(RECONNECT_INTERVAL / 10).await;
+            }
         }
     }
 

@@ -10,6 +10,8 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status, Streaming};
 
+use crate::deadline::bounded;
+
 /// A method and its only request.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
@@ -41,7 +43,8 @@ impl Client {
     pub(super) async fn open(endpoint: &str) -> Result<Self, Failure> {
         let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
         let pings = Pings { interval: Duration::from_secs(30), timeout: Duration::from_secs(30) };
-        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings).await;
+        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings);
+        let channel = bounded(async { channel.await.map_err(std::io::Error::other) }).await;
         let channel = channel.map_err(|error| Failure::bad_connection(format!("{endpoint}: {error}")))?;
         Ok(Self { channel, token: None })
     }
@@ -55,7 +58,7 @@ impl Client {
     pub(super) async fn run(&self, call: &Call) -> Result<usize, Status> {
         let is_endless = call.path.ends_with("/Watch") || call.path.ends_with("/Observe");
         let (mut responses, mut bytes) = (self.start(call).await?, 0);
-        while let Some(response) = responses.message().await? {
+        while let Some(response) = bounded(responses.message()).await? {
             bytes += response.len();
             if is_endless {
                 break;
@@ -67,7 +70,7 @@ impl Client {
     /// Makes a unary call and decodes its response.
     pub(super) async fn ask<R: Message + Default>(&self, call: &Call) -> Result<R, Status> {
         let (mut responses, mut last) = (self.start(call).await?, Bytes::new());
-        while let Some(response) = responses.message().await? {
+        while let Some(response) = bounded(responses.message()).await? {
             last = response;
         }
         R::decode(last).map_err(|error| Status::internal(error.to_string()))
@@ -81,7 +84,7 @@ impl Client {
             request.metadata_mut().insert("token", token.clone());
         }
         let path = call.path.parse().expect("the name of a method is a valid path");
-        Ok(grpc.server_streaming(request, path, Encoded).await?.into_inner())
+        Ok(bounded(grpc.server_streaming(request, path, Encoded)).await?.into_inner())
     }
 }
 

@@ -9,6 +9,8 @@ use quorate_cli::connection::{Channel, Pings};
 use quorate_cli::failure::Failure;
 use tonic::Status;
 
+use crate::deadline::bounded;
+
 /// A connection to a server. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection(Channel);
@@ -18,7 +20,8 @@ impl Connection {
     pub(crate) async fn open(endpoint: &str) -> Result<Self, Failure> {
         let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
         let pings = Pings { interval: Duration::from_secs(30), timeout: Duration::from_secs(10) };
-        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings).await;
+        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings);
+        let channel = bounded(async { channel.await.map_err(std::io::Error::other) }).await;
         channel.map(Self).map_err(|error| Failure::bad_connection(format!("{endpoint}: {error}")))
     }
 
@@ -32,15 +35,15 @@ impl Connection {
     }
 
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        Ok(self.kv().txn(request).await?.into_inner())
+        Ok(bounded(self.kv().txn(request)).await?.into_inner())
     }
 
     pub(crate) async fn put(&self, request: PutRequest) -> Result<(), Status> {
-        self.kv().put(request).await.map(drop)
+        bounded(self.kv().put(request)).await.map(drop)
     }
 
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        Ok(self.kv().range(request).await?.into_inner())
+        Ok(bounded(self.kv().range(request)).await?.into_inner())
     }
 
     /// Returns the current revision.

@@ -4,6 +4,8 @@ use quorate_cli::failure::Failure;
 use tokio::io::{self, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use crate::deadline::bounded;
+
 /// Sends one request on a new connection. Copies the response to `output` without decoding it, and returns its size.
 ///
 /// # Errors
@@ -30,7 +32,7 @@ pub(super) async fn request(
 pub(super) async fn gauge(endpoint: &str, name: &str) -> Result<u64, Failure> {
     let mut page = Vec::new();
     let failed = |reason: &dyn std::fmt::Display| Failure::error(format!("{endpoint}: cannot read {name}: {reason}"));
-    request(endpoint, "GET /metrics", "", &mut page).await.map_err(|error| failed(&error))?;
+    bounded(request(endpoint, "GET /metrics", "", &mut page)).await.map_err(|error| failed(&error))?;
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok();
     let value = String::from_utf8_lossy(&page).lines().find_map(value);
     value.map(|value| value as u64).ok_or_else(|| failed(&"the member has no such metric"))
