@@ -21,6 +21,8 @@ pub mod backend;
 #[cfg(not(feature = "mutants"))]
 pub mod boot;
 pub mod budget;
+#[doc(hidden)]
+pub mod client;
 pub mod disk;
 pub mod driver;
 pub mod lifecycle;

@@ -6,8 +6,9 @@ use quorate_api::etcdserverpb as pb;
 
 use super::client::{Client, Watcher};
 use super::feed::Range;
-use super::timers::{Timer, backoff};
+use super::timers::Timer;
 use super::{ClientId, Connect, NEVER, Purpose, UpstreamId, WHOLE_STREAM, Watches, is_permanent, is_undecided};
+use crate::client::backoff;
 use crate::service::watch::WatchReply;
 use crate::status::Status;
 

@@ -15,11 +15,12 @@ use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Instant;
 use quorate_core::error::Error;
 
-use super::timers::{Timer, backoff};
+use super::timers::Timer;
 use super::{
     ClientId, Connect, Namespace, Output, Purpose, Token, UpstreamId, WHOLE_STREAM, WatcherId, Watches, is_permanent,
     is_undecided,
 };
+use crate::client::backoff;
 use crate::status::{Code, Status};
 
 /// The time between two progress requests of a feed. It grows by as much for each [`POLLS_PER_INTERVAL`] feeds.

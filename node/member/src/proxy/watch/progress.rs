@@ -17,8 +17,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 
 use super::client::Client;
-use super::timers::{Timer, backoff};
+use super::timers::Timer;
 use super::{ClientId, Output, WHOLE_STREAM, WatcherId, Watches};
+use crate::client::backoff;
 use crate::service::watch::WatchReply;
 
 /// How long a round waits for feeds to be synced.

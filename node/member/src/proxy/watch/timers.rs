@@ -1,7 +1,6 @@
 //! The timers of the proxy's watch streams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorate_core::Instant;
 
@@ -51,9 +50,4 @@ impl Timers {
         self.cancel(timer);
         Some(timer)
     }
-}
-
-/// The pause after this many failed attempts in a row. It doubles from 10 ms to 640 ms.
-pub(super) fn backoff(failures: u32) -> Duration {
-    Duration::from_millis(10 << failures.min(6))
 }
