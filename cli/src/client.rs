@@ -1,6 +1,8 @@
-//! A gRPC client for several endpoints. It uses one endpoint at a time, and fails over to another when a retry is safe.
+//! A gRPC client for several endpoints. The policy in `quorate_member::client` chooses the endpoint and decides on retries.
+//! This module adds logins, the command timeout and etcdctl's error messages.
 
 mod calls;
+mod dialler;
 
 use std::fmt;
 use std::future::Future;
@@ -10,31 +12,22 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::AuthenticateRequest;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
+use quorate_client::Pool;
+use quorate_client::grpc::{outcome, unsent};
+use quorate_member::client::{Call, Kind, Link, Mode, Outcome};
 use quorate_tls::Connector;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::http::Uri;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use crate::connection::{AddressError, Channel, ConnectError, NOT_SENT, Pings};
+use self::dialler::Dialler;
+use crate::connection::{AddressError, Channel};
 use crate::failure::{NOT_AUTHENTICATED, rpc_error};
 use crate::json::Object;
 
-/// The pause between two rounds over all endpoints.
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// How long a connection attempt runs before the next endpoint is dialled in parallel.
-const HEAD_START: Duration = Duration::from_millis(100);
-
-/// How long a call waits for its response before the client checks whether the endpoint still accepts connections.
-const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(1);
-
 /// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
-
-/// The shortest ping interval, as in grpc-go. etcd closes a connection that pings more often than every five seconds.
-const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The connection settings of a [`Client`].
 #[derive(Clone, Debug)]
@@ -76,60 +69,50 @@ impl Config {
     }
 }
 
-/// Whether a call may be repeated when its outcome is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Retry {
-    /// The call is idempotent.
-    Always,
-    /// The call is retried only if the server certainly did not receive it.
-    Unsent,
-}
+/// One attempt at a call, on the connection that the policy has chosen.
+pub(crate) type Attempt = quorate_client::Attempt<Channel>;
 
-/// A connection to one of the endpoints.
+/// The latest connection that was used, and its token. Each connection has its own login, because a token may not survive
+/// the restart of a member.
 #[derive(Clone)]
-struct Connection {
-    channel: Channel,
-    endpoint: usize,
+struct Login {
+    link: Link,
     token: Option<String>,
-    /// A sequence number that distinguishes this connection from later ones.
-    number: u64,
 }
 
-/// Why the latest attempt at a call failed. It is reported if the call times out.
-#[derive(Default)]
-struct LastError {
-    /// grpc-go's message, or empty if no attempt has failed.
-    text: String,
-    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+/// How far a call has got. It determines the error if the call times out.
+struct Progress {
+    call: Call,
+    last_error: Option<Status>,
+    /// The attempt that is waiting for its response.
+    unanswered: Option<Attempt>,
 }
 
-impl LastError {
-    fn of_call(status: &Status) -> Self {
-        Self { text: rpc_error(status), source: Some(Arc::new(status.clone())) }
+impl Progress {
+    fn new(call: Call) -> Self {
+        Self { call, last_error: None, unanswered: None }
+    }
+
+    /// Pauses before the next attempt, or returns `status` if the call has failed.
+    async fn retry(&mut self, attempt: &Attempt, outcome: Outcome, status: Status) -> Result<(), Status> {
+        if outcome != Outcome::Rejected {
+            attempt.discard();
+        }
+        let Some(pause) = self.call.failed(outcome) else { return Err(status) };
+        self.last_error = Some(status);
+        sleep(pause).await;
+        Ok(())
     }
 }
 
-impl From<ConnectError> for LastError {
-    fn from(error: ConnectError) -> Self {
-        Self { text: error.to_string(), source: Some(Arc::new(error)) }
-    }
-}
-
-#[derive(Default)]
-struct State {
-    connection: Option<Connection>,
-    /// The number of connections opened so far.
-    connections: u64,
-    /// The index of the endpoint to dial first. It follows the endpoint that failed last.
-    first: usize,
-}
-
-/// A client for etcd's API. All calls go to the same endpoint until that endpoint fails.
+/// A client for etcd's API. All calls go to the same endpoint until that endpoint fails or falls behind the others.
 pub struct Client {
     config: Config,
-    state: Mutex<State>,
-    /// Held while connecting, so that concurrent calls share one new connection.
-    connecting: tokio::sync::Mutex<()>,
+    dialler: Arc<Dialler>,
+    pool: Arc<Pool<Channel>>,
+    login: Mutex<Option<Login>>,
+    /// Held while logging in, so that concurrent calls share one login.
+    logging_in: tokio::sync::Mutex<()>,
     /// Whether failed calls are logged on stderr.
     warns: bool,
 }
@@ -149,7 +132,13 @@ impl Client {
         if config.endpoints.is_empty() {
             return Err("etcdclient: no available endpoints".to_owned());
         }
-        Ok(Client { config, state: Mutex::default(), connecting: tokio::sync::Mutex::default(), warns: true })
+        Ok(Self::with(config, true))
+    }
+
+    fn with(config: Config, warns: bool) -> Client {
+        let dialler = Arc::new(Dialler::new(config.clone()));
+        let pool = Pool::new(Mode::Sticky, config.endpoints.len(), dialler.clone());
+        Client { config, dialler, pool, login: Mutex::default(), logging_in: tokio::sync::Mutex::default(), warns }
     }
 
     /// Creates a client with the same settings that uses only `endpoint`.
@@ -157,17 +146,22 @@ impl Client {
     /// # Errors
     /// Never fails, because the new client has an endpoint.
     pub fn only(&self, endpoint: &str) -> Result<Client, String> {
-        let client = Client::new(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() })?;
-        Ok(Client { warns: self.warns, ..client })
+        Ok(Self::with(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() }, self.warns))
     }
 
     /// Creates a client that uses this client's current token instead of logging in, which a learner refuses.
     pub(crate) fn with_current_token(&self) -> Client {
         let mut config = self.config.clone();
-        if let Some(connection) = &self.state().connection {
-            (config.user, config.token) = (None, connection.token.clone());
+        if let Some(login) = &*self.login() {
+            (config.user, config.token) = (None, login.token.clone());
         }
-        Client { config, state: Mutex::default(), connecting: tokio::sync::Mutex::default(), warns: self.warns }
+        Self::with(config, self.warns)
+    }
+
+    /// Removes the command timeout.
+    pub(crate) fn without_timeout(mut self) -> Client {
+        self.config.command_timeout = None;
+        self
     }
 
     /// Turns off the logging of failed calls.
@@ -180,103 +174,38 @@ impl Client {
         &self.config
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it is locked")
+    fn login(&self) -> MutexGuard<'_, Option<Login>> {
+        self.login.lock().expect("nothing panics while it is locked")
     }
 
-    /// Returns the current connection. If there is none, dials the endpoints until one responds.
-    async fn connection(&self, last_error: &mut LastError) -> Result<Connection, Status> {
-        let _connecting = self.connecting.lock().await;
-        if let Some(connection) = &self.state().connection {
-            return Ok(connection.clone());
-        }
-        let mut is_first_round = true;
+    /// Waits for an endpoint and logs in there. Returns the attempt and its token.
+    async fn attempt(&self, progress: &mut Progress) -> Result<(Attempt, Option<String>), Status> {
+        // A login is safe to repeat, even if the call is not.
+        let mut login = Call::new(Kind::Read, self.config.command_timeout);
         loop {
-            let first = self.state().first;
-            if let Some((endpoint, channel)) = self.dial_any(first, last_error).await {
-                match self.answer(endpoint, self.authenticate(channel.clone())).await {
-                    Ok(token) => {
-                        let mut state = self.state();
-                        state.connections += 1;
-                        let connection = Connection { channel, endpoint, token, number: state.connections };
-                        state.connection = Some(connection.clone());
-                        return Ok(connection);
-                    }
-                    Err(status) if may_retry(&status, Retry::Always) || self.is_for_voters(&status) => {
-                        *last_error = LastError::of_call(&status);
-                        self.state().first = endpoint + 1;
-                    }
-                    Err(status) => return Err(not_authenticated(status)),
-                }
+            let attempt = self.pool.attempt(progress.call, None).await;
+            let status = match self.token(attempt.for_call(login)).await {
+                Ok(token) => return Ok((attempt, token)),
+                Err(status) => status,
+            };
+            if login.failed(self.outcome(&status)).is_none() {
+                return Err(not_authenticated(status));
             }
-            if is_first_round {
-                self.debug(&last_error.text);
-                is_first_round = false;
-            }
-            sleep(PAUSE).await;
+            progress.retry(&attempt, Outcome::NotExecuted, status).await?;
         }
     }
 
-    /// Dials the endpoints in order, starting at index `first`. Each attempt starts when the previous attempt has
-    /// failed or has run for [`HEAD_START`]. Returns the first connection that succeeds, or `None` if all attempts
-    /// fail.
-    async fn dial_any(&self, first: usize, last_error: &mut LastError) -> Option<(usize, Channel)> {
-        let count = self.config.endpoints.len();
-        let mut waiting = (0..count).map(|n| (first + n) % count);
-        let mut dials = JoinSet::new();
-        loop {
-            let next = waiting.next();
-            if let Some(endpoint) = next {
-                let dial = self.dial(endpoint);
-                dials.spawn(async move { dial.await.map(|channel| (endpoint, channel)) });
-            }
-            let limit = if next.is_some() { HEAD_START } else { Duration::MAX };
-            match timeout(limit, dials.join_next()).await {
-                Ok(Some(Ok(Ok(found)))) => return Some(found),
-                Ok(Some(Ok(Err(error)))) => *last_error = error.into(),
-                Ok(Some(Err(panic))) => *last_error = LastError { text: panic.to_string(), source: None },
-                Ok(None) => return None,
-                Err(_) => {}
-            }
+    async fn token(&self, attempt: Attempt) -> Result<Option<String>, Status> {
+        let (link, _logging_in) = (attempt.link(), self.logging_in.lock().await);
+        if let Some(login) = self.login().as_ref().filter(|login| login.link == link) {
+            return Ok(login.token.clone());
         }
+        let token = self.authenticate(attempt).await?;
+        *self.login() = Some(Login { link, token: token.clone() });
+        Ok(token)
     }
 
-    /// Opens a connection to the endpoint with this index.
-    fn dial(&self, endpoint: usize) -> impl Future<Output = Result<Channel, ConnectError>> + Send + use<> {
-        let limit = self.config.dial_timeout;
-        let pings =
-            Pings { interval: self.config.keepalive_time.max(MIN_KEEPALIVE), timeout: self.config.keepalive_timeout };
-        let target = self.config.target(&self.config.endpoints[endpoint]);
-        async move {
-            let (url, connector) = target?;
-            timeout(limit, Channel::connect(connector, url, pings)).await.map_err(|_| ConnectError::TimedOut)?
-        }
-    }
-
-    /// Waits for the response to `call`. If there are other endpoints, fails early when this endpoint stops accepting
-    /// connections, because its process is then stopped or partitioned.
-    async fn answer<T>(&self, endpoint: usize, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let silence = async {
-            let mut interval = LIVENESS_CHECK_AFTER;
-            loop {
-                sleep(interval).await;
-                if let Err(error) = self.dial(endpoint).await {
-                    return error;
-                }
-                interval *= 2;
-            }
-        };
-        tokio::select! {
-            answer = call => answer,
-            error = silence, if self.config.endpoints.len() > 1 => {
-                let mut status = Status::unavailable(error.to_string());
-                status.set_source(Arc::new(error));
-                Err(status)
-            }
-        }
-    }
-
-    async fn authenticate(&self, channel: Channel) -> Result<Option<String>, Status> {
+    async fn authenticate(&self, attempt: Attempt) -> Result<Option<String>, Status> {
         match (&self.config.token, &self.config.user) {
             // The calls would otherwise be sent without the token.
             (Some(token), _) if token.parse::<AsciiMetadataValue>().is_err() => {
@@ -285,7 +214,7 @@ impl Client {
             (Some(token), _) => Ok(Some(token.clone())),
             (None, Some((name, password))) => {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-                match AuthClient::new(channel).authenticate(request).await {
+                match AuthClient::new(attempt).authenticate(request).await {
                     Ok(response) => Ok(Some(response.into_inner().token)),
                     // Without authentication, calls need no token.
                     Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
@@ -296,28 +225,18 @@ impl Client {
         }
     }
 
-    /// Drops the `failed` connection unless it has already been replaced. The next call uses the next endpoint.
-    fn drop_connection(&self, failed: &Connection) {
-        let mut state = self.state();
-        if state.connection.as_ref().is_some_and(|current| current.number == failed.number) {
-            state.connection = None;
-            state.first = failed.endpoint + 1;
-        }
-    }
-
     /// Drops the current connection, so that the next call uses the next endpoint. Call this after a stream has failed.
     pub fn disconnect(&self) {
-        let current = self.state().connection.clone();
-        if let Some(connection) = current {
-            self.drop_connection(&connection);
+        if let Some(login) = self.login().take() {
+            self.pool.discard(login.link);
         }
     }
 
-    fn request<T>(&self, connection: &Connection, message: T) -> Request<T> {
+    fn request<T>(&self, token: Option<&str>, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         metadata.insert("client-api-version", tonic::metadata::MetadataValue::from_static("3.7"));
-        if let Some(token) = connection.token.as_ref().and_then(|t| t.parse().ok()) {
+        if let Some(token) = token.and_then(|t| t.parse().ok()) {
             metadata.insert("token", token);
         }
         request
@@ -328,76 +247,56 @@ impl Client {
     /// # Errors
     /// The server rejects the login, or no endpoint responds before the timeout.
     pub async fn connect(&self) -> Result<(), Status> {
-        self.call(Retry::Always, (), |_, _| async { Ok(Response::new(())) }).await
+        self.call(Kind::Read, (), |_, _| async { Ok(Response::new(())) }).await
     }
 
     async fn call<Q: Clone, R, F>(
         &self,
-        retry: Retry,
+        kind: Kind,
         message: Q,
-        send: impl Fn(Channel, Request<Q>) -> F,
+        send: impl Fn(Attempt, Request<Q>) -> F,
     ) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let (attempts, result) = self.try_call(retry, message, send).await;
+        let (attempts, result) = self.try_call(kind, message, send).await;
         result.inspect_err(|status| self.warn(attempts, status))
     }
 
     /// Makes a call with retries, without logging a failure. Also returns the number of failed attempts.
     async fn try_call<Q: Clone, R, F>(
         &self,
-        retry: Retry,
+        kind: Kind,
         message: Q,
-        send: impl Fn(Channel, Request<Q>) -> F,
+        send: impl Fn(Attempt, Request<Q>) -> F,
     ) -> (u32, Result<R, Status>)
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let (mut attempt, mut last_error, mut current) = (0u32, LastError::default(), None);
+        let mut progress = Progress::new(Call::new(kind, self.config.command_timeout));
         let attempts = async {
             let mut refusals = 0;
             loop {
-                let connection = &*current.insert(self.connection(&mut last_error).await?);
-                let answer = send(connection.channel.clone(), self.request(connection, message.clone()));
-                let answer = match retry {
-                    Retry::Always => self.answer(connection.endpoint, answer).await,
-                    Retry::Unsent => answer.await,
+                // A renewal first tries the token of the previous connection, because a login may outlast the lease.
+                let known = self.login().clone().filter(|_| kind == Kind::Renewal && refusals == 0);
+                let (attempt, token) = match known {
+                    Some(login) => (self.pool.attempt(progress.call, None).await, login.token),
+                    None => self.attempt(&mut progress).await?,
                 };
-                match answer {
+                progress.unanswered = Some(attempt.clone());
+                let status = match send(attempt.clone(), self.request(token.as_deref(), message.clone())).await {
                     Ok(response) => return Ok(response.into_inner()),
-                    Err(status)
-                        if refusals < REFUSALS_MAX
-                            && self.needs_login(status.message(), connection.token.is_some()) =>
-                    {
-                        refusals += 1;
-                        attempt += 1;
-                        self.drop_connection(connection);
-                    }
-                    Err(status) if may_retry(&status, retry) || self.is_for_voters(&status) => {
-                        last_error = LastError::of_call(&status);
-                        attempt += 1;
-                        self.drop_connection(connection);
-                        sleep(PAUSE).await;
-                    }
-                    Err(status) => {
-                        if status.code() == Code::Unavailable {
-                            self.drop_connection(connection);
-                        }
-                        return Err(status);
-                    }
-                }
-                current = None;
+                    Err(status) => status,
+                };
+                let logs_in = refusals < REFUSALS_MAX && self.needs_login(status.message(), token.is_some());
+                refusals += u32::from(logs_in);
+                let outcome = if logs_in { Outcome::NotExecuted } else { self.outcome(&status) };
+                progress.unanswered = None;
+                progress.retry(&attempt, outcome, status).await?;
             }
         };
-        let result = match self.config.command_timeout {
-            None => attempts.await,
-            Some(limit) => match timeout(limit, attempts).await {
-                Ok(result) => result,
-                Err(_) => Err(self.timed_out(current.as_ref(), &last_error)),
-            },
-        };
-        (attempt, result)
+        let result = timeout(self.config.command_timeout.unwrap_or(Duration::MAX), attempts).await;
+        (progress.call.failures(), result.unwrap_or_else(|_| Err(self.timed_out(progress))))
     }
 
     /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
@@ -412,27 +311,32 @@ impl Client {
         }
     }
 
-    /// Whether a learner refused the call without executing it, and there is another endpoint to try.
-    fn is_for_voters(&self, status: &Status) -> bool {
-        self.config.endpoints.len() > 1 && status.message() == "etcdserver: rpc not supported for learner"
+    /// Classifies a failed attempt. A learner's refusal is final if there is no other endpoint.
+    pub(crate) fn outcome(&self, status: &Status) -> Outcome {
+        let is_final = self.config.endpoints.len() == 1 && status.code() != Code::Unavailable;
+        if is_final { Outcome::Rejected } else { outcome(status) }
     }
 
-    /// The error for a call that timed out. `unanswered` is the connection that the call was waiting on, if any.
-    fn timed_out(&self, unanswered: Option<&Connection>, last_error: &LastError) -> Status {
-        let mut status = Status::deadline_exceeded(match last_error.text.as_str() {
-            "" => "context deadline exceeded".to_owned(),
-            error => format!("latest balancer error: {error}"),
-        });
-        if let Some(source) = &last_error.source {
-            status.set_source(source.clone());
-        }
+    /// The error for a call that timed out. It is marked as unsent if no attempt was in flight.
+    fn timed_out(&self, Progress { last_error, unanswered, .. }: Progress) -> Status {
+        let caused_by = |text: String, source: Arc<dyn std::error::Error + Send + Sync>| {
+            let mut status = Status::deadline_exceeded(format!("latest balancer error: {text}"));
+            status.set_source(source);
+            status
+        };
+        let dial_error = self.dialler.last_error().clone().filter(|_| unanswered.is_none());
+        let status = match (dial_error, last_error) {
+            (Some(error), _) => caused_by(error.to_string(), error),
+            (None, Some(status)) => caused_by(rpc_error(&status), Arc::new(status)),
+            (None, None) => Status::deadline_exceeded("context deadline exceeded"),
+        };
         match unanswered {
-            Some(connection) => {
-                self.drop_connection(connection);
+            Some(attempt) => {
+                attempt.discard();
                 status
             }
-            None if self.config.user.is_some() => not_authenticated(status),
-            None => status,
+            None if self.config.user.is_some() => not_authenticated(unsent(status)),
+            None => unsent(status),
         }
     }
 
@@ -451,23 +355,12 @@ impl Client {
             .string("error", &rpc_error(status));
         eprintln!("{}", line.build());
     }
-
-    fn debug(&self, error: &str) {
-        if crate::logging::debug_enabled() {
-            eprintln!("{}", Object::new().string("level", "debug").string("msg", error).build());
-        }
-    }
 }
 
 /// Marks `status` as a failure to log in.
 fn not_authenticated(mut status: Status) -> Status {
     status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));
     status
-}
-
-/// Whether a call that failed with `status` may be sent again.
-fn may_retry(status: &Status, retry: Retry) -> bool {
-    status.code() == Code::Unavailable && (retry == Retry::Always || status.metadata().contains_key(NOT_SENT))
 }
 
 /// Parses `endpoint` into a URL and, for a Unix socket, its path.

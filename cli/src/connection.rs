@@ -25,9 +25,6 @@ use crate::go;
 
 pub(crate) use self::error::{AddressError, ConnectError};
 
-/// The metadata key that marks a status whose request no server has accepted. Such a request is safe to retry.
-pub(crate) const NOT_SENT: &str = "not-sent";
-
 /// Sends calls over one connection. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Channel {
@@ -108,14 +105,7 @@ impl Service<http::Request<Body>> for Channel {
         Box::pin(async move {
             match answer.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(lost as fn(hyper::Error) -> Status))),
-                Err(mut error) => {
-                    let is_unsent = error.take_message().is_some() || is_refused_by_goaway(error.error());
-                    let mut status = lost(error.into_error());
-                    if is_unsent {
-                        status.metadata_mut().insert(NOT_SENT, tonic::metadata::MetadataValue::from_static("true"));
-                    }
-                    Err(status)
-                }
+                Err(failure) => Err(quorate_client::grpc::send_failure(failure, lost)),
             }
         })
     }
@@ -124,13 +114,6 @@ impl Service<http::Request<Body>> for Channel {
 /// The status for a broken connection or a reset stream.
 fn lost(error: hyper::Error) -> Status {
     Status::unavailable(format!("error reading from server: {}", root_cause(&error)))
-}
-
-/// Whether the server reported with GOAWAY that it did not accept the request. h2 returns this error only for streams
-/// after the last stream that the server accepts.
-fn is_refused_by_goaway(error: &hyper::Error) -> bool {
-    let error = root(error).downcast_ref::<h2::Error>();
-    error.is_some_and(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
 fn root<'a>(mut error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {

@@ -14,8 +14,9 @@ use quorate_api::etcdserverpb::{
     Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use quorate_api::mvccpb::event::EventType;
+use quorate_client::renew_when_due;
+use quorate_member::client::Lease;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::failure::{Failure, Result, status_text};
@@ -36,16 +37,20 @@ impl Session {
     /// # Errors
     /// The lease could not be created.
     pub async fn open(client: Arc<Client>, ttl: i64) -> Result<Session> {
-        let asked = Instant::now();
+        let asked = quorate_client::now();
         let granted = client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
         let (sender, lost) = watch::channel(false);
         let (renewing_client, lease) = (Arc::clone(&client), granted.id);
-        let renew = move || {
-            let client = Arc::clone(&renewing_client);
-            async move { client.keep_alive_once(lease).await.map(|response| response.ttl > 0) }
-        };
-        let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(0));
-        tokio::spawn(async move { keep_alive(renew, ttl, asked, sender).await });
+        let mut schedule = Lease::new(asked, granted.ttl);
+        tokio::spawn(async move {
+            let renew = || renewing_client.keep_alive_once(lease);
+            let held = async { while renew_when_due(&mut schedule, Duration::ZERO, renew).await.is_some() {} };
+            tokio::select! {
+                // The lease has expired or may have expired, so another client may hold the lock.
+                () = held => drop(sender.send(true)),
+                () = sender.closed() => {}
+            }
+        });
         Ok(Session { client, lease, lost })
     }
 
@@ -61,36 +66,6 @@ impl Session {
     /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn close(self) -> Result<()> {
         self.client.release(self.lease).await.map_err(Failure::from)
-    }
-}
-
-/// Renews a lease of `ttl`, requested at `renewed`, until it is lost or the receiver of `lost` is dropped.
-///
-/// `renew` returns whether the lease still existed. The server counts the TTL from when it receives a renewal, which is
-/// not before we send it. So by our own clock the lease may have expired once `ttl` has passed since we sent the last
-/// renewal that was answered.
-async fn keep_alive<E, F: Future<Output = std::result::Result<bool, E>>>(
-    renew: impl Fn() -> F,
-    ttl: Duration,
-    mut renewed: Instant,
-    lost: watch::Sender<bool>,
-) {
-    loop {
-        let sent = (Instant::now() + ttl / 3).min(renewed + ttl);
-        tokio::time::sleep_until(sent).await;
-        if lost.is_closed() {
-            return;
-        }
-        let sent = Instant::now();
-        match tokio::time::timeout_at(renewed + ttl, renew()).await {
-            Ok(Ok(true)) => renewed = sent,
-            Ok(Err(_)) if Instant::now() < renewed + ttl => {}
-            // The lease has expired or may have expired, so another client may hold the lock.
-            Ok(_) | Err(_) => {
-                let _ = lost.send(true);
-                return;
-            }
-        }
     }
 }
 
@@ -142,26 +117,31 @@ impl QueueEntry {
     /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn wait_until_oldest(&self, client: &Arc<Client>) -> Result<()> {
         loop {
-            let before = client
+            let queue = client
                 .range(RangeRequest {
                     key: self.prefix.clone(),
                     range_end: self.end.clone(),
-                    limit: 1,
+                    limit: 2,
                     sort_order: SortOrder::Descend.into(),
                     sort_target: SortTarget::Create.into(),
-                    max_create_revision: self.revision - 1,
+                    max_create_revision: self.revision,
                     ..Default::default()
                 })
                 .await?;
-            let Some(kv) = before.kvs.into_iter().next() else { return Ok(()) };
-            wait_for_delete(client, kv.key, before.header.map_or(0, |h| h.revision) + 1).await?;
+            let mut newest_first = queue.kvs.into_iter();
+            // The lease may have been revoked during the wait. The entries behind this one then no longer wait for it.
+            if newest_first.next().is_none_or(|own| own.key != self.key) {
+                return Err(Failure::error("session expired"));
+            }
+            let Some(kv) = newest_first.next() else { return Ok(()) };
+            wait_for_delete(client, kv.key, queue.header.map_or(0, |h| h.revision) + 1).await?;
         }
     }
 }
 
 /// Waits until `key` is deleted at or after `revision`.
 async fn wait_for_delete(client: &Arc<Client>, key: Bytes, revision: i64) -> Result<()> {
-    let (watcher, mut responses) = Watcher::start(client.clone());
+    let (watcher, mut responses) = Watcher::start_persistent(client.clone());
     watcher.create(WatchCreateRequest { key, start_revision: revision, ..Default::default() }).await;
     while let Some((_, response)) = responses.recv().await {
         if response.canceled {
@@ -195,46 +175,4 @@ fn absent(key: &Bytes) -> Compare {
 
 fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TTL: Duration = Duration::from_millis(600);
-
-    /// How long a lease of [`TTL`] is taken for ours, if each renewal is answered by `answer`, later.
-    async fn held<F: Future<Output = std::result::Result<bool, ()>>>(answer: impl Fn() -> F) -> Duration {
-        let (sender, lost) = watch::channel(false);
-        let began = Instant::now();
-        tokio::time::timeout(20 * TTL, keep_alive(answer, TTL, began, sender)).await.expect("it is lost some time");
-        assert!(*lost.borrow());
-        began.elapsed()
-    }
-
-    #[tokio::test]
-    async fn a_lease_is_lost_when_its_ttl_has_passed_whatever_the_server_does() {
-        let silent = held(std::future::pending).await;
-        assert!((TTL..2 * TTL).contains(&silent), "{silent:?}");
-        let refusing = held(|| std::future::ready(Err(()))).await;
-        assert!((TTL..2 * TTL).contains(&refusing), "{refusing:?}");
-        let gone = held(|| std::future::ready(Ok(false))).await;
-        assert!(gone < TTL, "{gone:?}");
-    }
-
-    #[tokio::test]
-    async fn a_lease_lasts_from_when_its_renewal_was_sent() {
-        let sent = std::sync::Mutex::new(None);
-        let once = held(|| {
-            let is_first = sent.lock().unwrap().replace(Instant::now()).is_none();
-            async move {
-                // The answer to the first takes a while; the others get none.
-                tokio::time::sleep(TTL / 3).await;
-                if is_first { Ok(true) } else { std::future::pending().await }
-            }
-        });
-        let held = once.await;
-        // Sent after a third, answered after two; it is over a whole one after it was sent.
-        assert!((TTL + TTL / 3..TTL * 5 / 3).contains(&held), "{held:?}");
-    }
 }

@@ -14,6 +14,7 @@ mod http;
 mod keys;
 mod members;
 mod print;
+mod probe;
 mod settings;
 mod syntax;
 mod watch;

@@ -6,14 +6,23 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use quorate_member::client::{Outcome, backoff};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::client::{Client, REFUSALS_MAX};
+use crate::client::{Attempt, Client, REFUSALS_MAX};
 use crate::failure::status_text;
+use crate::terminal;
 
-const PAUSE: Duration = Duration::from_millis(100);
+/// The interval between the stream's own progress requests. They let a watch without events resume on another endpoint at a
+/// recent revision, which is unlikely to be compacted.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// With several endpoints, a watch waits this long for a leader.
+const ELECTION_TIME: Duration = Duration::from_secs(3);
+/// The user is warned if a broken stream has found no endpoint for this long.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 enum Command {
     Create(WatchCreateRequest),
@@ -31,9 +40,33 @@ impl Watcher {
     ///
     /// Only responses with events, progress reports and cancellations are passed on.
     pub fn start(client: Arc<Client>) -> (Watcher, mpsc::Receiver<(usize, WatchResponse)>) {
+        Self::spawn(client, false)
+    }
+
+    /// Starts a stream as [`Watcher::start`] does, but its watches continue after a time without a leader.
+    pub(crate) fn start_persistent(client: Arc<Client>) -> (Watcher, mpsc::Receiver<(usize, WatchResponse)>) {
+        Self::spawn(client, true)
+    }
+
+    fn spawn(client: Arc<Client>, is_persistent: bool) -> (Watcher, mpsc::Receiver<(usize, WatchResponse)>) {
         let (commands, receiver) = mpsc::channel(16);
         let (responses, output) = mpsc::channel(16);
-        tokio::spawn(Stream { client, watches: Vec::new(), responses, leaderless: 0, logins: 0 }.run(receiver));
+        let stream = Stream {
+            client,
+            watches: Vec::new(),
+            responses: responses.clone(),
+            is_persistent,
+            leaderless_since: None,
+            logins: 0,
+            failures: 0,
+            progress_requests: 0,
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                () = stream.run(receiver) => {}
+                () = responses.closed() => {}
+            }
+        });
         (Watcher { commands }, output)
     }
 
@@ -66,8 +99,14 @@ struct Stream {
     client: Arc<Client>,
     watches: Vec<Watch>,
     responses: mpsc::Sender<(usize, WatchResponse)>,
-    /// The number of consecutive endpoints that reported having no leader.
-    leaderless: usize,
+    /// Whether the stream waits for a leader without a limit.
+    is_persistent: bool,
+    /// Since when members have been reporting that they have no leader.
+    leaderless_since: Option<Instant>,
+    /// The number of streams that have broken since the last events or progress.
+    failures: u32,
+    /// The number of the user's progress requests that have not been answered.
+    progress_requests: usize,
     /// How many logins in a row were followed by a refused token.
     logins: u32,
 }
@@ -82,14 +121,43 @@ impl Stream {
                 None => return,
             }
         }
-        while let End::Broken = self.connection(&mut commands).await {
-            self.client.disconnect();
-            tokio::time::sleep(PAUSE).await;
+        loop {
+            let (attempt, token) = match self.attempt().await {
+                Ok(found) => found,
+                Err(status) => return self.cancel_all(&status).await,
+            };
+            if let End::Done = self.connection(attempt.clone(), token, &mut commands).await {
+                return;
+            }
+            attempt.discard();
+            sleep(backoff(self.failures)).await;
+            self.failures = self.failures.saturating_add(1);
         }
     }
 
+    /// Waits for an endpoint. Warns if that takes long, because the silence would look like an absence of changes.
+    async fn attempt(&self) -> Result<(Attempt, Option<String>), Status> {
+        let mut attempt = std::pin::pin!(self.client.attempt_stream());
+        if let Ok(found) = timeout(WARN_AFTER, &mut attempt).await {
+            return found;
+        }
+        if self.failures > 0 && terminal::is_enabled() {
+            eprintln!("Warning: the watch is interrupted, and resumes when an endpoint responds.");
+        }
+        attempt.await
+    }
+
+    fn has_other_endpoints(&self) -> bool {
+        self.client.config().endpoints.len() > 1
+    }
+
     /// Runs all watches over one connection.
-    async fn connection(&mut self, commands: &mut mpsc::Receiver<Command>) -> End {
+    async fn connection(
+        &mut self,
+        attempt: Attempt,
+        token: Option<String>,
+        commands: &mut mpsc::Receiver<Command>,
+    ) -> End {
         let (requests, receiver) = mpsc::channel(self.watches.len() + 16);
         // Numbers of the watches whose creation the server has yet to answer, in the order of the requests.
         let mut pending = VecDeque::new();
@@ -98,13 +166,16 @@ impl Stream {
             pending.push_back(number);
             let _ = requests.send(create(&watch.request)).await;
         }
-        let mut stream = match self.client.watch_stream(ReceiverStream::new(receiver)).await {
+        let mut stream = match self.client.watch_on(attempt, token.as_deref(), ReceiverStream::new(receiver)).await {
             Ok(stream) => stream,
             Err(status) => return self.broken(&status).await,
         };
         let mut open = true;
+        let mut polls = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
+                _ = polls.tick(), if self.has_other_endpoints() => drop(requests.try_send(progress())),
                 command = commands.recv(), if open => match command {
                     Some(Command::Create(request)) => {
                         let _ = requests.send(create(&request)).await;
@@ -112,14 +183,17 @@ impl Stream {
                         self.watches.push(Watch { request, ended: false });
                     }
                     Some(Command::Progress) => {
-                        let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                        let _ = requests.send(WatchRequest { request_union: Some(union) }).await;
+                        self.progress_requests += 1;
+                        let _ = requests.send(progress()).await;
                     }
                     None => open = false,
                 },
                 message = stream.message() => match message {
                     Ok(Some(response)) => {
-                        self.leaderless = 0;
+                        self.leaderless_since = None;
+                        if !response.created {
+                            self.failures = 0;
+                        }
                         if response.canceled && self.logs_in_again(&response.cancel_reason) {
                             return End::Broken;
                         }
@@ -162,6 +236,9 @@ impl Stream {
     /// Passes `response` on to the watches with the numbers `receivers`. False if the channel's receiver is gone.
     async fn pass_on(&mut self, response: WatchResponse, receivers: Vec<usize>) -> bool {
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
+        let is_progress = response.watch_id == -1 && !response.created && !response.canceled;
+        let is_own_progress = is_progress && self.progress_requests == 0;
+        self.progress_requests = self.progress_requests.saturating_sub(usize::from(is_progress));
         for number in receivers {
             let watch = &mut self.watches[number];
             let last = response.events.last().and_then(|e| e.kv.as_ref());
@@ -171,7 +248,7 @@ impl Stream {
                 None if response.created && watch.request.start_revision > 0 => watch.request.start_revision,
                 None => watch.request.start_revision.max(revision + 1),
             };
-            let silent = response.created && !response.canceled && response.events.is_empty();
+            let silent = is_own_progress || response.created && !response.canceled && response.events.is_empty();
             if !silent && self.responses.send((number, response.clone())).await.is_err() {
                 return false;
             }
@@ -183,19 +260,21 @@ impl Stream {
         if self.logs_in_again(status.message()) {
             return End::Broken;
         }
-        let lost = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled);
-        // A member that is shutting down or is temporarily unavailable returns this code.
-        let is_back_soon = status.code() == Code::Unavailable && status.message() != "etcdserver: no leader";
-        if is_back_soon || lost && !status.message().starts_with("etcdserver: ") {
+        let resumes = if status.message() == "etcdserver: no leader" {
+            let waited = self.leaderless_since.get_or_insert_with(Instant::now).elapsed();
+            self.is_persistent || self.has_other_endpoints() && waited < ELECTION_TIME
+        } else {
+            let is_cut = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
+            self.client.outcome(status) != Outcome::Rejected || is_cut && !status.message().starts_with("etcdserver: ")
+        };
+        if resumes {
             return End::Broken;
         }
-        if status.message() == "etcdserver: no leader" {
-            // The member may be cut off from the others.
-            self.leaderless += 1;
-            if self.leaderless < self.client.config().endpoints.len() {
-                return End::Broken;
-            }
-        }
+        self.cancel_all(status).await;
+        End::Done
+    }
+
+    async fn cancel_all(&self, status: &Status) {
         let reason = status_text(status);
         for number in 0..self.watches.len() {
             let end = WatchResponse { canceled: true, cancel_reason: reason.clone(), ..WatchResponse::default() };
@@ -203,8 +282,11 @@ impl Stream {
                 let _ = self.responses.send((number, end)).await;
             }
         }
-        End::Done
     }
+}
+
+fn progress() -> WatchRequest {
+    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) }
 }
 
 fn create(request: &WatchCreateRequest) -> WatchRequest {

@@ -8,9 +8,10 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
+use quorate_member::client::{Call, Kind};
 use tonic::{Code, Request, Response, Status};
 
-use super::{Client, LastError, Retry};
+use super::{Attempt, Client, Progress};
 
 /// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
 fn too_long(status: Status) -> Status {
@@ -26,7 +27,7 @@ fn too_long(status: Status) -> Status {
 }
 
 macro_rules! calls {
-    ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty = $client:ident, $retry:ident;)*) => {
+    ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty = $client:ident, $kind:ident;)*) => {
         impl Client {
             $(
                 $(#[$about])*
@@ -35,13 +36,13 @@ macro_rules! calls {
                 /// The server rejects the request, or no endpoint responds before the timeout.
                 pub async fn $name(&self, message: $request) -> Result<$response, Status> {
                     let (limit, receive) = (self.config.max_request_bytes, self.config.max_recv_bytes);
-                    self.call(Retry::$retry, message, |channel, request| async move {
+                    self.call(Kind::$kind, message, |attempt, request| async move {
                         let size = request.get_ref().encoded_len();
                         if size > limit {
                             let text = format!("trying to send message larger than max ({size} vs. {limit})");
                             return Err(Status::resource_exhausted(text));
                         }
-                        $client::new(channel).max_decoding_message_size(receive).$name(request).await.map_err(too_long)
+                        $client::new(attempt).max_decoding_message_size(receive).$name(request).await.map_err(too_long)
                     })
                     .await
                 }
@@ -52,77 +53,77 @@ macro_rules! calls {
 
 calls! {
     /// Reads keys. (etcd: Range)
-    range(RangeRequest) -> RangeResponse = KvClient, Always;
+    range(RangeRequest) -> RangeResponse = KvClient, Read;
     /// Writes a key. (etcd: Put)
-    put(PutRequest) -> PutResponse = KvClient, Unsent;
+    put(PutRequest) -> PutResponse = KvClient, Write;
     /// Deletes keys. (etcd: DeleteRange)
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = KvClient, Unsent;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = KvClient, Write;
     /// Runs a transaction. (etcd: Txn)
-    txn(TxnRequest) -> TxnResponse = KvClient, Unsent;
+    txn(TxnRequest) -> TxnResponse = KvClient, Write;
     /// Discards history. (etcd: Compact)
-    compact(CompactionRequest) -> CompactionResponse = KvClient, Unsent;
+    compact(CompactionRequest) -> CompactionResponse = KvClient, Write;
     /// Creates a lease. (etcd: LeaseGrant)
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = LeaseClient, Unsent;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = LeaseClient, Write;
     /// Revokes a lease. (etcd: LeaseRevoke)
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = LeaseClient, Unsent;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = LeaseClient, Write;
     /// Returns the remaining TTL of a lease. (etcd: LeaseTimeToLive)
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = LeaseClient, Always;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = LeaseClient, Read;
     /// Lists all leases. (etcd: LeaseLeases)
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = LeaseClient, Always;
+    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = LeaseClient, Read;
     /// Lists all members. (etcd: MemberList)
-    member_list(MemberListRequest) -> MemberListResponse = ClusterClient, Always;
+    member_list(MemberListRequest) -> MemberListResponse = ClusterClient, Read;
     /// Adds a member. (etcd: MemberAdd)
-    member_add(MemberAddRequest) -> MemberAddResponse = ClusterClient, Unsent;
+    member_add(MemberAddRequest) -> MemberAddResponse = ClusterClient, Write;
     /// Removes a member. (etcd: MemberRemove)
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = ClusterClient, Unsent;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = ClusterClient, Write;
     /// Changes a member's peer URLs. (etcd: MemberUpdate)
-    member_update(MemberUpdateRequest) -> MemberUpdateResponse = ClusterClient, Unsent;
+    member_update(MemberUpdateRequest) -> MemberUpdateResponse = ClusterClient, Write;
     /// Promotes a learner to a voter. (etcd: MemberPromote)
-    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = ClusterClient, Unsent;
+    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = ClusterClient, Write;
     /// Turns authentication on. (etcd: AuthEnable)
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthClient, Unsent;
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthClient, Write;
     /// Turns authentication off. (etcd: AuthDisable)
-    auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthClient, Unsent;
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthClient, Write;
     /// Returns whether authentication is enabled. (etcd: AuthStatus)
-    auth_status(AuthStatusRequest) -> AuthStatusResponse = AuthClient, Always;
+    auth_status(AuthStatusRequest) -> AuthStatusResponse = AuthClient, Read;
     /// Adds a user. (etcd: UserAdd)
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse = AuthClient, Unsent;
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse = AuthClient, Write;
     /// Deletes a user. (etcd: UserDelete)
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = AuthClient, Unsent;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = AuthClient, Write;
     /// Returns a user's roles. (etcd: UserGet)
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse = AuthClient, Always;
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse = AuthClient, Read;
     /// Lists all users. (etcd: UserList)
-    user_list(AuthUserListRequest) -> AuthUserListResponse = AuthClient, Always;
+    user_list(AuthUserListRequest) -> AuthUserListResponse = AuthClient, Read;
     /// Changes a user's password. (etcd: UserChangePassword)
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = AuthClient, Unsent;
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = AuthClient, Write;
     /// Grants a role to a user. (etcd: UserGrantRole)
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = AuthClient, Unsent;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = AuthClient, Write;
     /// Revokes a role from a user. (etcd: UserRevokeRole)
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = AuthClient, Unsent;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = AuthClient, Write;
     /// Adds a role. (etcd: RoleAdd)
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = AuthClient, Unsent;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = AuthClient, Write;
     /// Deletes a role. (etcd: RoleDelete)
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = AuthClient, Unsent;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = AuthClient, Write;
     /// Returns a role's permissions. (etcd: RoleGet)
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = AuthClient, Always;
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = AuthClient, Read;
     /// Lists all roles. (etcd: RoleList)
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse = AuthClient, Always;
+    role_list(AuthRoleListRequest) -> AuthRoleListResponse = AuthClient, Read;
     /// Adds a permission to a role. (etcd: RoleGrantPermission)
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = AuthClient, Unsent;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = AuthClient, Write;
     /// Revokes a permission from a role. (etcd: RoleRevokePermission)
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = AuthClient, Unsent;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = AuthClient, Write;
     /// Returns one member's status. (etcd: Status)
-    status(StatusRequest) -> StatusResponse = MaintenanceClient, Always;
+    status(StatusRequest) -> StatusResponse = MaintenanceClient, Read;
     /// Returns a hash of one member's key-value history. (etcd: HashKV)
-    hash_kv(HashKvRequest) -> HashKvResponse = MaintenanceClient, Always;
+    hash_kv(HashKvRequest) -> HashKvResponse = MaintenanceClient, Read;
     /// Lists, raises or clears alarms. (etcd: Alarm)
-    alarm(AlarmRequest) -> AlarmResponse = MaintenanceClient, Unsent;
+    alarm(AlarmRequest) -> AlarmResponse = MaintenanceClient, Write;
     /// Releases one member's unused disk space. (etcd: Defragment)
-    defragment(DefragmentRequest) -> DefragmentResponse = MaintenanceClient, Unsent;
+    defragment(DefragmentRequest) -> DefragmentResponse = MaintenanceClient, Write;
     /// Checks, begins or cancels a downgrade of the cluster. (etcd: Downgrade)
-    downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient, Unsent;
+    downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient, Write;
     /// Transfers leadership to another member. (etcd: MoveLeader)
-    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient, Unsent;
+    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient, Write;
 }
 
 impl Client {
@@ -131,11 +132,11 @@ impl Client {
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        self.call(Retry::Always, id, |channel, request| async move {
+        self.call(Kind::Renewal, id, |attempt, request| async move {
             let (metadata, extensions, id) = request.into_parts();
             let message = tokio_stream::once(LeaseKeepAliveRequest { id });
             let request = Request::from_parts(metadata, extensions, message);
-            let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
+            let mut responses = LeaseClient::new(attempt).lease_keep_alive(request).await?.into_inner();
             let response = responses.message().await?;
             response.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended without a response"))
         })
@@ -148,8 +149,8 @@ impl Client {
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn release(&self, id: i64) -> Result<(), Status> {
-        let revoked = self.call(Retry::Always, LeaseRevokeRequest { id }, |channel, request| async move {
-            match LeaseClient::new(channel).lease_revoke(request).await {
+        let revoked = self.call(Kind::Read, LeaseRevokeRequest { id }, |attempt, request| async move {
+            match LeaseClient::new(attempt).lease_revoke(request).await {
                 Err(status) if status.code() == Code::NotFound => Ok(Response::new(LeaseRevokeResponse::default())),
                 answer => answer,
             }
@@ -163,8 +164,8 @@ impl Client {
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn range_in_pieces(&self, message: RangeRequest) -> Result<RangeResponse, Status> {
         let receive = self.config.max_recv_bytes;
-        self.call(Retry::Always, message, |channel, request| async move {
-            let mut client = KvClient::new(channel).max_decoding_message_size(receive);
+        self.call(Kind::Read, message, |attempt, request| async move {
+            let mut client = KvClient::new(attempt).max_decoding_message_size(receive);
             let mut pieces = client.range_stream(request).await?.into_inner();
             let mut whole = RangeResponse::default();
             while let Some(piece) = pieces.message().await? {
@@ -188,12 +189,26 @@ impl Client {
         &self,
         requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
     ) -> Result<tonic::Streaming<WatchResponse>, Status> {
-        let connection = self.connection(&mut LastError::default()).await?;
-        let mut request = self.request(&connection, requests);
+        let (attempt, token) = self.attempt_stream().await?;
+        self.watch_on(attempt, token.as_deref(), requests).await
+    }
+
+    /// Waits for an endpoint for a stream, without a timeout. Returns the attempt and its token.
+    pub(crate) async fn attempt_stream(&self) -> Result<(Attempt, Option<String>), Status> {
+        self.attempt(&mut Progress::new(Call::new(Kind::Stream, None))).await
+    }
+
+    /// Opens a watch stream that requires a leader.
+    pub(crate) async fn watch_on(
+        &self,
+        attempt: Attempt,
+        token: Option<&str>,
+        requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
+    ) -> Result<tonic::Streaming<WatchResponse>, Status> {
+        let mut request = self.request(token, requests);
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-        let client = WatchClient::new(connection.channel.clone());
-        let mut client = client.max_decoding_message_size(self.config.max_recv_bytes);
-        Ok(self.answer(connection.endpoint, client.watch(request)).await?.into_inner())
+        let mut client = WatchClient::new(attempt).max_decoding_message_size(self.config.max_recv_bytes);
+        Ok(client.watch(request).await?.into_inner())
     }
 
     /// Opens a snapshot stream. The command timeout applies to the entire stream. (etcd: Snapshot)
@@ -202,12 +217,12 @@ impl Client {
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn snapshot_stream(&self) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
         let (limit, receive) = (self.config.command_timeout, self.config.max_recv_bytes);
-        let opened = self.try_call(Retry::Always, SnapshotRequest {}, |channel, mut request| async move {
+        let opened = self.try_call(Kind::Stream, SnapshotRequest {}, |attempt, mut request| async move {
             if let Some(limit) = limit {
                 // The server ends the stream at this deadline.
                 request.set_timeout(limit);
             }
-            MaintenanceClient::new(channel).max_decoding_message_size(receive).snapshot(request).await
+            MaintenanceClient::new(attempt).max_decoding_message_size(receive).snapshot(request).await
         });
         opened.await.1
     }

@@ -1,8 +1,8 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
-use std::time::{Duration, Instant};
-
 use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use quorate_client::renew_when_due;
+use quorate_member::client::Lease;
 
 use crate::commands::Context;
 use crate::failure::{Failure, Result, status_text};
@@ -34,7 +34,7 @@ pub(super) async fn revoke(context: &Context) -> Result<()> {
 pub(super) async fn time_to_live(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease timetolive command needs lease ID as argument")?)?;
     let keys = context.args.bool("keys");
-    let response = context.client_without_timeout()?.lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await;
+    let response = context.client()?.lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await;
     let response = response.map_err(|s| Failure::bad_connection(status_text(&s)))?;
     context.printer.show(&TimeToLive { keys, response })
 }
@@ -47,29 +47,19 @@ pub(super) async fn list(context: &Context) -> Result<()> {
 }
 
 /// `lease keep-alive`. Renews the lease every third of its TTL. Stops when the lease is gone, or when no renewal has
-/// succeeded for a full TTL.
+/// succeeded for a full TTL plus the command timeout.
 pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease keep-alive command needs lease ID as argument")?)?;
     let (client, once) = (context.client()?, context.args.bool("once"));
-    let mut ends = None;
-    loop {
-        let sent = Instant::now();
-        let response = match client.keep_alive_once(id).await {
-            Ok(response) => response,
-            Err(_) if ends.is_some_and(|ends| sent < ends) => continue,
-            Err(_) if ends.is_some() => break,
-            Err(status) => return Err(Failure::bad_connection(status_text(&status))),
-        };
-        let ttl = u64::try_from(response.ttl).unwrap_or(0);
-        if ttl == 0 {
-            break;
-        }
-        ends = Some(sent + Duration::from_secs(ttl));
+    let (sent, overtime) = (quorate_client::now(), client.config().command_timeout.unwrap_or_default());
+    let first = client.keep_alive_once(id).await.map_err(|s| Failure::bad_connection(status_text(&s)))?;
+    let (mut lease, mut renewed) = (Lease::new(sent, first.ttl), Some(first).filter(|first| first.ttl > 0));
+    while let Some(response) = renewed {
         context.printer.show(&KeepAlive(response))?;
         if once {
             return Ok(());
         }
-        tokio::time::sleep(Duration::from_millis(ttl * 1000 / 3)).await;
+        renewed = renew_when_due(&mut lease, overtime, || client.keep_alive_once(id)).await;
     }
     if once {
         return Err(Failure::bad_connection("etcdserver: requested lease not found"));

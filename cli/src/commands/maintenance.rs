@@ -5,6 +5,7 @@ use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, DowngradeRequest, MoveLeaderRequest, StatusRequest,
 };
+use tokio::task::JoinSet;
 
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
@@ -20,7 +21,12 @@ pub(super) async fn compaction(context: &Context) -> Result<()> {
     let revision = context.only_argument("compaction command needs 1 argument")?;
     let revision = go::parse_int(revision, 10).map_err(Failure::error)?;
     let physical = context.args.bool("physical");
-    let client = if physical { context.client_without_timeout()? } else { context.client()? };
+    let mut client = context.client()?;
+    if physical && !context.args.is_given("command-timeout") {
+        // The compaction may take long, but finding a member must not.
+        client.connect().await?;
+        client = client.without_timeout();
+    }
     client.compact(CompactionRequest { revision, physical }).await?;
     write_stdout(format!("compacted revision {revision}\n").as_bytes())
 }
@@ -65,14 +71,22 @@ pub(super) async fn move_leader(context: &Context) -> Result<()> {
     let target_id = go::parse_uint(target, 16).map_err(Failure::bad_args)?;
     let client = context.client()?;
     let endpoints = &client.config().endpoints;
+    let (mut statuses, mut failure) = (JoinSet::new(), None);
     for endpoint in endpoints {
         let one = client.only(endpoint).map_err(Failure::bad_connection)?;
-        let status = one.status(StatusRequest {}).await?;
-        let member = status.header.map_or(0, |h| h.member_id);
-        if status.leader == member {
-            let response = one.move_leader(MoveLeaderRequest { target_id }).await?;
-            return context.printer.show(&LeaderMoved { from: member, to: target_id, response });
+        statuses.spawn(async move { one.status(StatusRequest {}).await.map(|status| (status, one)) });
+    }
+    while let Some(found) = statuses.join_next().await {
+        match found.map_err(|error| Failure::error(error.to_string()))? {
+            Ok((status, one)) if status.header.is_some_and(|header| header.member_id == status.leader) => {
+                statuses.abort_all();
+                let response = one.move_leader(MoveLeaderRequest { target_id }).await?;
+                return context.printer.show(&LeaderMoved { from: status.leader, to: target_id, response });
+            }
+            Ok(_) => {}
+            // This matters only if no other endpoint is the leader.
+            Err(status) => failure = Some(status.into()),
         }
     }
-    Err(Failure::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
+    Err(failure.unwrap_or_else(|| Failure::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" ")))))
 }

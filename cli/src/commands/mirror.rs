@@ -1,19 +1,22 @@
 //! `make-mirror`: copies keys to another cluster, and then every change to them.
 
+mod batch;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, StatusRequest,
-    StatusResponse, TxnRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest, StatusRequest, StatusResponse, WatchCreateRequest,
 };
 use quorate_api::mvccpb::Event;
 use quorate_api::mvccpb::event::EventType;
+use quorate_client::grpc::outcome;
+use quorate_member::client::{Outcome, backoff};
 use tonic::{Code, Status};
 
+use self::batch::Change;
 use crate::cause::{tell_why_waiting, why_none};
 use crate::client::{Client, Config};
 use crate::commands::{Context, GLOBAL_FLAGS, global, kv};
@@ -41,8 +44,6 @@ pub(super) const FLAGS: &[Flag] = &[
 
 /// How often etcdctl prints how many changes have been copied.
 const REPORT: Duration = Duration::from_secs(30);
-/// The pause before a write is repeated.
-const PAUSE: Duration = Duration::from_millis(500);
 /// The number of keys per read. They must fit into one response, together with their values.
 const PAGE: i64 = 1000;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
@@ -53,8 +54,7 @@ pub(super) async fn mirror(context: &Context) -> Result<()> {
     let args = &context.args;
     let destination = context.only_argument("make-mirror takes one destination argument")?;
     let destination = Client::new(destination_config(context, destination)?).map_err(Failure::bad_connection)?;
-    let source = Client::new(Config { command_timeout: None, ..context.client()?.config().clone() });
-    let source = Arc::new(source.map_err(Failure::bad_connection)?);
+    let source = Arc::new(context.client()?.without_timeout());
     let (prefix, replacement) = (args.string("prefix"), args.string("dest-prefix"));
     let replacement = match (args.bool("no-dest-prefix"), replacement) {
         (true, "") => "",
@@ -70,6 +70,7 @@ pub(super) async fn mirror(context: &Context) -> Result<()> {
         prefix: prefix.to_owned(),
         replacement: replacement.to_owned(),
         max_ops: usize::try_from(args.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1),
+        revision: AtomicI64::new(0),
         copied: AtomicU64::new(0),
         progress: Progress::endless("connecting"),
     };
@@ -111,7 +112,6 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
         set("password", &prompt::password("Destination Password: ")?)?;
     }
     set("endpoints", endpoint)?;
-    // A write that times out is retried.
     Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..global::config(context.program.tool, &global)? })
 }
 
@@ -121,6 +121,8 @@ struct Mirror {
     /// The prefix that replaces `prefix` at the destination.
     replacement: String,
     max_ops: usize,
+    /// The destination's revision after the previous transaction.
+    revision: AtomicI64,
     /// Keys and changes written so far.
     copied: AtomicU64,
     progress: Progress,
@@ -146,7 +148,7 @@ impl Mirror {
                 return Err(Failure::error(response.cancel_reason));
             }
             for change in response.events.chunk_by(|a, b| mod_revision(a) == mod_revision(b)) {
-                self.write(change.iter().map(|event| self.operation(event)).collect()).await?;
+                self.write(change.iter().map(|event| self.change(event)).collect()).await?;
                 self.progress.say(format!("{} copied, revision {}", self.copied(), mod_revision(&change[0])));
             }
         }
@@ -157,7 +159,9 @@ impl Mirror {
     async fn is_at(&self, source: &Client) -> bool {
         let cluster = |status: StatusResponse| status.header.map(|header| header.cluster_id);
         let Ok(from) = source.status(StatusRequest {}).await else { return false };
-        let Ok(to) = self.until_answered(|| self.destination.status(StatusRequest {})).await else { return false };
+        let Ok(to) = self.until_answered(may_pass, || self.destination.status(StatusRequest {})).await else {
+            return false;
+        };
         if cluster(from) != cluster(to) {
             return false;
         }
@@ -186,7 +190,7 @@ impl Mirror {
             }
             let Some(last) = page.kvs.last() else { return Ok(revision) };
             key = Bytes::from([&last.key[..], b"\0"].concat());
-            let puts = page.kvs.into_iter().map(|kv| put(self.renamed(&kv.key), kv.value));
+            let puts = page.kvs.into_iter().map(|kv| Change { key: self.renamed(&kv.key), value: Some(kv.value) });
             self.write(puts.collect()).await?;
             self.progress.say(format!("{} keys copied", self.copied()));
             if !page.more {
@@ -204,62 +208,74 @@ impl Mirror {
         Bytes::from([self.replacement.as_bytes(), rest].concat())
     }
 
-    fn operation(&self, event: &Event) -> Request {
+    fn change(&self, event: &Event) -> Change {
         let kv = event.kv.clone().unwrap_or_default();
-        match event.r#type() {
-            EventType::Put => put(self.renamed(&kv.key), kv.value),
-            EventType::Delete => {
-                let key = self.renamed(&kv.key);
-                Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
-            }
-        }
+        Change { key: self.renamed(&kv.key), value: (event.r#type() == EventType::Put).then_some(kv.value) }
     }
 
-    /// Writes `operations`, in as few transactions as the destination allows.
-    async fn write(&self, operations: Vec<Request>) -> Result<()> {
+    /// Writes `changes`, in as few transactions as the destination allows.
+    async fn write(&self, changes: Vec<Change>) -> Result<()> {
         let mut txn = Vec::new();
         let mut bytes = 0;
-        for operation in operations {
-            if txn.len() == self.max_ops || !txn.is_empty() && bytes + size(&operation) > TXN_BYTES {
-                self.commit(std::mem::take(&mut txn)).await?;
+        for change in changes {
+            if txn.len() == self.max_ops || !txn.is_empty() && bytes + change.size() > TXN_BYTES {
+                self.commit(&std::mem::take(&mut txn)).await?;
                 bytes = 0;
             }
-            bytes += size(&operation);
-            txn.push(operation);
+            bytes += change.size();
+            txn.push(change);
         }
-        self.commit(txn).await
+        self.commit(&txn).await
     }
 
-    /// Sends one transaction, and retries until the destination responds. Repeating it leaves the same keys and values.
-    async fn commit(&self, operations: Vec<Request>) -> Result<()> {
-        if operations.is_empty() {
-            return Ok(());
+    /// Writes `changes` in one transaction, and waits for the destination if it is unavailable.
+    async fn commit(&self, changes: &[Change]) -> Result<()> {
+        // The guard fails if another client has written one of the keys.
+        for conflicts in 0.. {
+            let guarded = batch::guarded(changes, self.revision.load(Ordering::Relaxed));
+            let response = match self.until_answered(may_pass, || self.destination.txn(guarded.clone())).await {
+                // The guard needs permission to read, and makes the request larger.
+                Err(status)
+                    if matches!(
+                        status.code(),
+                        Code::PermissionDenied | Code::InvalidArgument | Code::ResourceExhausted
+                    ) =>
+                {
+                    self.until_answered(is_not_executed, || self.destination.txn(batch::unguarded(changes))).await?
+                }
+                answer => answer?,
+            };
+            self.revision.store(response.header.map_or(0, |header| header.revision), Ordering::Relaxed);
+            if batch::is_applied(changes, &response) {
+                break;
+            }
+            // Pause only after every second conflict, because a pause makes the next conflict more likely.
+            if conflicts % 2 == 1 {
+                tokio::time::sleep(backoff(conflicts / 2)).await;
+            }
         }
-        let count = operations.len() as u64;
-        let success = operations.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
-        let request = TxnRequest { success, ..Default::default() };
-        self.until_answered(|| self.destination.txn(request.clone())).await?;
-        self.copied.fetch_add(count, Ordering::Relaxed);
+        self.copied.fetch_add(changes.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Retries `call` until it succeeds or fails permanently.
+    /// Repeats `call` for as long as it fails with a status that `is_repeated` accepts.
     async fn until_answered<T, F: Future<Output = std::result::Result<T, Status>>>(
         &self,
+        is_repeated: fn(&Status) -> bool,
         call: impl Fn() -> F,
     ) -> std::result::Result<T, Status> {
-        let mut is_told = !terminal::is_enabled();
+        let mut failures = 0;
         loop {
             match call().await {
-                Err(status) if may_pass(&status) => {
-                    if !is_told {
+                Err(status) if is_repeated(&status) => {
+                    if failures == 0 && terminal::is_enabled() {
                         let why = why_none(self.destination.config()).await;
                         let why = why
                             .unwrap_or_else(|| format!("the destination does not respond: {}", status_text(&status)));
                         self.progress.note(&format!("Waiting: {why}."));
-                        is_told = true;
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(backoff(failures)).await;
+                    failures += 1;
                 }
                 answer => return answer,
             }
@@ -267,26 +283,21 @@ impl Mirror {
     }
 }
 
-/// Whether a write that failed with `status` may succeed later.
+/// Whether a call that failed with `status` may succeed later.
 fn may_pass(status: &Status) -> bool {
-    let is_refusal = status.message().starts_with("etcdserver: ") && status.code() != Code::Unavailable;
-    match status.code() {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => !is_refusal,
-        _ => status.message() == "etcdserver: too many requests",
-    }
+    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
+    is_not_executed(status)
+        || outcome(status) == Outcome::Unknown
+        || is_cut && !status.message().starts_with("etcdserver: ")
+}
+
+/// Whether a write that failed with `status` has had no effect, and may succeed later.
+fn is_not_executed(status: &Status) -> bool {
+    // A destination that is a learner keeps refusing.
+    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
+        || status.message() == "etcdserver: too many requests"
 }
 
 fn mod_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-fn put(key: Bytes, value: Bytes) -> Request {
-    Request::RequestPut(PutRequest { key, value, ..Default::default() })
-}
-
-fn size(operation: &Request) -> usize {
-    match operation {
-        Request::RequestPut(put) => put.key.len() + put.value.len(),
-        _ => 0,
-    }
 }

@@ -1,26 +1,37 @@
-//! A v2 client for several endpoints. It fails over to the next endpoint when a retry is safe.
+//! A v2 client for several endpoints. It follows the same failover policy as the v3 client, but as in etcdctl, a request
+//! tries each endpoint only once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
+use quorate_client::Pool;
+use quorate_member::client::{Call, Kind, Mode, Outcome, backoff};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{EndpointError, Error, Stage};
 use super::http::{self, Reply, Request};
 use super::members;
+use super::probe::Prober;
 use super::settings::Settings;
 
 /// Sends all requests to the same endpoint until that endpoint fails.
-#[derive(Debug)]
 pub(super) struct Client {
     pub(super) settings: Settings,
-    /// The endpoints in the order in which they are tried.
     endpoints: Vec<String>,
+    pool: Arc<Pool<String>>,
+    /// The index of the endpoint that responded last.
+    responder: usize,
 }
 
 impl Client {
     pub(super) fn new(settings: Settings) -> Self {
-        Self { endpoints: settings.config.endpoints.clone(), settings }
+        Self::with_endpoints(settings.config.endpoints.clone(), settings)
+    }
+
+    fn with_endpoints(endpoints: Vec<String>, settings: Settings) -> Self {
+        let pool = Pool::new(Mode::Sticky, endpoints.len(), Arc::new(Prober::new(&settings, endpoints.clone())));
+        Self { settings, endpoints, pool, responder: 0 }
     }
 
     /// Replaces the endpoints with the client URLs that the members advertise.
@@ -31,27 +42,28 @@ impl Client {
             return Err(Error::NoEndpoints);
         }
         // Differs from etcd, which would send the password and the data without TLS.
-        if http::is_tls(&self.settings.config, &self.endpoints[0]) {
+        if http::is_tls(&self.settings.config, &self.endpoints[self.responder]) {
             advertised.retain(|url| http::is_tls(&self.settings.config, url));
             if advertised.is_empty() {
                 return Ok(());
             }
         }
         // Differs from etcd, which picks a random member: start with the member that has just responded.
-        advertised.sort_by_key(|url| !url.ends_with(self.endpoints[0].trim_end_matches('/')));
-        self.endpoints = advertised;
+        advertised.sort_by_key(|url| !url.ends_with(self.endpoints[self.responder].trim_end_matches('/')));
+        *self = Self::with_endpoints(advertised, self.settings.clone());
         Ok(())
     }
 
     /// Repeats [`Client::sync`] for as long as a v3 command would wait for a server.
     pub(super) async fn sync_within_command_timeout(&mut self) -> Result<(), Error> {
-        const PAUSE: Duration = Duration::from_millis(100);
+        let mut failures = 0;
         let (began, limit) = (Instant::now(), self.settings.config.command_timeout.unwrap_or_default());
         loop {
             match self.sync().await {
-                Err(error) if error.is_unanswered() && began.elapsed() < limit => sleep(PAUSE).await,
+                Err(error) if error.is_unanswered() && began.elapsed() < limit => sleep(backoff(failures)).await,
                 result => return result,
             }
+            failures += 1;
         }
     }
 
@@ -65,20 +77,45 @@ impl Client {
     }
 
     async fn fail_over(&mut self, request: &Request) -> Result<Reply, Error> {
-        let mut errors = Vec::new();
-        for _ in 0..self.endpoints.len() {
-            let endpoint = &self.endpoints[0];
-            let error = match http::send(&self.settings, endpoint, request).await.and_then(|it| check(endpoint, it)) {
-                Ok(reply) => return Ok(reply),
+        let kind = match request.method {
+            Method::GET if request.is_watch => Kind::Stream,
+            Method::GET => Kind::Read,
+            _ => Kind::Write,
+        };
+        let mut call = Call::new(kind, Some(self.settings.total_timeout));
+        let (mut untried, mut errors) = ((0..self.endpoints.len()).collect::<Vec<_>>(), Vec::new());
+        while let Some(&next) = untried.first() {
+            let chosen = tokio::select! {
+                biased;
+                attempt = self.pool.attempt(call, None) => Some(attempt),
+                () = self.pool.unreachable() => None,
+            };
+            // The remaining endpoints are tried even if the policy avoids them, so that the error lists each failure.
+            let attempt = chosen.filter(|it| untried.contains(&it.link().endpoint));
+            let number = attempt.as_ref().map_or(next, |attempt| attempt.link().endpoint);
+            untried.retain(|other| *other != number);
+            let abandoned = match &attempt {
+                Some(attempt) => attempt.abandoned(),
+                // Nothing probes this endpoint, so a watch must not stay there.
+                None => Box::pin(sleep(self.settings.total_timeout)),
+            };
+            let endpoint = &self.endpoints[number];
+            let sent = http::send_until(&self.settings, endpoint, request, abandoned).await;
+            let error = match sent.and_then(|reply| check(endpoint, reply)) {
+                Ok(reply) => {
+                    self.responder = number;
+                    return Ok(reply);
+                }
                 Err(error) => error,
             };
-            self.endpoints.rotate_left(1);
-            // Differs from etcd, which repeats most writes and so can apply them twice.
-            let is_final = error.stage == Stage::Sent && request.method != Method::GET;
-            errors.push(error);
-            if is_final {
-                break;
+            if let Some(attempt) = attempt {
+                attempt.discard();
             }
+            // Differs from etcd, which repeats most writes and so can apply them twice.
+            let outcome = if error.stage == Stage::Sent { Outcome::Unknown } else { Outcome::NotExecuted };
+            errors.push(error);
+            let Some(pause) = call.failed(outcome) else { break };
+            sleep(pause).await;
         }
         let has = |stage| errors.iter().any(|error| error.stage == stage);
         let may_have_written = has(Stage::Sent) && request.method != Method::GET;

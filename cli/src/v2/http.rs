@@ -9,6 +9,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Response, StatusCode, Uri, header};
+use quorate_client::Boxed;
 use quorate_tls::{Connector, Files, HandshakeError, TlsVersion, Trust};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -100,14 +101,28 @@ impl Reply {
     }
 }
 
-/// Sends `request` to `endpoint`. If the connection breaks while a watch waits, the reply has an empty body.
+/// Sends `request` to `endpoint`.
 pub(super) async fn send(settings: &Settings, endpoint: &str, request: &Request) -> Result<Reply, EndpointError> {
+    send_until(settings, endpoint, request, Box::pin(std::future::pending())).await
+}
+
+/// Sends `request` to `endpoint`, and gives up when `abandoned` completes. If that happens or the connection breaks while a
+/// watch waits, the reply has an empty body.
+pub(super) async fn send_until(
+    settings: &Settings,
+    endpoint: &str,
+    request: &Request,
+    mut abandoned: Boxed<'_, ()>,
+) -> Result<Reply, EndpointError> {
     let (mut origin, prefix) = split(endpoint);
     let mut target = format!("{}{}", prefix.trim_end_matches('/'), request.target);
     for _ in 0..=REDIRECTS_MAX {
         // A redirect must not pass the password on to another server.
         let credentials = settings.credentials.as_deref().filter(|_| origin == split(endpoint).0);
-        let (head, body) = exchange(settings, &origin, &target, request, credentials).await?.into_parts();
+        let (head, body) = tokio::select! {
+            response = exchange(settings, &origin, &target, request, credentials) => response?.into_parts(),
+            () = &mut abandoned => return Err(Stage::Sent.error(format!("client: endpoint {origin} does not respond"))),
+        };
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         if head.status.is_redirection() {
             match header("location").ok_or_else(|| Stage::Sent.error("location header not set"))? {
@@ -117,10 +132,14 @@ pub(super) async fn send(settings: &Settings, endpoint: &str, request: &Request)
             }
             continue;
         }
-        let body = match Limited::new(body, settings.config.max_recv_bytes).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(_) if request.is_watch => Bytes::new(),
-            Err(error) => return Err(Stage::Sent.error(root_cause(&*error))),
+        let body = tokio::select! {
+            biased;
+            body = Limited::new(body, settings.config.max_recv_bytes).collect() => match body {
+                Ok(body) => body.to_bytes(),
+                Err(_) if request.is_watch => Bytes::new(),
+                Err(error) => return Err(Stage::Sent.error(root_cause(&*error))),
+            },
+            () = &mut abandoned, if request.is_watch => Bytes::new(),
         };
         let index = header("x-etcd-index").and_then(|index| index.parse().ok());
         return Ok(Reply { status: head.status, index, body });

@@ -16,7 +16,7 @@ const V3_TLS_VARIABLES: [&str; 4] =
     ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "ETCDCTL_INSECURE_TRANSPORT"];
 
 /// The settings of a v2 client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Settings {
     /// The endpoints, the TLS settings and the response size limit.
     pub(super) config: Config,

@@ -3,9 +3,9 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Stdio;
-use std::time::Duration;
 
 use hyper::Method;
+use quorate_member::client::backoff;
 use tokio::signal::unix::SignalKind;
 
 use super::client::Client;
@@ -17,9 +17,6 @@ use crate::child::start_text;
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::signals::{end_by, interrupted};
-
-/// The pause before an interrupted watch is requested again.
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// The error code for an index that is no longer in the server's history.
 const INDEX_CLEARED: u64 = 401;
@@ -103,6 +100,7 @@ impl<'a> Watcher<'a> {
     async fn next(&mut self, client: &mut Client) -> std::result::Result<Event, Error> {
         // The index at which a watch without `next_index` began. Resuming there avoids a gap.
         let mut began = None;
+        let mut failures = 0;
         loop {
             let index = self.next_index.or(began).unwrap_or(0);
             let request = keys::request(Method::GET, self.key).query("recursive", self.is_recursive);
@@ -127,7 +125,8 @@ impl<'a> Watcher<'a> {
                 Err(Error::Cluster(_) | Error::Disabled) if self.is_established => {}
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(backoff(failures)).await;
+            failures += 1;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use crate::command::{Going, wait_for};
+use crate::command::{Going, run, wait_for};
 use crate::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,4 +20,21 @@ async fn a_lock_that_is_lost_while_its_program_runs_is_not_passed_over() {
     server.resume().await;
     std::fs::write(end, "").unwrap();
     assert_eq!(lock.wait(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_whose_lease_was_revoked_does_not_run_its_program() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    run(&server.endpoint, &["put", "l/holder", "yes"]);
+    let mut waiter = Going::start(&server.endpoint, &["lock", "l", "--ttl=600", "--", "echo", "locked"]);
+    let lease = loop {
+        let keys = run(&server.endpoint, &["get", "l/", "l/holder", "--keys-only"]).1;
+        if let Some(lease) = keys.trim().strip_prefix("l/") {
+            break lease.to_owned();
+        }
+    };
+    assert_eq!(run(&server.endpoint, &["lease", "revoke", &lease]).0, Some(0));
+    run(&server.endpoint, &["del", "l/holder"]);
+    assert_eq!((waiter.wait(), waiter.lines.next().is_some()), (1, false));
 }

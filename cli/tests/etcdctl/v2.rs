@@ -63,20 +63,33 @@ fn v3_command_lines_keep_working_on_a_server_without_v2() {
 #[test]
 fn a_write_fails_over_only_if_it_was_not_sent() {
     let cluster = Cluster::start_with_v2(1);
-    // This endpoint redirects the first request to the cluster, and drops the others after receiving them.
+    // This server is listed twice and passes all probes. It drops the second and third request after receiving them, and
+    // redirects the others to the cluster.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoints = format!("http://127.0.0.1:1,http://{},{}", listener.local_addr().unwrap(), url(&cluster));
+    let endpoints = format!("http://127.0.0.1:1,http://{0},http://{0}", listener.local_addr().unwrap());
     let redirect = format!("HTTP/1.1 307 \r\nLocation: {}/v2/keys/k\r\nContent-Length: 0\r\n\r\n", url(&cluster));
-    let server = std::thread::spawn(move || {
-        for response in [redirect.as_str(), "", ""] {
-            respond(&listener, response);
+    let (received, methods) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut responses = [redirect.as_str(), "", ""].into_iter();
+        for mut socket in listener.incoming().map(Result::unwrap) {
+            let mut request = [0; 4096];
+            let is_probe = socket.read(&mut request).unwrap_or(0) == 0 || request.starts_with(b"GET /health");
+            let response = if is_probe {
+                "HTTP/1.1 200 \r\nContent-Length: 0\r\n\r\n"
+            } else {
+                received.send(String::from_utf8_lossy(&request[..3]).into_owned()).unwrap();
+                responses.next().unwrap_or(&redirect)
+            };
+            // The client may have given up a probe.
+            let _ = (socket.write_all(response.as_bytes()), socket.shutdown(Shutdown::Write));
+            let _ = socket.read_to_end(&mut Vec::new());
         }
     });
     let ctl = |line| run_v2(quoratectl(), &endpoints, &format!("--no-sync {LONG_TIMEOUTS} {line}"));
     assert_eq!(ctl("set k first").stdout, r"first\n");
     assert_eq!(ctl("set k second").code, Some(4));
     assert_eq!(ctl("get k").stdout, r"first\n");
-    server.join().unwrap();
+    assert_eq!(methods.try_iter().collect::<Vec<_>>(), ["PUT", "PUT", "GET", "GET"]);
 }
 
 #[test]
