@@ -170,6 +170,27 @@ async fn the_gateway_finds_members_that_answer() {
     assert_eq!(value(KvClient::new(gateway.channel().await).range(get("k")).await.unwrap()), "2");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_gateway_skips_a_hung_server_that_it_cannot_probe() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = started(folder.path(), 1);
+    // Two gRPC proxies stand in for members that require a client certificate.
+    let files = Authority::new(folder.path(), "ours").sign("both", |_| {});
+    let flags = [("--cert-file", &files.cert), ("--key-file", &files.key), ("--trusted-ca-file", &files.trusted_ca)];
+    let flags = flags.map(|(flag, path)| format!("{flag}={}", path.as_ref().unwrap().display()));
+    let servers = [(); 2].map(|()| Proxy::grpc(folder.path(), &nodes, &flags.each_ref().map(String::as_str)));
+    let mut endpoints = [8, 9].map(|number| process::joiner(folder.path(), number));
+    endpoints.iter_mut().zip(&servers).for_each(|(node, server)| node.client_port = server.port);
+    let gateway = Proxy::start(folder.path(), "gateway", "ready to proxy client requests", &endpoints, &[]);
+    servers[0].process.pause().unwrap();
+    for _ in 0..3 {
+        let connector = Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13).unwrap();
+        let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", gateway.port)).unwrap();
+        let connected = tokio::time::timeout(Duration::from_secs(30), endpoint.connect_with_connector(connector)).await;
+        KvClient::new(connected.unwrap().unwrap()).put(put("k", "v")).await.unwrap();
+    }
+}
+
 #[test]
 fn bad_flags_end_a_proxy_with_their_names_and_values() {
     let cases: &[(&[&str], &str)] = &[

@@ -1,6 +1,7 @@
 //! The `gateway` and `grpc-proxy` subcommands, which run proxies between clients and a cluster.
 
 mod command_line;
+mod connection;
 mod discovery;
 pub(crate) mod flag_tables;
 mod grpc;

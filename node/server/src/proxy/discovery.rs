@@ -10,7 +10,7 @@ use tower_service::Service as _;
 use tracing::{info, warn};
 
 use super::StartError;
-use super::tcp::CONNECT_TIMEOUT;
+use super::connection::CONNECT_TIMEOUT;
 
 /// An endpoint and its SRV record.
 #[derive(Clone, Debug)]

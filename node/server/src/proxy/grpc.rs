@@ -21,20 +21,20 @@ use axum::Router;
 use axum::middleware::from_fn;
 use axum::routing::post;
 use quorate_api::etcdserverpb as pb;
-use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_core::Instant;
 use quorate_etcd::pflag::Args;
 use quorate_member::proxy::cache::Cache;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::Config;
 use tokio::net::TcpListener;
+use tonic::metadata::MetadataMap;
 use tracing::{Level, info, warn};
 
 use self::keep_alive::KeepAlives;
 use self::members::Advertised;
 use self::metrics::Metrics;
 use self::options::Options;
-use self::upstream::Upstream;
+use self::upstream::{Upstream, own_call};
 use self::watch::WatchDriver;
 use super::command_line::Command;
 use super::discovery::discover;
@@ -122,7 +122,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         task::spawn(Arc::clone(&proxy).stay_registered(url, registry));
     }
     if let Some(interval) = options.sync_interval {
-        task::spawn(sync_endpoints(proxy.upstream.clone(), interval));
+        task::spawn(sync_endpoints(Arc::clone(&proxy), interval));
     }
     if let Some((listener, security)) = metrics_listener {
         let routes = http::routes().fallback(not_found).with_state(Arc::clone(&proxy));
@@ -168,16 +168,16 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
 }
 
 /// Periodically updates the endpoints from the cluster's member list. (etcd: `--endpoints-auto-sync-interval`)
-async fn sync_endpoints(upstream: Upstream, interval: Duration) {
+async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        match ClusterClient::new(upstream.clone()).member_list(pb::MemberListRequest { linearizable: true }).await {
+        match own_call(proxy.cluster_members(&MetadataMap::new(), pb::MemberListRequest { linearizable: true })).await {
             Ok(reply) => {
                 // Skip members without a name, which have not started yet, and learners, which reject most requests.
-                let members = reply.into_inner().members.into_iter();
+                let members = reply.members.into_iter();
                 let members = members.filter(|member| !member.name.is_empty() && !member.is_learner);
                 let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();
-                if let Err(error) = upstream.set_endpoints(&endpoints) {
+                if let Err(error) = proxy.upstream.set_endpoints(&endpoints) {
                     warn!(error = error.to_string(), "a member has a client URL that cannot be used");
                 }
             }

@@ -1,4 +1,6 @@
-//! `gateway start`: a TCP proxy that forwards connections to cluster members without inspecting them.
+//! `gateway start`: a TCP proxy that forwards connections to cluster members without decoding them.
+
+mod probe;
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,21 +8,29 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_client::Pool;
 use quorate_etcd::go;
 use quorate_etcd::pflag::Args;
+use quorate_member::client::{Call, Kind, Mode};
 use quorate_system::net::{self, Dialer};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_util::io::InspectReader;
 use tracing::{info, warn};
 
+use self::probe::Prober;
 use super::command_line::Command;
+use super::connection::{CONNECT_TIMEOUT, Connection};
 use super::discovery::{Discovered, discover};
 use super::flag_tables::GATEWAY;
 use super::{StartError, next_step, until_signal};
 use crate::task;
 use crate::telemetry::logging;
 
-/// An endpoint that neither accepts nor refuses a connection within this time is considered dead.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member may take to answer the first message of a TLS handshake, if another member is available.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) const COMMAND: Command =
     Command { name: "gateway", about: "gateway", groups: GATEWAY, start: |flags| Box::pin(start(flags)) };
@@ -46,7 +56,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         Duration::ZERO => Duration::from_secs(300), // (etcd)
         delay => delay,
     };
-    let endpoints = Arc::new(Endpoints::new(endpoints));
+    let endpoints = Arc::new(Endpoints::new(endpoints).with_probes()?);
     let next_step = next_step(listen_addr);
     info!(next_step, endpoints = endpoints.addresses(), "ready to proxy client requests");
     tokio::select! {
@@ -89,16 +99,15 @@ async fn serve(listener: TcpListener, endpoints: &Arc<Endpoints>, retry_delay: D
 
 /// Connects `client` to the first endpoint that answers. If there is none, its connection is closed.
 async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay: Duration) {
-    let mut tried = Vec::new();
+    let (mut tried, mut hello) = (Vec::new(), Vec::new());
     while let Some(endpoint) = endpoints.next(&tried) {
         tried.push(endpoint);
         let address = &endpoints.list[endpoint].address;
-        match connect(address).await {
-            Ok(mut member) => {
+        let has_fallback = (0..endpoints.list.len()).any(|it| !tried.contains(&it) && endpoints.is_active(it));
+        match open(address, &mut client, &mut hello, has_fallback).await {
+            Ok(member) => {
                 endpoints.set_active(endpoint, true);
-                // If either side breaks the connection, the other one notices.
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
-                return;
+                return relay(client, member, endpoints, endpoint).await;
             }
             Err(error) => {
                 let interval = go::format_duration(retry_delay);
@@ -107,6 +116,63 @@ async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay:
                     task::spawn(retry(Arc::clone(endpoints), endpoint, retry_delay));
                 }
             }
+        }
+    }
+}
+
+/// Copies bytes in both directions, until either side closes its connection or the member is abandoned.
+async fn relay(mut client: TcpStream, member: TcpStream, endpoints: &Endpoints, endpoint: usize) {
+    /// This many bytes from the member count as the progress of a download. Errors and pings do not add up to it.
+    const DOWNLOAD_BYTES: usize = 64 << 10;
+    let (progress, mut received) = (Notify::new(), 0);
+    let mut member = InspectReader::new(member, |bytes: &[u8]| {
+        received += bytes.len();
+        if received >= DOWNLOAD_BYTES {
+            received = 0;
+            progress.notify_one();
+        }
+    });
+    let mut copying = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut member));
+    loop {
+        tokio::select! {
+            _ = &mut copying => return,
+            () = endpoints.abandoned(endpoint) => return,
+            () = progress.notified() => {}
+        }
+    }
+}
+
+/// Connects to a member for `client`. If the client begins a TLS handshake and `has_fallback` is set, also waits for the
+/// member's answer, because the kernel accepts connections for a hung process. The client's first TLS record contains no
+/// request, so it is kept in `hello` for the next member.
+async fn open(address: &str, client: &mut TcpStream, hello: &mut Vec<u8>, has_fallback: bool) -> io::Result<TcpStream> {
+    let mut member = connect(address).await?;
+    let _ = (client.set_nodelay(true), member.set_nodelay(true)); // A failure only affects latency.
+    let mut first = [0];
+    let is_complete = has_fallback
+        && tokio::select! {
+            read = timeout(HELLO_TIMEOUT, read_hello(client, hello)) => read.is_ok_and(|read| read.unwrap_or(false)),
+            _ = member.peek(&mut first) => false,
+        };
+    member.write_all(hello).await?;
+    if is_complete {
+        timeout(HELLO_TIMEOUT, member.peek(&mut first)).await??;
+    }
+    Ok(member)
+}
+
+/// Reads from `client` until `hello` is a complete TLS handshake record. Returns false if the client sends something else.
+async fn read_hello(client: &mut TcpStream, hello: &mut Vec<u8>) -> io::Result<bool> {
+    const HANDSHAKE: u8 = 22;
+    const HEADER_BYTES: usize = 5;
+    loop {
+        let length = match hello[..] {
+            [HANDSHAKE, _, _, high, low, ..] => HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
+            [] | [HANDSHAKE, ..] => HEADER_BYTES,
+            _ => return Ok(false),
+        };
+        if client.take((length - hello.len()) as u64).read_buf(hello).await? == 0 {
+            return Ok(hello.len() == length);
         }
     }
 }
@@ -164,6 +230,8 @@ impl Endpoint {
 struct Endpoints {
     list: Vec<Endpoint>,
     turns: Mutex<Vec<Turn>>,
+    /// `None` if there is only one endpoint.
+    probes: Option<(Arc<Prober>, Arc<Pool<Connection>>)>,
 }
 
 /// Whether an endpoint accepted its last connection, and its round-robin credit.
@@ -176,7 +244,32 @@ struct Turn {
 impl Endpoints {
     fn new(list: Vec<Endpoint>) -> Self {
         let turns = vec![Turn { is_active: true, credit: 0 }; list.len()];
-        Self { list, turns: Mutex::new(turns) }
+        Self { list, turns: Mutex::new(turns), probes: None }
+    }
+
+    /// Starts to probe the endpoints, if there is a choice between them.
+    fn with_probes(mut self) -> Result<Self, StartError> {
+        if self.list.len() > 1 {
+            let prober = Prober::new(self.list.iter().map(|endpoint| endpoint.address.clone()));
+            let prober = Arc::new(prober.map_err(|error| StartError::new(error.to_string()))?);
+            self.probes = Some((Arc::clone(&prober), Pool::new(Mode::RoundRobin, self.list.len(), prober)));
+        }
+        Ok(self)
+    }
+
+    fn is_behind(&self, endpoint: usize) -> bool {
+        self.probes.as_ref().is_some_and(|(prober, pool)| pool.is_behind(endpoint) && !prober.is_refusing(endpoint))
+    }
+
+    /// Waits until a connection to `endpoint` must be closed, so that its client reconnects to another member.
+    async fn abandoned(&self, endpoint: usize) {
+        let Some((_, pool)) = &self.probes else { return std::future::pending().await };
+        loop {
+            pool.abandoned(endpoint, Call::new(Kind::Stream, None)).await;
+            if self.is_behind(endpoint) {
+                return;
+            }
+        }
     }
 
     fn addresses(&self) -> String {
@@ -188,11 +281,14 @@ impl Endpoints {
         self.turns.lock().expect("no holder panics")
     }
 
-    /// Selects the next endpoint that is not in `tried`. Inactive endpoints are tried last, so a client can reach a
-    /// recovered endpoint before the retry delay has passed.
+    /// Selects the next endpoint that is not in `tried`. Inactive endpoints are tried after the active ones, so a client
+    /// can reach a recovered endpoint before the retry delay has passed. Endpoints that are behind are tried last.
     fn next(&self, tried: &[usize]) -> Option<usize> {
         let mut turns = self.turns();
-        let rank = |turns: &[Turn], endpoint: usize| (!turns[endpoint].is_active, self.list[endpoint].priority);
+        let behind: Vec<bool> = (0..self.list.len()).map(|endpoint| self.is_behind(endpoint)).collect();
+        let rank = |turns: &[Turn], endpoint: usize| {
+            (behind[endpoint], !turns[endpoint].is_active, self.list[endpoint].priority)
+        };
         let untried = (0..self.list.len()).filter(|endpoint| !tried.contains(endpoint));
         let best = untried.clone().map(|endpoint| rank(&turns, endpoint)).min()?;
         let candidates: Vec<usize> = untried.filter(|&endpoint| rank(&turns, endpoint) == best).collect();

@@ -9,19 +9,22 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
-use http_body_util::{BodyExt as _, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use hyper::body::Frame;
+use quorate_client::grpc::outcome;
+use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::Token;
 use quorate_member::proxy::cache::{Change, revision_of_reply};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
+use tower_service::Service as _;
 use tracing::info;
 
 use super::Proxy;
 use super::kv::PendingChange;
 use super::methods::is_api_call;
-use super::upstream::lost;
+use super::upstream::Attempt;
 use crate::grpc::{messages, transport_error, unknown};
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
@@ -32,12 +35,8 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
     if !is_api_call(&request) {
         return unknown(request).await;
     }
-    let request = match whole(request, proxy.send_bytes_max).await {
-        Ok(request) => request,
-        Err(status) => return status.into_http(),
-    };
     let change = Change::of_method(request.uri().path()).map(|change| PendingChange::new(&proxy, change));
-    let (parts, body) = match proxy.upstream.send(request).await {
+    let (parts, body) = match send(&proxy, request).await {
         Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),
     };
@@ -54,19 +53,36 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
     Response::from_parts(parts, Body::new(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Status>)))))
 }
 
-/// Buffers the request's message, or fails if it is too large. Server reflection streams its requests, so it is not
-/// buffered.
-async fn whole(request: Request, bytes_max: usize) -> Result<axum::http::Request<tonic::body::Body>, Status> {
+/// Buffers the request's message, and sends it to a member. Server reflection streams its requests, so it is neither
+/// buffered nor repeated.
+async fn send(proxy: &Proxy, request: Request) -> Result<Response<tonic::body::Body>, Status> {
     if request.uri().path().starts_with("/grpc.reflection.") {
-        return Ok(request.map(tonic::body::Body::new));
+        let mut member = proxy.upstream.attempt(Call::new(Kind::Stream, None), None).await?;
+        return member.call(request.map(tonic::body::Body::new)).await;
     }
     let (parts, body) = request.into_parts();
-    let message = Messages::new(body, bytes_max, "trying to send message").collect().await;
+    let message = Messages::new(body, proxy.send_bytes_max, "trying to send message");
+    let message = Limited::new(message, proxy.send_bytes_max.saturating_add(PREFIX_BYTES)).collect().await;
     let message = message.map_err(|error| match error.downcast::<Status>() {
         Ok(status) => *status,
         Err(error) => Status::cancelled(error.to_string()),
     })?;
-    Ok(axum::http::Request::from_parts(parts, tonic::body::Body::new(Full::new(message.to_bytes()))))
+    let (message, path) = (message.to_bytes(), parts.uri.path());
+    let send = |mut member: Attempt| {
+        let request = Request::from_parts(parts.clone(), tonic::body::Body::new(Full::new(message.clone())));
+        // etcd answers no probes while it defragments, so that call must not be abandoned.
+        let response = if path.ends_with("/Defragment") {
+            member.connection().clone().call(request)
+        } else {
+            member.call(request)
+        };
+        async {
+            let response = response.await?;
+            let status = Status::from_header_map(response.headers());
+            status.filter(|status| outcome(status) != Outcome::Rejected).map_or(Ok(response), Err)
+        }
+    };
+    proxy.upstream.call(Kind::of_method(path), send).await
 }
 
 /// Answers a unary call whose messages the proxy understands.
@@ -188,7 +204,7 @@ where
 }
 
 /// The body of a member's reply. If it is cut off, the client receives an error status.
-struct Reply(Messages<Incoming>);
+struct Reply(Messages<tonic::body::Body>);
 
 impl HttpBody for Reply {
     type Data = Bytes;
@@ -201,10 +217,7 @@ impl HttpBody for Reply {
         let frame = std::task::ready!(Pin::new(&mut self.0).poll_frame(context));
         Poll::Ready(frame.map(|frame| {
             Ok(frame.unwrap_or_else(|error| {
-                let status = match error.downcast::<Status>() {
-                    Ok(status) => *status,
-                    Err(error) => lost(&*error),
-                };
+                let status = Status::from_error(error);
                 let mut trailers = HeaderMap::new();
                 status.add_header(&mut trailers).expect("a text can be encoded");
                 Frame::trailers(trailers)

@@ -9,7 +9,6 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use http_body_util::BodyExt as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_member::proxy::watch::{Connect, NEVER};
 use tokio::time::timeout;
@@ -17,7 +16,6 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::Proxy;
-use super::upstream::GetError;
 use crate::listener::PLAIN;
 use crate::telemetry::metrics;
 
@@ -105,9 +103,8 @@ async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
 
 /// The metrics of one of the members.
 async fn member_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
-    let body = async { proxy.upstream.get("/metrics").await?.collect().await.map_err(GetError::Http) };
-    match body.await {
-        Ok(body) => ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], body.to_bytes()).into_response(),
+    match proxy.upstream.get("/metrics").await {
+        Ok(body) => ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], body).into_response(),
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     }
 }

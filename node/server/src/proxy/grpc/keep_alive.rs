@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
+use quorate_member::client::Kind;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -15,7 +16,7 @@ use tonic_prost::ProstCodec;
 
 use super::Proxy;
 use super::forward::{onward, unary};
-use super::upstream::{Upstream, with_failover};
+use super::upstream::Attempt;
 use crate::grpc::messages;
 use crate::task;
 
@@ -110,23 +111,24 @@ impl Proxy {
     }
 
     async fn ask_to_keep_alive(&self, metadata: &MetadataMap, id: i64) -> Answer {
-        let ask = || async move {
+        let ask = |member| async move {
             let request = onward(metadata, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
-            let mut replies = self.lease().lease_keep_alive(request).await?.into_inner();
+            let mut replies = self.lease(member).lease_keep_alive(request).await?.into_inner();
             replies.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))
         };
-        with_failover(ask).await
+        self.upstream.call(Kind::Renewal, ask).await
     }
 
-    pub(super) fn lease(&self) -> LeaseClient<Upstream> {
-        LeaseClient::new(self.upstream.clone()).max_decoding_message_size(self.recv_bytes_max)
+    pub(super) fn lease(&self, member: Attempt) -> LeaseClient<Attempt> {
+        LeaseClient::new(member).max_decoding_message_size(self.recv_bytes_max)
     }
 }
 
 /// Serves `LeaseTimeToLive`, translating the lease's keys into the proxy's namespace.
 pub(super) async fn time_to_live(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let answer = |metadata, message: pb::LeaseTimeToLiveRequest| async move {
-        let mut reply = proxy.lease().lease_time_to_live(onward(&metadata, message)).await?.into_inner();
+        let send = |member| async { proxy.lease(member).lease_time_to_live(onward(&metadata, message)).await };
+        let mut reply = proxy.upstream.call(Kind::Read, send).await?.into_inner();
         proxy.namespace.leave_keys(&mut reply.keys);
         Ok::<_, Status>(reply)
     };

@@ -6,6 +6,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_member::client::Kind;
 use quorate_member::proxy::cache::{Change, Lookup};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
@@ -13,7 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
 use super::forward::{onward, token};
-use super::upstream::{Upstream, with_failover};
+use super::upstream::Attempt;
 use super::{Proxy, offload};
 use crate::grpc::messages;
 
@@ -44,15 +45,14 @@ impl Drop for PendingChange<'_> {
 }
 
 impl Proxy {
-    fn kv(&self) -> KvClient<Upstream> {
-        KvClient::new(self.upstream.clone())
-            .max_decoding_message_size(self.recv_bytes_max)
-            .max_encoding_message_size(usize::MAX)
+    fn kv(&self, member: Attempt) -> KvClient<Attempt> {
+        KvClient::new(member).max_decoding_message_size(self.recv_bytes_max).max_encoding_message_size(usize::MAX)
     }
 
     /// Reads from a member.
     async fn read(&self, metadata: &MetadataMap, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        with_failover(|| async { Ok(self.kv().range(onward(metadata, request.clone())).await?.into_inner()) }).await
+        let send = |member| async { self.kv(member).range(onward(metadata, request.clone())).await };
+        Ok(self.upstream.call(Kind::Read, send).await?.into_inner())
     }
 
     pub(super) async fn range(
@@ -89,7 +89,8 @@ impl Proxy {
     ) -> Result<pb::PutResponse, Status> {
         let change = PendingChange::new(self, Change::of_put(&request));
         self.namespace.enter_put(&mut request);
-        let mut reply = self.kv().put(onward(&metadata, request)).await?.into_inner();
+        let send = |member| async { self.kv(member).put(onward(&metadata, request.clone())).await };
+        let mut reply = self.upstream.call(Kind::Write, send).await?.into_inner();
         change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_kvs(&mut reply.prev_kv);
         Ok(reply)
@@ -102,7 +103,8 @@ impl Proxy {
     ) -> Result<pb::DeleteRangeResponse, Status> {
         let change = PendingChange::new(self, Change::of_delete(&request));
         self.namespace.enter_delete(&mut request);
-        let mut reply = self.kv().delete_range(onward(&metadata, request)).await?.into_inner();
+        let send = |member| async { self.kv(member).delete_range(onward(&metadata, request.clone())).await };
+        let mut reply = self.upstream.call(Kind::Write, send).await?.into_inner();
         change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_kvs(&mut reply.prev_kvs);
         Ok(reply)
@@ -111,7 +113,8 @@ impl Proxy {
     async fn txn(&self, metadata: MetadataMap, mut request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         let change = PendingChange::new(self, Change::of_txn(&request));
         self.namespace.enter_txn(&mut request);
-        let mut reply = self.kv().txn(onward(&metadata, request)).await?.into_inner();
+        let send = |member| async { self.kv(member).txn(onward(&metadata, request.clone())).await };
+        let mut reply = self.upstream.call(Kind::Write, send).await?.into_inner();
         change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_txn(&mut reply);
         Ok(reply)
@@ -147,7 +150,8 @@ pub(super) async fn range_stream(State(proxy): State<Arc<Proxy>>, request: Reque
         async move {
             let (metadata, _, mut range) = request.into_parts();
             proxy.namespace.enter_range_request(&mut range);
-            let chunks = proxy.kv().range_stream(onward(&metadata, range)).await?.into_inner();
+            let send = |member| async { proxy.kv(member).range_stream(onward(&metadata, range.clone())).await };
+            let chunks = proxy.upstream.call(Kind::Stream, send).await?.into_inner();
             let leave = move |chunk: Result<pb::RangeStreamResponse, Status>| {
                 chunk.map(|mut chunk| {
                     let kvs = chunk.range_response.iter_mut().flat_map(|range| &mut range.kvs);

@@ -8,6 +8,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
+use quorate_client::renew_when_due;
+use quorate_member::client::{Kind, Lease};
 use serde_json::{Value, json};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -15,6 +17,7 @@ use tracing::{info, warn};
 
 use super::Proxy;
 use super::forward::{onward, unary};
+use super::upstream::{OWN_CALL_TIMEOUT, own_call};
 
 /// The address that a proxy advertises to clients and to other proxies.
 #[derive(Clone, Debug)]
@@ -52,10 +55,7 @@ impl Proxy {
         request: pb::MemberListRequest,
     ) -> Result<pb::MemberListResponse, Status> {
         let Some(advertised) = &self.advertised else {
-            return Ok(ClusterClient::new(self.upstream.clone())
-                .member_list(onward(metadata, request))
-                .await?
-                .into_inner());
+            return self.cluster_members(metadata, request).await;
         };
         let mut members = match &advertised.registry {
             Some(registry) => self.registered(&registry.prefix).await?,
@@ -65,6 +65,16 @@ impl Proxy {
             members.push(member(host_name(), advertised.url.clone()));
         }
         Ok(pb::MemberListResponse { header: None, members })
+    }
+
+    /// Asks a member for the cluster's members.
+    pub(super) async fn cluster_members(
+        &self,
+        metadata: &MetadataMap,
+        request: pb::MemberListRequest,
+    ) -> Result<pb::MemberListResponse, Status> {
+        let send = |member| async move { ClusterClient::new(member).member_list(onward(metadata, request)).await };
+        Ok(self.upstream.call(Kind::Read, send).await?.into_inner())
     }
 
     async fn registered(&self, prefix: &str) -> Result<Vec<pb::Member>, Status> {
@@ -79,10 +89,11 @@ impl Proxy {
     pub(super) async fn stay_registered(self: Arc<Self>, url: String, registry: Registry) {
         const PAUSE: Duration = Duration::from_secs(1);
         loop {
-            match self.register(&url, &registry).await {
+            let schedule = Lease::new(quorate_client::now(), registry.ttl);
+            match own_call(self.register(&url, &registry)).await {
                 Ok(lease) => {
                     info!(addr = url, lease_ttl = registry.ttl, "registered session with lease");
-                    self.keep_registered(lease, &registry).await;
+                    self.keep_registered(lease, schedule).await;
                     warn!("session expired; possible network partition or server restart");
                 }
                 Err(status) => warn!(error = status.message(), "failed to create a session"),
@@ -92,7 +103,9 @@ impl Proxy {
     }
 
     async fn register(&self, url: &str, registry: &Registry) -> Result<i64, Status> {
-        let lease = self.lease().lease_grant(pb::LeaseGrantRequest { ttl: registry.ttl, id: 0 }).await?.into_inner().id;
+        let request = pb::LeaseGrantRequest { ttl: registry.ttl, id: 0 };
+        let grant = |member| async move { self.lease(member).lease_grant(request).await };
+        let lease = self.upstream.call(Kind::Write, grant).await?.into_inner().id;
         let metadata = json!({ "name": host_name() }).to_string();
         let value = json!({ "Op": 0, "Addr": url, "Metadata": metadata }).to_string();
         let key = format!("{}/{url}", registry.prefix);
@@ -102,16 +115,9 @@ impl Proxy {
     }
 
     /// Returns once the lease has expired.
-    async fn keep_registered(self: &Arc<Self>, lease: i64, registry: &Registry) {
-        let third = Duration::from_millis(u64::try_from(registry.ttl).unwrap_or(1).saturating_mul(333));
-        loop {
-            tokio::time::sleep(third).await;
-            if let Ok(reply) = self.keep_alive(&MetadataMap::new(), lease).await
-                && reply.ttl <= 0
-            {
-                return;
-            }
-        }
+    async fn keep_registered(self: &Arc<Self>, lease: i64, mut schedule: Lease) {
+        let metadata = MetadataMap::new();
+        while renew_when_due(&mut schedule, OWN_CALL_TIMEOUT, || self.keep_alive(&metadata, lease)).await.is_some() {}
     }
 }
 

@@ -10,9 +10,9 @@ use quorate_tls::{
 };
 
 use super::members::{Advertised, Registry};
-use super::upstream::Dial;
 use crate::listener::{Security, Tuning};
 use crate::proxy::StartError;
+use crate::proxy::connection::Dial;
 use crate::proxy::discovery::Discovered;
 
 /// The validated configuration of the gRPC proxy.

@@ -10,9 +10,10 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
+use quorate_member::client::{Call, Kind};
 use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
 use quorate_member::service::watch::WatchReply;
-use quorate_member::status::{self, Code};
+use quorate_member::status;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,7 +24,6 @@ use tonic_prost::ProstCodec;
 
 use super::Proxy;
 use super::forward::token;
-use super::upstream::{Turn, is_lost};
 use crate::grpc::messages;
 use crate::task;
 
@@ -219,8 +219,7 @@ impl Proxy {
             Ok(())
         };
         let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member closed the stream"));
-        let code = if is_lost(&status) { Code::Unavailable } else { status.code().into() };
-        self.step(Input::Ended(id, status::Status::new(code, status.message())));
+        self.step(Input::Ended(id, status::Status::new(status.code().into(), status.message())));
     }
 
     /// Opens a watch stream on a member. `more` has the requests that follow the first one.
@@ -231,7 +230,6 @@ impl Proxy {
     ) -> Result<Streaming<pb::WatchResponse>, Status> {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = tonic::Request::new(tokio_stream::once(create).chain(ReceiverStream::new(more)));
-        request.extensions_mut().insert(Turn(turn));
         if let Some(token) = token {
             let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
             request.metadata_mut().insert("token", MetadataValue::try_from(token.as_bytes()).map_err(invalid)?);
@@ -239,7 +237,8 @@ impl Proxy {
         if requires_leader {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         }
-        let mut client = WatchClient::new(self.upstream.clone()).max_decoding_message_size(self.recv_bytes_max);
+        let member = self.upstream.attempt(Call::new(Kind::Stream, None), Some(turn)).await?;
+        let mut client = WatchClient::new(member).max_decoding_message_size(self.recv_bytes_max);
         Ok(client.watch(request).await?.into_inner())
     }
 }
