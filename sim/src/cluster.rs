@@ -37,19 +37,18 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::status::Status;
 
 use crate::devices::disk::DiskOperation;
-use crate::devices::network::Quality;
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::RequestKind;
-use crate::plan::swarm::policies::Policies;
-use crate::plan::swarm::{Classes, Setup};
+use crate::plan::swarm::Setup;
 use crate::plan::wire;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Notification;
 use crate::report::{Recording, Totals};
 use crate::simulation::World;
-use crate::time::{MILLI, Nanos, SECOND};
+use crate::simulation::embedding::{DURATION_MAX, embedded_setup};
+use crate::time::Nanos;
 
 mod watch;
 
@@ -59,8 +58,6 @@ pub use watch::{Change, Ended, Watch};
 const CALLS_MAX: usize = 64;
 /// The simulated time by which the cluster advances in one step.
 const STEP: Duration = Duration::from_millis(1);
-/// Maximum duration of a simulation.
-const DURATION_MAX: Nanos = 86_400 * SECOND;
 
 /// The configuration of a simulated cluster.
 #[derive(Clone, Debug)]
@@ -152,7 +149,7 @@ impl Cluster {
     /// cluster.
     pub fn start(config: Config) -> Result<Self, String> {
         let members = config.members;
-        let setup = setup(config)?;
+        let setup = embedded_setup(config.seed, members, CALLS_MAX, config.schedule)?;
         let exchange = Shared::default();
         madsim::task::spawn_local(run_cluster(World::new(Arc::new(setup), Recording::default()), exchange.clone()));
         Ok(Self { exchange, members, clients: AtomicUsize::new(0) })
@@ -393,29 +390,6 @@ async fn run_cluster(mut world: World, exchange: Shared) {
     }
     (exchange.result, exchange.is_finished) = (Some(result), true);
     std::mem::take(&mut exchange.wakers).into_values().chain(exchange.finish_waker.take()).for_each(Waker::wake);
-}
-
-/// Builds the setup of a cluster that has only the configured faults and no random clients.
-fn setup(config: Config) -> Result<Setup, String> {
-    let Config { seed, members, schedule } = config;
-    if !(1..=7).contains(&members) {
-        return Err(format!("a cluster must have 1 to 7 members, not {members}"));
-    }
-    let mut setup = Setup::draw(seed);
-    let policies =
-        Policies { auth: false, quota_bytes: None, auto_compaction: None, lease_bursts: false, ..setup.policies };
-    setup.knobs.heartbeat = 100 * MILLI;
-    setup.knobs.election = SECOND;
-    setup.knobs.start_spread = 50 * MILLI;
-    (setup.members, setup.churn, setup.contest, setup.control_plane) = (members, None, None, None);
-    (setup.clients, setup.watchers) = (CALLS_MAX, 0);
-    (setup.classes, setup.network, setup.policies) = (Classes::default(), Quality::HEALTHY, policies);
-    (setup.duration, setup.schedule) = (DURATION_MAX, schedule);
-    setup.clocks = (0..members).map(|member| (member as u64 * SECOND, 0)).collect();
-    (setup.degraded_links, setup.wall_clocks) = (Vec::new(), vec![0; members]);
-    setup.script = Some(Arc::from([]));
-    setup.check()?;
-    Ok(setup)
 }
 
 /// Runs `body` on its own thread and in its own madsim runtime, and returns its result. The same seed gives the same

@@ -43,6 +43,7 @@
 //   simulation   the event loop
 //   cluster, run the two ways to start a simulation
 //   explain      shrinks and displays failed runs
+//   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
 //   moving       a second simulation on the same devices: the move from a running etcd
 //
 // How to add:
@@ -95,6 +96,8 @@ pub use oracles::{Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 
 // The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
+#[doc(hidden)]
+pub mod failover;
 #[doc(hidden)]
 pub mod moving;
 #[cfg(feature = "mutants")]

@@ -19,7 +19,7 @@ use crate::plan::swarm::Setup;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
-mod embedding;
+pub(crate) mod embedding;
 mod history_check;
 #[cfg(test)]
 mod tests;

@@ -1,17 +1,52 @@
 //! Lets another program drive the simulation. It sends requests, opens watches, injects faults and advances the time.
 
+use std::sync::Arc;
+
 use quorate_core::Revision;
 use quorate_core::request::KeyRange;
 
 use super::World;
 use crate::actors::Outgoing;
+use crate::devices::network::Quality;
 use crate::env::event::{Event, queue};
 use crate::oracles::Verdict;
 use crate::plan::call::Answer;
-use crate::plan::schedule::Fault;
+use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::RequestKind;
+use crate::plan::swarm::policies::Policies;
+use crate::plan::swarm::{Classes, Setup};
 use crate::plan::workload::watcher::Notification;
-use crate::time::{Nanos, SECOND};
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// Maximum duration of an embedded simulation.
+pub(crate) const DURATION_MAX: Nanos = 86_400 * SECOND;
+
+/// Builds the setup of a cluster that has only the faults in `schedule`, and room for `calls_max` external calls in flight.
+pub(crate) fn embedded_setup(
+    seed: u64,
+    members: usize,
+    calls_max: usize,
+    schedule: Vec<ScheduledFault>,
+) -> Result<Setup, String> {
+    if !(1..=7).contains(&members) {
+        return Err(format!("a cluster must have 1 to 7 members, not {members}"));
+    }
+    let mut setup = Setup::draw(seed);
+    let policies =
+        Policies { auth: false, quota_bytes: None, auto_compaction: None, lease_bursts: false, ..setup.policies };
+    setup.knobs.heartbeat = 100 * MILLI;
+    setup.knobs.election = SECOND;
+    setup.knobs.start_spread = 50 * MILLI;
+    (setup.members, setup.churn, setup.contest, setup.control_plane) = (members, None, None, None);
+    (setup.clients, setup.watchers) = (calls_max, 0);
+    (setup.classes, setup.network, setup.policies) = (Classes::default(), Quality::HEALTHY, policies);
+    (setup.duration, setup.schedule) = (DURATION_MAX, schedule);
+    setup.clocks = (0..members).map(|member| (member as u64 * SECOND, 0)).collect();
+    (setup.degraded_links, setup.wall_clocks) = (Vec::new(), vec![0; members]);
+    setup.script = Some(Arc::from([]));
+    setup.check()?;
+    Ok(setup)
+}
 
 impl World {
     /// Handles all events up to the time `until`. Returns the first violation.

@@ -103,6 +103,8 @@ pub(crate) enum Command {
     /// Run one piece of a campaign. Only `campaign` starts this command
     #[command(hide = true)]
     CampaignPiece(PieceArguments),
+    /// Simulate the failover of quoratectl and the proxies, while a minority of the members stays broken
+    Failover(FailoverArguments),
     /// Enable each mutant in turn, and show which oracle detects it and after how many seeds
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
@@ -137,6 +139,16 @@ pub(crate) struct MoveArguments {
     /// Enable this mutant (a deliberately planted bug), for example M05. Needs a build with `--features mutants`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FailoverArguments {
+    /// The seeds from A up to but not including B
+    #[arg(value_name = "A..B", default_value = "0..200")]
+    pub(crate) seeds: Seeds,
+    /// Run this many seeds in parallel
+    #[arg(long, default_value_t = 1)]
+    pub(crate) jobs: usize,
 }
 
 #[derive(Debug, Args)]

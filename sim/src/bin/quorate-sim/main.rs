@@ -6,6 +6,7 @@
 mod arguments;
 mod campaign;
 mod determinism;
+mod failover;
 mod limits;
 mod marks;
 mod moving;
@@ -58,6 +59,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     }
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
+        (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
         (Some(Command::Move(arguments)), ..) => moving::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
