@@ -12,6 +12,7 @@ mod offline;
 mod print;
 mod script_differential;
 mod scripts;
+mod v2_backup;
 
 #[path = "support/cluster.rs"]
 mod cluster;

@@ -1,5 +1,6 @@
 //! The methods of [`Client`] for etcd's RPCs, each with its retry policy.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
@@ -9,6 +10,7 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
 use quorate_member::client::{Call, Kind};
+use quorate_member::v2::backup::BACKUP_DENIED;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Attempt, Client, Progress};
@@ -216,8 +218,22 @@ impl Client {
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn snapshot_stream(&self) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
+        match (self.open_snapshot(None).await, &self.config.user) {
+            // Only v2 authentication is enabled, and it has no tokens.
+            (Err(status), Some((name, password))) if status.message() == BACKUP_DENIED => {
+                self.open_snapshot(Some(&format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")))))
+                    .await
+            }
+            (opened, _) => opened,
+        }
+    }
+
+    async fn open_snapshot(&self, authorization: Option<&str>) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
         let (limit, receive) = (self.config.command_timeout, self.config.max_recv_bytes);
         let opened = self.try_call(Kind::Stream, SnapshotRequest {}, |attempt, mut request| async move {
+            if let Some(value) = authorization {
+                request.metadata_mut().insert("authorization", value.parse().expect("base64 is valid in a header"));
+            }
             if let Some(limit) = limit {
                 // The server ends the stream at this deadline.
                 request.set_timeout(limit);

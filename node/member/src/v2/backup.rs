@@ -9,7 +9,7 @@ use crate::status::{Code, Status};
 
 /// The error for a caller who may not read the v2 data. The call is refused instead of leaving that data out, because an
 /// incomplete backup would go unnoticed until it is restored.
-pub const BACKUP_DENIED: &str = "etcdserver: permission denied: the snapshot contains data that v2 authentication \
+pub const BACKUP_DENIED: &str = "the snapshot contains data that v2 authentication \
     protects; pass a v2 user with the role root to `quoratectl snapshot save --user`, or enable v3 authentication";
 
 /// A comparison that must succeed before a snapshot is sent.
