@@ -1,6 +1,6 @@
 # An image that contains only the static binaries. Build it from the repository root:
 #   docker build -f node/deploy/Dockerfile -t quorate .
-# The image also has `etcd` and `etcdctl` links, so a manifest that runs `etcd` only needs a new image name.
+# The image also has `etcd`, `etcdctl` and `etcdutl` links, so a manifest that runs `etcd` only needs a new image name.
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev make
 WORKDIR /source
@@ -9,6 +9,7 @@ RUN node/deploy/build-static.sh /image/usr/local/bin quorate quoratectl \
  && mkdir /image/data \
  && ln -s quorate /image/usr/local/bin/etcd \
  && ln -s quoratectl /image/usr/local/bin/etcdctl \
+ && ln -s quoratectl /image/usr/local/bin/etcdutl \
  && chown 65532:65532 /image/data
 
 FROM scratch
@@ -22,4 +23,5 @@ VOLUME /data
 EXPOSE 2379 2380
 # This check does not use TLS. If the member does, configure quoratectl with variables such as ETCDCTL_CACERT.
 HEALTHCHECK --start-period=60s CMD ["quoratectl", "endpoint", "health"]
+# A command is either the server's flags, or the name of one of the programs above with its arguments.
 ENTRYPOINT ["/usr/local/bin/quorate"]

@@ -1,4 +1,4 @@
-//! The log lines that start scripts wait for.
+//! The command lines that containers use, and the log lines that their start scripts wait for.
 //!
 //! Before it restarts a member with data, Bitnami's script runs the server and reads its log, without a time limit, until
 //! one of five texts appears. After any text but [`CONNECTED`], the script replaces the member.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 
-use crate::process::{Node, cluster, wait_for};
+use crate::process::{Node, cluster, run, wait_for};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -107,4 +107,15 @@ fn a_failed_start_is_logged_as_fatal() {
         last.contains(FATAL) && last.contains("cannot use the data directory") && !last.contains("is-fatal"),
         "{log}"
     );
+}
+
+#[test]
+fn the_entry_point_accepts_the_name_of_the_server_before_its_flags() {
+    let first_arguments =
+        [("etcd", true), ("/usr/local/bin/etcd", true), ("quorate", false), ("--data-dir=/var/lib/etcd", false)];
+    for (first, runs_as_etcd) in first_arguments {
+        let (code, stdout, stderr) = run(&[first, "--version"], &[]);
+        assert_eq!(code, 0, "{first}: {stderr}");
+        assert_eq!(stdout.contains("Quorate Version"), !runs_as_etcd, "{first}: {stdout}");
+    }
 }

@@ -1,5 +1,6 @@
 //! The `quorate` program. It parses the command line, runs a member with [`launch`], and handles signals.
 
+mod entry_point;
 mod failure;
 mod next_step;
 #[cfg(test)]
@@ -30,6 +31,9 @@ use crate::{dev, http, proxy};
 /// Runs the program with the arguments and the environment of this process.
 #[must_use]
 pub fn main() -> ExitCode {
+    if let Some(code) = entry_point::run() {
+        return code;
+    }
     // An idle member's heap is small and scattered, so huge pages would quadruple its memory use. A failure to disable
     // them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
