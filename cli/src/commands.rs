@@ -233,9 +233,17 @@ pub const COMMANDS: &[Command] = &[
     .of(OFFLINE),
     command("help", "[command]", "Shows help for a command", &[], "help get").of(ALL),
     command(
+        "kubernetes download",
+        "<filename>",
+        "Verifies a snapshot file and writes it to stdout, to copy it out of a pod",
+        &[],
+        "kubernetes download /backups/backup.db",
+    )
+    .of(&[Tool::Quoratectl]),
+    command(
         "kubernetes restore",
         "<statefulset> <filename> [options]",
-        "Restores a snapshot as the first member of the Helm chart's StatefulSet",
+        "Restores a snapshot (- for stdin) as the Helm chart's first member",
         kubernetes::RESTORE_FLAGS,
         "kubernetes restore quorate backup.db --domain quorate-members.default.svc",
     )
@@ -628,6 +636,7 @@ async fn dispatch(c: &Context) -> Result<()> {
         "get" => kv::get(c).await,
         "hashkv" => offline::hash(c),
         "help" => help::of(c),
+        "kubernetes download" => kubernetes::download(c),
         "kubernetes restore" => kubernetes::restore(c),
         "kubernetes scale" => kubernetes::scale(c).await,
         "kubernetes start" => kubernetes::start(c).await,

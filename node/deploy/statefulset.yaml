@@ -147,4 +147,5 @@ spec:
       accessModes: [ReadWriteOnce]
       resources:
         requests:
+          # This fits about 800 MiB of data. For the default quota of 2 GiB, set 20Gi before you create the StatefulSet.
           storage: 8Gi

@@ -7,9 +7,12 @@
 //! Both commands observe the cluster, ask [`plan`] for a decision, and carry it out. They keep no state between rounds,
 //! so they can be interrupted at any time.
 //!
-//! `restore` prepares the first pod's volume from a backup, before the chart is installed.
+//! `restore` prepares the first pod's volume from a backup, while that pod's server is not running.
 
 mod api;
+mod download;
+mod mounted;
+mod pace;
 mod plan;
 mod restore;
 mod scale;
@@ -23,6 +26,7 @@ use quorate_api::etcdserverpb::{MemberListRequest, MemberListResponse};
 use quorate_core::{ClusterId, NodeId};
 use tonic::Status;
 
+pub(super) use self::download::download;
 pub(super) use self::restore::{FLAGS as RESTORE_FLAGS, restore};
 pub(super) use self::scale::{FLAGS as SCALE_FLAGS, scale};
 pub(super) use self::start::{FLAGS as START_FLAGS, start};
@@ -71,6 +75,11 @@ impl Pods {
     /// The name of the ConfigMap that holds the [`plan::Record`].
     fn record_name(&self) -> String {
         format!("{}-cluster", self.set)
+    }
+
+    /// The name of the ConfigMap that holds the [`plan::Bootstrap`] state.
+    fn bootstrap_name(&self) -> String {
+        format!("{}-bootstrap", self.set)
     }
 
     /// Creates a client for these pods, with the TLS files and the login from the global flags.

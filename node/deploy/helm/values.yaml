@@ -4,6 +4,9 @@
 # The number of members: 1, 3, 5 or 7. Change it to add or remove members. Do not use `kubectl scale`.
 replicas: 3
 
+# If true, the members' pods run without their servers, so that you can restore the cluster. The cluster is unavailable.
+maintenance: false
+
 # An image that was built from node/deploy/Dockerfile.
 image:
   repository: quorate
@@ -34,7 +37,9 @@ auth:
 
 # Each member's volume. Kubernetes does not allow changing these values after the installation.
 persistence:
-  size: 8Gi
+  # The default is 20Gi, which fits the default quota of 2 GiB. Allow ten times --quota-backend-bytes.
+  # If this value is empty, `helm upgrade` keeps the installed size.
+  size: ""
   # The default is the cluster's default class.
   storageClass: ""
 
@@ -83,7 +88,8 @@ backup:
   keep: 24
   # A PersistentVolumeClaim to use. By default, the chart creates NAME-backup with the size and class below.
   existingClaim: ""
-  size: 16Gi
+  # The default is 80Gi, or the size of the claim if it exists. Allow 1.5 times the quota for each of `keep` + 1 backups.
+  size: ""
   storageClass: ""
   resources:
     requests:

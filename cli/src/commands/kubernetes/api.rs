@@ -1,4 +1,4 @@
-//! The four calls that `kubernetes scale` makes to the Kubernetes API, with the pod's service account.
+//! The calls that `kubernetes scale` makes to the Kubernetes API, with the pod's service account.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,10 +11,11 @@ use hyper_util::rt::TokioExecutor;
 use quorate_core::ClusterId;
 use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tower_service::Service as _;
 
 use super::Pods;
-use super::plan::{PODS_MAX, Record};
+use super::plan::{Bootstrap, Ordinal, PODS_MAX, Record, Release};
 
 /// The directory in which Kubernetes mounts the service account's credentials.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -41,6 +42,8 @@ pub(super) enum ApiError {
     Refused(StatusCode, String),
     #[error("the ConfigMap {0} must have a hexadecimal `id`, and `pods` from 1 to {PODS_MAX}")]
     BadRecord(String),
+    #[error("`state` in the ConfigMap {0} must be `new` or `existing`")]
+    BadBootstrap(String),
 }
 
 /// A StatefulSet's number of pods.
@@ -51,13 +54,14 @@ pub(super) struct Scale {
     version: Value,
 }
 
-/// A client for one StatefulSet and its record.
+/// A client for one StatefulSet, its claims and its ConfigMaps.
 #[derive(Debug)]
 pub(super) struct Api {
     connector: Connector,
     scale_url: String,
-    record_url: String,
-    record_name: String,
+    /// The URL of the namespace in the core API group.
+    core_url: String,
+    pods: Pods,
 }
 
 impl Api {
@@ -67,13 +71,13 @@ impl Api {
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
         let server =
             if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
-        let (namespace, record_name) = (account_file("namespace")?, pods.record_name());
+        let namespace = account_file("namespace")?;
         let files = Files { trusted_ca: Some(Path::new(ACCOUNT).join("ca.crt")), ..Files::default() };
         Ok(Api {
             connector: Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)?,
             scale_url: format!("{server}/apis/apps/v1/namespaces/{namespace}/statefulsets/{}/scale", pods.set),
-            record_url: format!("{server}/api/v1/namespaces/{namespace}/configmaps/{record_name}"),
-            record_name,
+            core_url: format!("{server}/api/v1/namespaces/{namespace}"),
+            pods: pods.clone(),
         })
     }
 
@@ -94,22 +98,56 @@ impl Api {
         self.call(&url, Some(("application/merge-patch+json", patch))).await.map(drop)
     }
 
-    pub(super) async fn record(&self) -> Result<Option<Record>, ApiError> {
-        let map = match self.call(&self.record_url, None).await {
-            Err(ApiError::Refused(StatusCode::NOT_FOUND, _)) => return Ok(None),
-            map => map?,
-        };
-        parse_record(&map["data"]).map(Some).ok_or_else(|| ApiError::BadRecord(self.record_name.clone()))
+    async fn record(&self) -> Result<Option<Record>, ApiError> {
+        let name = self.pods.record_name();
+        let map = self.find("configmaps", &name).await?;
+        map.map(|map| parse_record(&map["data"]).ok_or(ApiError::BadRecord(name))).transpose()
     }
 
     /// Creates or updates the record. It has no labels and no owner, so that no deployment tool deletes it.
     pub(super) async fn write_record(&self, record: Record) -> Result<(), ApiError> {
-        let data = json!({"id": format!("{:x}", record.cluster.0), "pods": record.pods.to_string()});
-        let map =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": self.record_name}, "data": data});
         // With a server-side apply, the role can limit the right to create a ConfigMap to this name.
-        let url = format!("{}?fieldManager=quoratectl&force=true", self.record_url);
-        self.call(&url, Some(("application/apply-patch+yaml", map))).await.map(drop)
+        let url =
+            format!("{}/configmaps/{}?fieldManager=quoratectl&force=true", self.core_url, self.pods.record_name());
+        self.call(&url, Some(("application/apply-patch+yaml", record_manifest(&self.pods, record)))).await.map(drop)
+    }
+
+    /// Reads the release's objects, given its number of pods.
+    pub(super) async fn release(&self, pods: u32, is_in_maintenance: bool) -> Result<Release, ApiError> {
+        let (record, name) = (self.record().await?, self.pods.bootstrap_name());
+        let release = Release { pods, record, bootstrap: None, last_claim: None, is_in_maintenance };
+        let map = match self.find("configmaps", &name).await {
+            // The role of an earlier version of the chart covers neither this ConfigMap nor the claims.
+            Err(ApiError::Refused(StatusCode::FORBIDDEN, _)) => return Ok(release),
+            map => map?,
+        };
+        let parse = |map: Value| Bootstrap::parse(map["data"][Bootstrap::KEY].as_str().unwrap_or_default());
+        let bootstrap = map.map(|map| parse(map).ok_or(ApiError::BadBootstrap(name))).transpose()?;
+        let last_claim = if record.is_none() { self.last_claim().await? } else { None };
+        Ok(Release { bootstrap, last_claim, ..release })
+    }
+
+    pub(super) async fn write_bootstrap(&self, state: Bootstrap) -> Result<(), ApiError> {
+        let url = format!("{}/configmaps/{}?fieldManager=quoratectl", self.core_url, self.pods.bootstrap_name());
+        let patch = json!({"data": {Bootstrap::KEY: state.text()}});
+        self.call(&url, Some(("application/merge-patch+json", patch))).await.map(drop)
+    }
+
+    async fn last_claim(&self) -> Result<Option<Ordinal>, ApiError> {
+        for pod in (1..PODS_MAX).rev() {
+            if self.find("persistentvolumeclaims", &format!("data-{}", self.pods.name(pod))).await?.is_some() {
+                return Ok(Some(pod));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns an object of the core API group, or `None` if it does not exist.
+    async fn find(&self, resource: &str, name: &str) -> Result<Option<Value>, ApiError> {
+        match self.call(&format!("{}/{resource}/{name}", self.core_url), None).await {
+            Err(ApiError::Refused(StatusCode::NOT_FOUND, _)) => Ok(None),
+            object => object.map(Some),
+        }
     }
 
     /// Sends a GET request, or a PATCH request if `patch` has a content type and a body.
@@ -127,7 +165,9 @@ impl Api {
             let request = request?;
             let connection = self.connector.clone().call(request.uri().clone()).await?;
             let (mut sender, driver) = http2::handshake(TokioExecutor::new(), connection).await?;
-            tokio::spawn(driver);
+            // Dropping the set ends the task, also after a timeout.
+            let mut tasks = JoinSet::new();
+            tasks.spawn(driver);
             let (head, body) = sender.send_request(request).await?.into_parts();
             Ok::<_, AnyError>((head.status, Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
         };
@@ -140,6 +180,12 @@ impl Api {
         }
         body.map_err(|error| ApiError::Transport(error.into()))
     }
+}
+
+/// Returns the ConfigMap that holds `record`.
+pub(super) fn record_manifest(pods: &Pods, record: Record) -> Value {
+    let data = json!({"id": format!("{:x}", record.cluster.0), "pods": record.pods.to_string()});
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": pods.record_name()}, "data": data})
 }
 
 fn account_file(name: &str) -> Result<String, ApiError> {

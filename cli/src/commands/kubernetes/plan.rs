@@ -2,6 +2,9 @@
 //!
 //! A cluster begins with pod 0 as its only member, and grows from there. `scale` then writes a [`Record`], which
 //! outlives every pod and volume. Once the record exists, no pod creates a cluster.
+//!
+//! A missing record does not prove that there is no cluster, because it may have been deleted. Pod 0 therefore also
+//! needs the permission of `scale`, which can see the other pods' volumes. See [`Bootstrap`].
 
 #[cfg(test)]
 mod tests;
@@ -47,11 +50,58 @@ pub(super) struct Record {
     pub(super) pods: u32,
 }
 
+/// Whether this installation of the chart may create a cluster. `scale` keeps this state in a second ConfigMap, which
+/// is created and deleted with the release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bootstrap {
+    /// `scale` has not looked for an earlier cluster yet.
+    Undecided,
+    /// There is no sign of an earlier cluster.
+    New,
+    Existing,
+}
+
+impl Bootstrap {
+    /// The ConfigMap's key for this state.
+    pub(super) const KEY: &str = "state";
+
+    /// Parses the ConfigMap's value, which is empty if the key is absent.
+    pub(super) fn parse(text: &str) -> Option<Bootstrap> {
+        [Self::Undecided, Self::New, Self::Existing].into_iter().find(|state| state.text() == text.trim())
+    }
+
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Undecided => "",
+            Self::New => "new",
+            Self::Existing => "existing",
+        }
+    }
+}
+
+/// The state of the release's objects in Kubernetes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Release {
+    /// The StatefulSet's number of pods.
+    pub(super) pods: u32,
+    pub(super) record: Option<Record>,
+    /// `None` if the ConfigMap has been deleted, or if an earlier version of the chart is installed.
+    pub(super) bootstrap: Option<Bootstrap>,
+    /// The last pod after pod 0 that has a PersistentVolumeClaim. It matters only while there is no record.
+    pub(super) last_claim: Option<Ordinal>,
+    /// Whether the servers are stopped for a restore.
+    pub(super) is_in_maintenance: bool,
+}
+
 /// The contents of a pod's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Volume {
-    /// The volume has no write-ahead log.
+    /// The volume has never held a member's data.
     Empty,
+    /// The volume has no write-ahead log, but it has other files of a member or of a restore.
+    Remnants,
+    /// The volume has the log of a cluster that a restore has replaced.
+    Replaced,
     /// The volume has a log whose owner cannot be read. The server decides whether it can recover.
     Unreadable,
     /// The volume has this member's log. `is_founder` is whether the cluster was created on this volume.
@@ -77,7 +127,7 @@ pub(super) enum Start {
     Resume,
     /// Start as the member that the list has for this pod.
     Join,
-    /// Move the data of a removed member aside, and then join.
+    /// Move the data of a removed member or a replaced cluster aside, and then join.
     Replace,
     Wait(StartBlocker),
 }
@@ -87,7 +137,9 @@ pub(super) enum Start {
 pub(super) enum StartBlocker {
     /// The member list has no entry for this pod.
     NotAdded,
-    /// The volume is empty, and there is a cluster that does not answer.
+    /// See [`Bootstrap::Undecided`].
+    Undecided,
+    /// The volume has no usable data, and there is a cluster that does not answer.
     NoQuorum,
     /// The volume belongs to another cluster.
     OtherCluster { found: ClusterId, expected: ClusterId },
@@ -96,7 +148,13 @@ pub(super) enum StartBlocker {
 }
 
 /// Decides how `pod` starts. `recorded` is the cluster in the [`Record`], if there is a record.
-pub(super) fn how_to_start(pod: Ordinal, volume: Volume, recorded: Option<ClusterId>, others: &Others) -> Start {
+pub(super) fn how_to_start(
+    pod: Ordinal,
+    volume: Volume,
+    recorded: Option<ClusterId>,
+    bootstrap: Bootstrap,
+    others: &Others,
+) -> Start {
     let list = match others {
         Others::Answer(list) if recorded.is_none_or(|cluster| cluster == list.cluster) => Some(list),
         _ => None,
@@ -108,22 +166,25 @@ pub(super) fn how_to_start(pod: Ordinal, volume: Volume, recorded: Option<Cluste
     }
     let Some(list) = list else {
         let may_be_new = recorded.is_none() && *others == Others::Silent;
-        return match volume {
-            Volume::Empty | Volume::Data { is_founder: true, .. } if may_be_new && pod == 0 => Start::Create,
-            Volume::Empty if may_be_new => Start::Wait(StartBlocker::NotAdded),
-            Volume::Empty => Start::Wait(StartBlocker::NoQuorum),
-            Volume::Data { .. } | Volume::Unreadable => Start::Resume,
+        return match (volume, bootstrap) {
+            (Volume::Empty, Bootstrap::New) | (Volume::Data { is_founder: true, .. }, _) if may_be_new && pod == 0 => {
+                Start::Create
+            }
+            (Volume::Empty, Bootstrap::New) if may_be_new => Start::Wait(StartBlocker::NotAdded),
+            (Volume::Empty, Bootstrap::Undecided) if may_be_new => Start::Wait(StartBlocker::Undecided),
+            (Volume::Empty | Volume::Remnants | Volume::Replaced, _) => Start::Wait(StartBlocker::NoQuorum),
+            (Volume::Data { .. } | Volume::Unreadable, _) => Start::Resume,
         };
     };
     match (volume, list.of_pod(pod)) {
         (_, None) => Start::Wait(StartBlocker::NotAdded),
-        (Volume::Empty | Volume::Unreadable, Some(_)) => Start::Join,
+        (Volume::Empty | Volume::Remnants | Volume::Unreadable, Some(_)) => Start::Join,
         (Volume::Data { member, .. }, Some(own)) if member == own.id => Start::Join,
         (Volume::Data { member, .. }, Some(_)) if list.members.iter().any(|other| other.id == member) => {
             Start::Wait(StartBlocker::OtherMember(member))
         }
         // A member gets a log only after it was added, so a member that is missing from the list has been removed.
-        (Volume::Data { .. }, Some(_)) => Start::Replace,
+        (Volume::Data { .. } | Volume::Replaced, Some(_)) => Start::Replace,
     }
 }
 
@@ -145,6 +206,7 @@ pub(super) enum Step {
     /// Set the StatefulSet's number of pods.
     SetPods(u32),
     WriteRecord(Record),
+    WriteBootstrap(Bootstrap),
     /// Add a learner for this pod.
     Add(Ordinal),
     Promote(Member),
@@ -173,14 +235,29 @@ pub(super) enum ScaleBlocker {
     Unhealthy(Ordinal),
 }
 
-/// Returns the next step towards a cluster whose voters are the pods `0..wanted`. The StatefulSet now has `pods` pods.
+/// Returns the next step towards a cluster whose voters are the pods `0..wanted`.
 ///
 /// The set of voters changes only while all members that are to stay are healthy. So a new pod that cannot start never
 /// gets a vote, and the members that remain after a removal always form a quorum.
-pub(super) fn next_step(wanted: u32, pods: u32, record: Option<Record>, cluster: Option<&Cluster>) -> Step {
+pub(super) fn next_step(wanted: u32, release: Release, cluster: Option<&Cluster>) -> Step {
+    let Release { pods, record, bootstrap, last_claim, is_in_maintenance } = release;
+    let pods_claimed = last_claim.map_or(0, |pod| pod + 1);
+    match bootstrap {
+        Some(Bootstrap::Undecided | Bootstrap::New) if record.is_some() || is_in_maintenance => {
+            return Step::WriteBootstrap(Bootstrap::Existing);
+        }
+        Some(Bootstrap::Undecided) if last_claim.is_some() => return Step::WriteBootstrap(Bootstrap::Existing),
+        Some(Bootstrap::Undecided) => return Step::WriteBootstrap(Bootstrap::New),
+        _ => {}
+    }
     // More pods are always safe, because a pod without a member only waits. They may also restore the quorum, for
     // example after the StatefulSet was created again with its default of one pod.
-    let pods_min = wanted.max(record.map_or(0, |record| record.pods));
+    let pods_min = match record {
+        Some(record) => wanted.max(record.pods),
+        // The other pods get their claims only once the cluster exists, so that a claim is evidence of a cluster.
+        None if bootstrap == Some(Bootstrap::New) => 1,
+        None => wanted.max(pods_claimed),
+    };
     if pods < pods_min {
         return Step::SetPods(pods_min);
     }
@@ -194,7 +271,9 @@ pub(super) fn next_step(wanted: u32, pods: u32, record: Option<Record>, cluster:
             return Step::Wait(ScaleBlocker::OtherCluster { found: list.cluster, expected });
         }
         Some(record) if record.pods >= pods_used => record,
-        _ => return record_of(pods_used),
+        Some(_) => return record_of(pods_used),
+        // A member that is being removed has left the list, but may still vote.
+        None => return record_of(pods_used.max(pods_claimed)),
     };
     if let Some(unknown) = list.members.iter().find(|member| member.pod.is_none()) {
         return Step::Wait(ScaleBlocker::UnknownMember(unknown.id));

@@ -2,27 +2,39 @@
 //!
 //! `snapshot restore` is not enough for that. This command also derives the pod's name and URL, and stores a new cluster
 //! token where `kubernetes start` finds it.
+//!
+//! With `--replace`, it keeps the volume's previous data, and prints the record for the restored cluster. Once the
+//! operator has applied that record, the other pods no longer start on their data, so the former cluster cannot return.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use quorate_core::ClusterId;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::restore::{Restore, restore as restore_snapshot};
 
-use super::volume::{new_token, sibling, write_token};
+use super::api::record_manifest;
+use super::mounted::RESTORED;
+use super::plan::Record;
+use super::volume::{keep_replaced, new_token, staged, write_token};
 use super::{DOMAIN, Log, Pods, failure_at};
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::print::write_stdout;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[
     Flag::uint("bump-revision", "0", "amount to add to the latest revision; earlier revisions are marked as compacted"),
     Flag::string("data-dir", "/data/quorate", "data directory to create on the volume of the first pod"),
     DOMAIN,
+    Flag::bool("replace", "move existing data aside, and print the ConfigMap that makes the other pods join"),
 ];
+
+/// The file name that stands for the standard input.
+const STDIN: &str = "-";
 
 /// `kubernetes restore`.
 pub(in crate::commands) fn restore(context: &Context) -> Result<()> {
@@ -31,30 +43,90 @@ pub(in crate::commands) fn restore(context: &Context) -> Result<()> {
     };
     let pods = Pods::new(context, set)?;
     let data_dir = Path::new(context.args.string("data-dir"));
-    create(&pods, Path::new(file), data_dir, context.args.uint("bump-revision"))?;
-    Log::default().write(format!("Restored {file} as the data of {}", pods.name(0)));
+    let (source, bump) = (Path::new(file), context.args.uint("bump-revision"));
+    if context.args.bool("replace") {
+        require_stopped(data_dir)?;
+        let cluster = create(&pods, source, data_dir, bump)?;
+        let mut manifest = record_manifest(&pods, Record { cluster, pods: 1 });
+        manifest["data"][RESTORED] = "true".into();
+        write_stdout(format!("{manifest}\n").as_bytes())?;
+    } else {
+        require_empty(data_dir)?;
+        create(&pods, source, data_dir, bump)?;
+    }
+    let source = if file == STDIN { "the standard input" } else { file };
+    Log::default().write(format!("Restored {source} as the data of {}", pods.name(0)));
     Ok(())
 }
 
-/// Creates `data_dir` under another name and then renames it, so that it never exists without its token.
-fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: u64) -> Result<()> {
-    let is_empty = match fs::read_dir(data_dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => true,
-        entries => entries.map_err(failure_at(data_dir))?.next().is_none(),
-    };
-    if !is_empty {
-        return Err(Failure::error(format!("{} already has data: restore into a new volume", data_dir.display())));
+fn is_empty(data_dir: &Path) -> Result<bool> {
+    match fs::read_dir(data_dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        entries => Ok(entries.map_err(failure_at(data_dir))?.next().is_none()),
     }
-    let staged = sibling(data_dir, ".restoring");
+}
+
+fn require_empty(data_dir: &Path) -> Result<()> {
+    if is_empty(data_dir)? {
+        return Ok(());
+    }
+    Err(Failure::error(format!(
+        "{} already has data: restore into a new volume, or pass --replace",
+        data_dir.display()
+    )))
+}
+
+/// Fails if a server has locked `data_dir`. It does not read the data, which may be damaged.
+fn require_stopped(data_dir: &Path) -> Result<()> {
+    let path = data_dir.join("member");
+    let directory = match File::open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        directory => directory.map_err(failure_at(&path))?,
+    };
+    match directory.try_lock() {
+        Ok(()) => Ok(()),
+        Err(TryLockError::Error(error)) => Err(failure_at(&path)(error)),
+        Err(TryLockError::WouldBlock) => Err(Failure::error(format!(
+            "{} is in use: set the chart's value `maintenance` to true, and delete the members' pods",
+            data_dir.display()
+        ))),
+    }
+}
+
+/// Creates `data_dir` under another name and then renames it, so that it never exists without its token. Existing data
+/// is moved aside only when its replacement is complete. Returns the new cluster's ID.
+fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: u64) -> Result<ClusterId> {
+    let staged = staged(data_dir);
     if staged.exists() {
         fs::remove_dir_all(&staged).map_err(failure_at(&staged))?;
     }
+    let cluster = if file == Path::new(STDIN) {
+        // A snapshot is not read sequentially, and the volume is the only writable place in the container.
+        let copy = staged.with_extension("stdin");
+        let copied = File::create(&copy).and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy));
+        let cluster = copied.map_err(failure_at(&copy)).and_then(|_| stage(pods, &copy, &staged, bump));
+        // The next restore overwrites a copy that is left behind.
+        let _ = fs::remove_file(&copy);
+        cluster?
+    } else {
+        stage(pods, file, &staged, bump)?
+    };
+    if !is_empty(data_dir)? {
+        let kept = keep_replaced(data_dir).map_err(failure_at(data_dir))?;
+        Log::default().write(format!("Moved the previous data to {}", kept.display()));
+    }
+    fs::rename(&staged, data_dir).and_then(|()| sync_dir(&data_dir.join(".."))).map_err(failure_at(data_dir))?;
+    Ok(cluster)
+}
+
+/// Restores `file` into `staged` with a new token, and returns the new cluster's ID.
+fn stage(pods: &Pods, file: &Path, staged: &Path, bump: u64) -> Result<ClusterId> {
     let (name, url, token) = (pods.name(0), pods.peer_url(0), new_token());
     let initial_cluster = InitialCluster::parse(&name, &format!("{name}={url}"), &token, &url)
         .map_err(|error| Failure::error(error.to_string()))?;
     let options = Restore {
         file: file.to_owned(),
-        data_dir: staged.clone(),
+        data_dir: staged.to_owned(),
         wal_dir: None,
         skip_hash_check: false,
         bump,
@@ -62,8 +134,8 @@ fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: u64) -> Result<()> {
     };
     restore_snapshot(&options, &mut |_, _| ControlFlow::Continue(()))
         .map_err(|error| Failure::error(error.to_string()))?;
-    write_token(&staged, &token).map_err(failure_at(&staged))?;
-    fs::rename(&staged, data_dir).and_then(|()| sync_dir(&data_dir.join(".."))).map_err(failure_at(data_dir))
+    write_token(staged, &token).map_err(failure_at(staged))?;
+    Ok(options.initial_cluster.cluster)
 }
 
 #[cfg(test)]
@@ -80,7 +152,8 @@ mod tests {
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 
         fs::create_dir_all(data_dir.join("member")).unwrap();
-        let failure = create(&pods, &file, &data_dir, 0).unwrap_err();
+        assert!(create(&pods, &file, &data_dir, 0).is_err());
+        let failure = require_empty(&data_dir).unwrap_err();
         assert!(format!("{failure:?}").contains("already has data"), "{failure:?}");
         assert!(data_dir.join("member").exists());
     }

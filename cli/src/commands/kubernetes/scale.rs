@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::api::{Api, ApiError, Scale};
+use super::pace::Pace;
 use super::plan::{Cluster, Member, Membership, PODS_MAX, ScaleBlocker, Step, next_step};
 use super::{DOMAIN, Log, Pods, check_login, list_members};
 use crate::client::Client;
@@ -25,12 +26,10 @@ use crate::web;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[
     DOMAIN,
+    Flag::bool("maintenance", "never allow a new cluster, because a backup is being restored"),
     Flag::uint("replicas", "0", "number of members: 1, 3, 5 or 7"),
     Flag::bool("watch", "keep the cluster at this size until interrupted, instead of exiting when it is reached"),
 ];
-
-/// The pause after a round that could not take a step.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause between two checks of a cluster that has the wanted size.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,6 +47,7 @@ pub(in crate::commands) async fn scale(context: &Context) -> Result<()> {
         each: (0..PODS_MAX).map(|pod| Arc::new(pods.client(&config, [pod]))).collect(),
         pods,
         wanted,
+        is_in_maintenance: context.args.bool("maintenance"),
     };
     let (watches, interrupted) = (context.args.bool("watch"), interrupted()?);
     tokio::select! {
@@ -71,6 +71,7 @@ enum RoundError {
 struct Scaler {
     pods: Pods,
     wanted: u32,
+    is_in_maintenance: bool,
     api: Api,
     /// A client for whichever pod responds.
     any: Client,
@@ -89,19 +90,21 @@ struct Report {
 
 impl Scaler {
     async fn run(&self, watches: bool) -> Result<()> {
-        let mut log = Log::default();
+        let (mut log, mut pace, mut last_change) = (Log::default(), Pace::default(), None);
         loop {
             match self.round(&mut log).await {
                 Ok(Step::Done) if watches => tokio::time::sleep(WATCH_INTERVAL).await,
                 Ok(Step::Done) => return Ok(()),
-                Ok(Step::Wait(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
-                Ok(_) => {}
+                Ok(Step::Wait(_)) => tokio::time::sleep(pace.next_pause()).await,
+                // A step repeats if something undoes it, such as an autoscaler or a leader that hands leadership back.
+                Ok(step) if last_change == Some(step) => tokio::time::sleep(pace.next_pause()).await,
+                Ok(step) => (pace, last_change) = (Pace::default(), Some(step)),
                 Err(error) => {
                     if let RoundError::Cluster(status) = &error {
                         check_login(status)?;
                     }
                     log.write(format!("Retrying after an error: {error}"));
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    tokio::time::sleep(pace.next_pause()).await;
                 }
             }
         }
@@ -109,14 +112,15 @@ impl Scaler {
 
     /// Takes one step, and returns it.
     async fn round(&self, log: &mut Log) -> std::result::Result<Step, RoundError> {
-        let (scale, record) = (self.api.scale().await?, self.api.record().await?);
+        let scale = self.api.scale().await?;
+        let release = self.api.release(scale.pods, self.is_in_maintenance).await?;
         // Missing pods are started without asking the cluster, because it may need them to answer.
-        let step = next_step(self.wanted, scale.pods, record, None);
+        let step = next_step(self.wanted, release, None);
         let (step, cluster) = match step {
             Step::Wait(_) => match list_members(&self.any).await {
                 Ok(list) => {
                     let cluster = self.examine(self.pods.membership(&list)).await;
-                    (next_step(self.wanted, scale.pods, record, Some(&cluster)), Some(cluster))
+                    (next_step(self.wanted, release, Some(&cluster)), Some(cluster))
                 }
                 Err(status) if check_login(&status).is_err() => return Err(status.into()),
                 Err(status) => {
@@ -163,6 +167,7 @@ impl Scaler {
         match step {
             Step::SetPods(pods) => self.api.set_pods(scale, pods).await?,
             Step::WriteRecord(record) => self.api.write_record(record).await?,
+            Step::WriteBootstrap(state) => self.api.write_bootstrap(state).await?,
             Step::Add(pod) => {
                 let peer_ur_ls = vec![self.pods.peer_url(pod)];
                 leader.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await?;
@@ -184,6 +189,9 @@ impl Scaler {
             Step::SetPods(pods) => format!("Setting the number of pods to {pods}"),
             Step::WriteRecord(record) => {
                 format!("Recording id={:x} and pods={} in the ConfigMap {record_name}", record.cluster.0, record.pods)
+            }
+            Step::WriteBootstrap(state) => {
+                format!("Recording state={} in the ConfigMap {}", state.text(), self.pods.bootstrap_name())
             }
             Step::Add(pod) => format!("Adding {} as a learner", self.pods.name(pod)),
             Step::Promote(member) => format!("Promoting {} to a voter", name(member)),

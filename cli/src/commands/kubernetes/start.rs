@@ -1,21 +1,20 @@
 //! `kubernetes start`: waits until [`how_to_start`] allows the pod's server to start, and then becomes that server.
 
-use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_api::etcdserverpb::MemberListResponse;
-use quorate_core::ClusterId;
 use quorate_tls::HandshakeError;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tower_service::Service as _;
 
+use super::mounted::{is_restored, read_bootstrap, read_cluster_id};
+use super::pace::Pace;
 use super::plan::{Ordinal, Others, PODS_MAX, Start, StartBlocker, Volume, how_to_start};
-use super::volume::{aside, inspect, move_aside, new_token, read_token, write_token};
+use super::volume::{aside, inspect, keep_replaced, move_aside, new_token, read_token, write_token};
 use super::{DOMAIN, Log, Pods, check_login, failure_at, list_members};
 use crate::child::start_text;
 use crate::client::{Client, Config};
@@ -26,15 +25,19 @@ use crate::signals::interrupted;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[
     Flag::string(
+        "bootstrap-dir",
+        "/bootstrap",
+        "if this directory exists, a new cluster needs `new` in its file `state`",
+    ),
+    Flag::string(
         "cluster-id-file",
         "/cluster/id",
         "file with the cluster's ID, which is absent until a cluster exists",
     ),
     Flag::string("data-dir", "/data/quorate", "the member's data directory"),
     DOMAIN,
+    Flag::bool("maintenance", "do not start the server, and wait until interrupted"),
 ];
-
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `kubernetes start`.
 pub(in crate::commands) async fn start(context: &Context) -> Result<()> {
@@ -52,9 +55,15 @@ pub(in crate::commands) async fn start(context: &Context) -> Result<()> {
         pod,
         data_dir: context.args.string("data-dir").into(),
         id_file: context.args.string("cluster-id-file").into(),
+        bootstrap_dir: context.args.string("bootstrap-dir").into(),
     };
     // A container's first process ignores SIGTERM unless it has a handler.
     let (config, interrupted) = (context.config()?, interrupted()?);
+    if context.args.bool("maintenance") {
+        Log::default().write(format!("Not starting {name}, because the chart's value `maintenance` is true"));
+        interrupted.await;
+        return Ok(());
+    }
     let flags = tokio::select! {
         biased;
         _ = interrupted => return Ok(()),
@@ -74,14 +83,15 @@ struct Starter {
     pod: Ordinal,
     data_dir: PathBuf,
     id_file: PathBuf,
+    bootstrap_dir: PathBuf,
 }
 
 impl Starter {
     /// Waits until the server may start, prepares its data directory, and returns its name and bootstrap flags.
     async fn wait_for_flags(&self, config: &Config) -> Result<Vec<String>> {
-        let volume = inspect(&self.data_dir).map_err(failure_at(&self.data_dir))?;
+        let mut found = Volume::Empty;
         let client = self.pods.client(config, (0..PODS_MAX).filter(|pod| *pod != self.pod));
-        let mut log = Log::default();
+        let (mut log, mut pace) = (Log::default(), Pace::default());
         loop {
             let answer = if is_any_listening(&client).await { Some(list_members(&client).await) } else { None };
             let (others, list) = match &answer {
@@ -89,10 +99,22 @@ impl Starter {
                 Some(Err(_)) => (Others::NoAnswer, None),
                 Some(Ok(list)) => (Others::Answer(self.pods.membership(list)), Some(list)),
             };
-            let recorded = read_cluster_id(&self.id_file).map_err(failure_at(&self.id_file))?;
-            let start = how_to_start(self.pod, volume, recorded, &others);
+            let recorded = read_cluster_id(&self.id_file)?;
+            // An operator may restore a backup while the pod waits. A log is read only once, because it can be large.
+            if matches!(found, Volume::Empty | Volume::Remnants) {
+                found = inspect(&self.data_dir).map_err(failure_at(&self.data_dir))?;
+            }
+            let volume = match found {
+                Volume::Data { cluster, .. }
+                    if recorded.is_some_and(|id| id != cluster) && is_restored(&self.id_file)? =>
+                {
+                    Volume::Replaced
+                }
+                volume => volume,
+            };
+            let start = how_to_start(self.pod, volume, recorded, read_bootstrap(&self.bootstrap_dir)?, &others);
             let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
-            log.write(self.describe(start, error));
+            log.write(self.describe(start, volume, error));
             if let Some(flags) = self.prepare(start, volume, list).map_err(failure_at(&self.data_dir))? {
                 return Ok(flags);
             }
@@ -100,7 +122,7 @@ impl Starter {
             if list.is_some_and(|list| recorded.is_some_and(|id| id != self.pods.membership(list).cluster)) {
                 client.disconnect(); // The recorded cluster may be running in other pods.
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(pace.next_pause()).await;
         }
     }
 
@@ -129,7 +151,10 @@ impl Starter {
             // A server with a log uses this list only to ask for help if its data turns out to be damaged.
             Start::Resume => ("existing", (0..PODS_MAX).map(entry).collect()),
             Start::Join | Start::Replace => {
-                if start == Start::Replace {
+                if volume == Volume::Replaced {
+                    let kept = keep_replaced(&self.data_dir)?;
+                    Log::default().write(format!("Moved the former cluster's data to {}", kept.display()));
+                } else if start == Start::Replace {
                     move_aside(&self.data_dir)?;
                 }
                 let list = list.expect("a pod joins only after it has seen the member list");
@@ -145,25 +170,31 @@ impl Starter {
         Ok(Some(flags))
     }
 
-    fn describe(&self, start: Start, error: Option<&Status>) -> String {
+    fn describe(&self, start: Start, volume: Volume, error: Option<&Status>) -> String {
         let (name, record_name) = (self.pods.name(self.pod), self.pods.record_name());
         match start {
             Start::Create => format!("Creating a cluster with {name} as its first member"),
             Start::Resume => format!("Starting {name} on its existing data"),
             Start::Join => format!("Starting {name} as a member of the running cluster"),
+            Start::Replace if volume == Volume::Replaced => {
+                format!("Starting {name} as a member of the restored cluster")
+            }
             Start::Replace => {
                 format!("Moving the data of a removed member to {}, and joining", aside(&self.data_dir).display())
             }
             Start::Wait(StartBlocker::NotAdded) => format!("Waiting until {name} is added to the cluster"),
+            Start::Wait(StartBlocker::Undecided) => {
+                format!("Waiting until the scaler allows a new cluster in the ConfigMap {}", self.pods.bootstrap_name())
+            }
             Start::Wait(StartBlocker::NoQuorum) => format!(
-                "Waiting for a quorum, because this pod has no data and the cluster already exists ({}). If the other \
-                 members have no data either, restore a backup. To start over without data instead, delete all of the \
-                 members' volumes and the ConfigMap {record_name}",
+                "Waiting for a quorum, because this pod has no data and the cluster already exists ({}). If most members \
+                 have lost their data, follow \"Lost quorum\" in the chart's manual. To start over without data instead, \
+                 uninstall the release, and delete all of the members' volumes and the ConfigMap {record_name}",
                 error.map_or("no other member responds", Status::message)
             ),
             Start::Wait(StartBlocker::OtherCluster { found, expected }) => format!(
-                "Not starting, because the volume has data of cluster {:x} instead of {:x}. If you do not need that \
-                 data, delete this pod and its PersistentVolumeClaim",
+                "Not starting, because the volume has data of cluster {:x} instead of {:x}. After a restore, apply the \
+                 ConfigMap that it printed. If you do not need the volume's data, delete this pod and its PersistentVolumeClaim",
                 found.0, expected.0
             ),
             Start::Wait(StartBlocker::OtherMember(id)) => {
@@ -193,31 +224,4 @@ async fn is_any_listening(client: &Client) -> bool {
         }
     }
     false
-}
-
-fn read_cluster_id(path: &Path) -> io::Result<Option<ClusterId>> {
-    let text = match fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text?,
-    };
-    let id =
-        u64::from_str_radix(text.trim(), 16).map_err(|_| io::Error::other("it is not a hexadecimal cluster ID"))?;
-    Ok(Some(ClusterId(id)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_missing_id_file_means_that_there_is_no_cluster() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("id");
-        assert_eq!(read_cluster_id(&path).unwrap(), None);
-        fs::write(&path, "c1\n").unwrap();
-        assert_eq!(read_cluster_id(&path).unwrap(), Some(ClusterId(0xc1)));
-        fs::write(&path, "").unwrap();
-        assert!(read_cluster_id(&path).is_err());
-        assert!(read_cluster_id(directory.path()).is_err());
-    }
 }

@@ -19,11 +19,25 @@ const TOKEN: &str = "cluster-token";
 pub(super) fn inspect(data_dir: &Path) -> io::Result<Volume> {
     let log = data_dir.join("member/wal");
     if !holds_log(&log) {
-        return Ok(Volume::Empty);
+        return Ok(if has_remnants(data_dir)? { Volume::Remnants } else { Volume::Empty });
     }
     let is_founder = data_dir.join(TOKEN).exists();
     let identity = wal::salvage(&mut FileDisk::new(&log)?)?.map(|log| log.identity);
     Ok(identity.map_or(Volume::Unreadable, |it| Volume::Data { cluster: it.cluster, member: it.member, is_founder }))
+}
+
+/// Returns whether a volume without a log shows that a cluster has existed. An interrupted first start does not count.
+fn has_remnants(data_dir: &Path) -> io::Result<bool> {
+    let mut paths = vec![
+        data_dir.join("member/log-stamp"),
+        aside(data_dir),
+        staged(data_dir),
+        replaced(data_dir, 1),
+        // A backup was restored one level too high, or the volume comes from `statefulset.yaml`.
+        data_dir.with_file_name("member"),
+    ];
+    paths.retain(|path| path != data_dir);
+    paths.iter().try_fold(false, |found, path| Ok(found || path.try_exists()?))
 }
 
 /// Returns a token for a new cluster. It gives each cluster its own ID, so that the volumes and backups of an earlier
@@ -46,10 +60,30 @@ pub(super) fn read_token(data_dir: &Path) -> io::Result<String> {
 }
 
 /// Returns `data_dir` with `suffix` appended to its name.
-pub(super) fn sibling(data_dir: &Path, suffix: &str) -> PathBuf {
+fn sibling(data_dir: &Path, suffix: &str) -> PathBuf {
     let mut name = data_dir.file_name().unwrap_or(OsStr::new("data")).to_owned();
     name.push(suffix);
     data_dir.with_file_name(name)
+}
+
+/// Returns the directory in which a restore prepares `data_dir`.
+pub(super) fn staged(data_dir: &Path) -> PathBuf {
+    sibling(data_dir, ".restoring")
+}
+
+fn replaced(data_dir: &Path, number: u32) -> PathBuf {
+    sibling(data_dir, &format!(".replaced-{number}"))
+}
+
+/// Moves the data of a replaced cluster to an unused path, and returns that path. The data is never deleted, because it
+/// may have writes that the restored cluster lacks.
+pub(super) fn keep_replaced(data_dir: &Path) -> io::Result<PathBuf> {
+    let mut number = 1;
+    while replaced(data_dir, number).try_exists()? {
+        number += 1;
+    }
+    let kept = replaced(data_dir, number);
+    fs::rename(data_dir, &kept).map(|()| kept)
 }
 
 /// Returns the path to which [`move_aside`] moves `data_dir`.
@@ -79,6 +113,31 @@ mod tests {
         fs::create_dir_all(&log).unwrap();
         fs::write(log.join("0000000000000001.wal"), "damaged").unwrap();
         assert_eq!(inspect(directory.path()).unwrap(), Volume::Unreadable);
+    }
+
+    #[test]
+    fn a_volume_that_has_held_data_is_not_empty() {
+        for path in ["quorate/member/log-stamp", "quorate.removed", "quorate.restoring", "quorate.replaced-1", "member"]
+        {
+            let directory = tempfile::tempdir().unwrap();
+            let data_dir = directory.path().join("quorate");
+            fs::create_dir(directory.path().join("lost+found")).unwrap();
+            write_token(&data_dir, "1").unwrap();
+            assert_eq!(inspect(&data_dir).unwrap(), Volume::Empty);
+            fs::create_dir_all(directory.path().join(path)).unwrap();
+            assert_eq!(inspect(&data_dir).unwrap(), Volume::Remnants, "{path}");
+        }
+    }
+
+    #[test]
+    fn every_replaced_cluster_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("quorate");
+        let kept = ["first", "second"].map(|name| {
+            fs::create_dir_all(data_dir.join(name)).unwrap();
+            keep_replaced(&data_dir).unwrap().join(name)
+        });
+        assert!(!data_dir.exists() && kept.iter().all(|path| path.exists()));
     }
 
     #[test]

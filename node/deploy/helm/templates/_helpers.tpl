@@ -21,6 +21,28 @@
 {{ .Values.tls.secretName | default (printf "%s-tls" (include "quorate.name" .)) }}
 {{- end -}}
 
+{{/* The size of a member's volume. An installed StatefulSet keeps its size, because Kubernetes rejects a change. */}}
+{{- define "quorate.volumeSize" -}}
+{{- $size := .Values.persistence.size -}}
+{{- if not $size -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) -}}
+{{- $size = (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
+{{- end -}}
+{{- end -}}
+{{- $size | default "20Gi" -}}
+{{- end -}}
+
+{{/* The size of the backups' volume. An existing claim keeps its size, because not every class can expand a volume. */}}
+{{- define "quorate.backupSize" -}}
+{{- $size := .Values.backup.size -}}
+{{- if not $size -}}
+{{- with lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-backup" (include "quorate.name" .)) -}}
+{{- $size = .spec.resources.requests.storage -}}
+{{- end -}}
+{{- end -}}
+{{- $size | default "80Gi" -}}
+{{- end -}}
+
 {{/* The labels of one component's pods. The argument is a list of the root context and the component. */}}
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate

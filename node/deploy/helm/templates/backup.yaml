@@ -15,7 +15,7 @@ spec:
   {{- end }}
   resources:
     requests:
-      storage: {{ .Values.backup.size }}
+      storage: {{ include "quorate.backupSize" . }}
 ---
 {{- end }}
 apiVersion: apps/v1

@@ -85,6 +85,11 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.name
+        {{- if .Values.maintenance }}
+        # Offline commands need temporary files, and only the volume is writable.
+        - name: TMPDIR
+          value: /data
+        {{- end }}
         # quoratectl adds the member's name, URLs and --initial-cluster flags, and replaces itself with the server.
         command:
         - quoratectl
@@ -94,6 +99,9 @@ spec:
         - --domain={{ include "quorate.domain" . }}
         - --data-dir=/data/quorate
         - --cluster-id-file=/cluster/id
+        {{- if .Values.maintenance }}
+        - --maintenance
+        {{- end }}
         - --
         - quorate
         - --listen-client-urls=https://0.0.0.0:2379
@@ -124,6 +132,7 @@ spec:
           containerPort: 2380
         - name: metrics
           containerPort: 2381
+        {{- if not .Values.maintenance }}
         startupProbe:
           httpGet:
             path: /livez
@@ -143,6 +152,7 @@ spec:
             port: metrics
           periodSeconds: 5
           timeoutSeconds: 15
+        {{- end }}
         {{- with .Values.resources }}
         resources: {{- toYaml . | nindent 10 }}
         {{- end }}
@@ -155,12 +165,19 @@ spec:
         - name: cluster
           mountPath: /cluster
           readOnly: true
+        - name: bootstrap
+          mountPath: /bootstrap
+          readOnly: true
       volumes:
       {{- include "quorate.certsVolume" . | nindent 6 }}
       # The scaler creates this ConfigMap as soon as a cluster exists.
       - name: cluster
         configMap:
           name: {{ $name }}-cluster
+          optional: true
+      - name: bootstrap
+        configMap:
+          name: {{ $name }}-bootstrap
           optional: true
   volumeClaimTemplates:
   - apiVersion: v1
@@ -174,4 +191,4 @@ spec:
       {{- end }}
       resources:
         requests:
-          storage: {{ .Values.persistence.size }}
+          storage: {{ include "quorate.volumeSize" . }}

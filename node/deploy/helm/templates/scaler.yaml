@@ -19,7 +19,15 @@ command:
 - {{ include "quorate.name" . }}
 - --domain={{ include "quorate.domain" . }}
 - --replicas={{ .Values.replicas }}
+{{- if .Values.maintenance }}
+- --maintenance
+{{- end }}
 {{- end -}}
+# The scaler writes `state: new` here if it finds no sign of an earlier cluster. Only then may the first pod create one.
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "quorate.metadata" (list . "-bootstrap") | nindent 2 }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "quorate.metadata" (list . "-scaler") | nindent 2 }}
@@ -36,6 +44,17 @@ rules:
   resources: [configmaps]
   resourceNames: [{{ $name }}-cluster]
   verbs: [get, create, patch]
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ $name }}-bootstrap]
+  verbs: [get, patch]
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  resourceNames:
+  {{- range untilStep 1 7 1 }}
+  - data-{{ $name }}-{{ . }}
+  {{- end }}
+  verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -25,6 +25,9 @@ struct World {
     scale: u32,
     pods: [Pod; PODS_MAX as usize],
     record: Option<Record>,
+    bootstrap: Bootstrap,
+    /// The last pod after pod 0 that has ever existed. Kubernetes keeps its claim.
+    last_claim: Option<Ordinal>,
     list: Option<Membership>,
     /// The voters of the Raft configuration, with their pods. The configuration follows the list after a delay.
     voters: BTreeMap<NodeId, Ordinal>,
@@ -42,6 +45,8 @@ impl World {
             scale: 1,
             pods: [pod; PODS_MAX as usize],
             record: None,
+            bootstrap: Bootstrap::Undecided,
+            last_claim: None,
             list: None,
             voters: BTreeMap::new(),
             leader: None,
@@ -120,7 +125,8 @@ impl World {
             Some(list) if self.has_quorum() => Others::Answer(list.clone()),
             _ => Others::NoAnswer,
         };
-        let start = how_to_start(ordinal, pod.volume, self.record.map(|record| record.cluster), &others);
+        let start =
+            how_to_start(ordinal, pod.volume, self.record.map(|record| record.cluster), self.bootstrap, &others);
         self.note(start);
         let started = match (start, pod.volume) {
             (Start::Wait(_), _) => return,
@@ -164,13 +170,21 @@ impl World {
 
     fn set_scale(&mut self, scale: u32) {
         self.scale = scale;
+        self.last_claim = self.last_claim.max((1..scale).next_back());
         self.pods.iter_mut().skip(scale as usize).for_each(|pod| pod.is_running = false);
     }
 
     /// Runs one round of `kubernetes scale`, and checks that its step is safe.
     fn scale(&mut self, is_cut_off: bool) -> Step {
         let cluster = self.observe().filter(|_| !is_cut_off);
-        let step = next_step(self.wanted, self.scale, self.record, cluster.as_ref());
+        let release = Release {
+            pods: self.scale,
+            record: self.record,
+            bootstrap: Some(self.bootstrap),
+            last_claim: self.last_claim,
+            is_in_maintenance: false,
+        };
+        let step = next_step(self.wanted, release, cluster.as_ref());
         self.note(step);
         match step {
             Step::SetPods(pods) => {
@@ -179,6 +193,7 @@ impl World {
                 self.set_scale(pods);
             }
             Step::WriteRecord(record) => self.record = Some(record),
+            Step::WriteBootstrap(state) => self.bootstrap = state,
             Step::Add(pod) => {
                 self.last_id += 1;
                 let id = NodeId(self.last_id);
@@ -231,8 +246,15 @@ impl World {
             12..22 => self.pods[pod as usize].is_blocked = false,
             22..25 => self.lose_volume(pod),
             // The StatefulSet is created again, or an operator runs `kubectl scale`.
-            25 => self.set_scale(pod),
-            26..70 => _ = self.scale(rng.chance(1, 10)),
+            25 if self.list.is_some() => self.set_scale(pod),
+            26 if self.bootstrap == Bootstrap::Existing => self.record = None,
+            // The release is installed again. If nothing at all is left of a cluster, a new one is the right result.
+            27 if self.list.is_none() || self.record.is_some() || self.last_claim.is_some() => {
+                self.bootstrap = Bootstrap::Undecided;
+                self.set_scale(0);
+                self.set_scale(1);
+            }
+            28..70 => _ = self.scale(rng.chance(1, 10)),
             70..110 => self.advance(rng),
             _ => self.start(pod, rng.chance(1, 5)),
         }
@@ -273,12 +295,19 @@ fn scaling_is_safe_under_faults_and_finishes_when_they_end() {
         seen.append(&mut world.seen);
     }
     let expected = "Add Create Done Join MoveLeader Promote Remove Replace Resume SetPods WaitNoQuorum WaitNotAdded \
-                    WaitRemoval WaitUnhealthy WriteRecord";
+                    WaitRemoval WaitUndecided WaitUnhealthy WriteBootstrap WriteRecord";
     assert_eq!(Vec::from_iter(seen).join(" "), expected);
 }
 
 const OURS: ClusterId = ClusterId(0xc1);
 const THEIRS: ClusterId = ClusterId(0xc2);
+const INSTALLED: Release = Release {
+    pods: 1,
+    record: None,
+    bootstrap: Some(Bootstrap::Undecided),
+    last_claim: None,
+    is_in_maintenance: false,
+};
 
 /// Returns a list of three voters, in which pod N has the ID N.
 fn three(cluster: ClusterId) -> Membership {
@@ -291,17 +320,26 @@ fn a_volume_of_another_cluster_or_pod_is_neither_used_nor_replaced() {
     let data = |cluster, id| Volume::Data { cluster, member: NodeId(id), is_founder: false };
     let answer = Others::Answer(three(OURS));
     let refusal = Start::Wait(StartBlocker::OtherCluster { found: THEIRS, expected: OURS });
-    assert_eq!(how_to_start(1, data(THEIRS, 9), Some(OURS), &Others::Silent), refusal);
-    assert_eq!(how_to_start(1, data(THEIRS, 9), None, &answer), refusal);
-    assert_eq!(how_to_start(1, data(OURS, 2), Some(OURS), &answer), Start::Wait(StartBlocker::OtherMember(NodeId(2))));
-    assert_eq!(how_to_start(1, data(OURS, 9), Some(OURS), &Others::Answer(three(THEIRS))), Start::Resume);
+    assert_eq!(how_to_start(1, data(THEIRS, 9), Some(OURS), Bootstrap::New, &Others::Silent), refusal);
+    assert_eq!(how_to_start(1, data(THEIRS, 9), None, Bootstrap::New, &answer), refusal);
+    assert_eq!(
+        how_to_start(1, data(OURS, 2), Some(OURS), Bootstrap::New, &answer),
+        Start::Wait(StartBlocker::OtherMember(NodeId(2)))
+    );
+    assert_eq!(
+        how_to_start(1, data(OURS, 9), Some(OURS), Bootstrap::New, &Others::Answer(three(THEIRS))),
+        Start::Resume
+    );
 }
 
 #[test]
 fn without_a_record_a_running_pod_still_prevents_a_second_cluster() {
-    assert_eq!(how_to_start(0, Volume::Empty, None, &Others::NoAnswer), Start::Wait(StartBlocker::NoQuorum));
-    assert_eq!(how_to_start(0, Volume::Empty, None, &Others::Answer(three(OURS))), Start::Join);
-    assert_eq!(how_to_start(0, Volume::Unreadable, None, &Others::Silent), Start::Resume);
+    assert_eq!(
+        how_to_start(0, Volume::Empty, None, Bootstrap::New, &Others::NoAnswer),
+        Start::Wait(StartBlocker::NoQuorum)
+    );
+    assert_eq!(how_to_start(0, Volume::Empty, None, Bootstrap::New, &Others::Answer(three(OURS))), Start::Join);
+    assert_eq!(how_to_start(0, Volume::Unreadable, None, Bootstrap::New, &Others::Silent), Start::Resume);
 }
 
 #[test]
@@ -309,10 +347,32 @@ fn a_cluster_that_somebody_else_manages_is_not_changed() {
     let step = |list: Membership| {
         let healthy = list.members.iter().map(|member| member.id).collect();
         let cluster = Cluster { list, healthy, leader: Some(NodeId(0)), is_removing: false };
-        next_step(1, 3, Some(Record { cluster: OURS, pods: 3 }), Some(&cluster))
+        next_step(
+            1,
+            Release { pods: 3, record: Some(Record { cluster: OURS, pods: 3 }), bootstrap: None, ..INSTALLED },
+            Some(&cluster),
+        )
     };
     assert_eq!(step(three(THEIRS)), Step::Wait(ScaleBlocker::OtherCluster { found: THEIRS, expected: OURS }));
     let mut list = three(OURS);
     list.members[1].pod = None;
     assert_eq!(step(list), Step::Wait(ScaleBlocker::UnknownMember(NodeId(1))));
+}
+
+#[test]
+fn a_release_that_is_installed_for_a_restore_never_creates_a_cluster() {
+    assert_eq!(next_step(3, INSTALLED, None), Step::WriteBootstrap(Bootstrap::New));
+    let release = Release { is_in_maintenance: true, ..INSTALLED };
+    assert_eq!(next_step(3, release, None), Step::WriteBootstrap(Bootstrap::Existing));
+    let start = how_to_start(0, Volume::Remnants, None, Bootstrap::New, &Others::Silent);
+    assert_eq!(start, Start::Wait(StartBlocker::NoQuorum));
+}
+
+#[test]
+fn replaced_data_is_set_aside_only_when_the_restored_cluster_has_added_the_pod() {
+    let start = |pod, others| how_to_start(pod, Volume::Replaced, Some(OURS), Bootstrap::Existing, &others);
+    assert_eq!(start(1, Others::Silent), Start::Wait(StartBlocker::NoQuorum));
+    assert_eq!(start(1, Others::Answer(three(THEIRS))), Start::Wait(StartBlocker::NoQuorum));
+    assert_eq!(start(3, Others::Answer(three(OURS))), Start::Wait(StartBlocker::NotAdded));
+    assert_eq!(start(1, Others::Answer(three(OURS))), Start::Replace);
 }
