@@ -18,6 +18,7 @@ import yaml
 SERVER, TMP = sys.argv[1:]
 CTL = os.path.join(os.path.dirname(SERVER), "quoratectl")
 CERTS = os.path.join(TMP, "certs")
+UNIT_CERTIFICATES = {"server.": "tls.", "peer.": "tls.", "peer-ca.": "ca.", "ca.": "ca."}
 PATIENCE = 60
 # The limit for the resident memory of a lightly loaded member.
 IDLE_BYTES_MAX = 30_000_000
@@ -144,7 +145,7 @@ def unit():
         ready.settimeout(PATIENCE)
         sockets.append(ready)
         env["NOTIFY_SOCKET"] = f"{TMP}/notify-{name}"
-        paths = {"/etc/quorate/server.": f"{CERTS}/tls.", "/etc/quorate/": f"{CERTS}/"}
+        paths = {f"/etc/quorate/{old}": f"{CERTS}/{new}" for old, new in UNIT_CERTIFICATES.items()}
         members.append(Member(f"unit-{name}", shlex.split(service["ExecStart"]), env, paths))
     serves("systemd unit", members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
     for ready in sockets:
@@ -158,6 +159,7 @@ def compose():
     """Tests the members of the compose file, and their health checks."""
     members = []
     services = yaml.safe_load(read("compose.yaml"))["services"]
+    services = {name: service for name, service in services.items() if "profiles" not in service}
     for n, (name, service) in enumerate(services.items(), start=1):
         paths = {"/certs/": f"{CERTS}/", "/data/": f"{TMP}/compose-{name}-", "0.0.0.0": f"10.0.0.{n}"}
         member = Member(f"compose-{name}", ["quorate", *service.get("command", [])], service["environment"], paths)
