@@ -7,11 +7,16 @@
 //! reply. The leader answers only after a quorum has confirmed its leadership (see `read.rs`), because the lease timers
 //! of a deposed leader are no longer authoritative.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::{LeaderReply, LeaderRequest, Output, PeerMessage, Replica, Response};
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
+
+/// The pause between the retries of a request doubles after this many of them.
+const RETRIES_PER_DOUBLING: u32 = 2;
+/// The most times that the pause between retries doubles.
+const DOUBLINGS_MAX: u32 = 2;
 
 /// The client or member that waits for the reply to a [`LeaderRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +33,8 @@ struct Forwarded {
     request: LeaderRequest,
     /// The time of the next attempt. A time that is not in the future means that the request is due now.
     retry: Instant,
+    /// The number of retries since the leader last changed.
+    retries: u32,
 }
 
 /// The client requests that this member has forwarded to the leader and not yet answered.
@@ -37,7 +44,7 @@ pub(super) struct LeaderRequests {
     /// A lower bound for the earliest retry time in `forwarded`.
     retry: Instant,
     /// Responses that are held until this member reaches the leader's applied index, keyed by that index.
-    unapplied: BTreeMap<LogIndex, Vec<(RequestId, Response)>>,
+    unapplied: BTreeMap<LogIndex, VecDeque<(RequestId, Response)>>,
 }
 
 impl LeaderRequests {
@@ -48,7 +55,7 @@ impl LeaderRequests {
     /// Makes all forwarded requests due immediately, so that the new leader receives them without delay.
     pub(super) fn leader_changed(&mut self) {
         for forwarded in self.forwarded.values_mut() {
-            forwarded.retry = Instant(0);
+            (forwarded.retry, forwarded.retries) = (Instant(0), 0);
         }
         self.retry = if self.forwarded.is_empty() { Instant::FAR } else { Instant(0) };
     }
@@ -71,7 +78,7 @@ impl Replica {
             _ if self.leads() => self.confirm_leader_request(requester, request),
             Requester::Client(id) => {
                 let retry = self.now + self.config.read_retry;
-                self.leader_requests.forwarded.insert(id, Forwarded { request, retry });
+                self.leader_requests.forwarded.insert(id, Forwarded { request, retry, retries: 0 });
                 self.leader_requests.retry = self.leader_requests.retry.min(retry);
                 self.send_leader_request(id, request, out);
             }
@@ -143,7 +150,7 @@ impl Replica {
         match requester {
             Requester::Client(id) if !self.waiting.contains(id) => {}
             Requester::Client(id) => {
-                self.leader_requests.forwarded.insert(id, Forwarded { request, retry: self.now });
+                self.leader_requests.forwarded.insert(id, Forwarded { request, retry: self.now, retries: 0 });
                 self.leader_requests.retry = self.now;
             }
             Requester::Member { id, request_id, boot_id } => {
@@ -172,17 +179,21 @@ impl Replica {
         }
         match reply {
             LeaderReply::TimeToLive { left, index } => {
-                self.leader_requests.unapplied.entry(index).or_default().push((id, Response::TimeToLive(left)));
+                self.leader_requests.unapplied.entry(index).or_default().push_back((id, Response::TimeToLive(left)));
                 self.respond_applied(out);
             }
             LeaderReply::KeptAlive(_) | LeaderReply::Members(_) => self.reply(Requester::Client(id), reply, out),
         }
     }
 
-    /// Sends the held responses whose index this member has now applied.
+    /// Sends the held responses whose index this member has now applied. Drops those that have timed out, because they
+    /// would accumulate while the applier hangs.
     fn respond_applied(&mut self, out: &mut Vec<Output>) {
-        while let Some(first) = self.leader_requests.unapplied.first_entry() {
-            if *first.key() > self.applied {
+        while let Some(mut first) = self.leader_requests.unapplied.first_entry() {
+            while first.get().front().is_some_and(|(id, _)| !self.waiting.contains(*id)) {
+                first.get_mut().pop_front();
+            }
+            if *first.key() > self.applied && !first.get().is_empty() {
                 return;
             }
             for (id, response) in first.remove() {
@@ -207,11 +218,12 @@ impl Replica {
             }
             return;
         }
-        let next = self.now + self.config.read_retry;
         let mut due = Vec::new();
         for (&id, forwarded) in &mut self.leader_requests.forwarded {
             if forwarded.retry <= self.now {
-                forwarded.retry = next;
+                let doublings = (forwarded.retries / RETRIES_PER_DOUBLING).min(DOUBLINGS_MAX);
+                forwarded.retry = self.now + self.config.read_retry * (1 << doublings);
+                forwarded.retries += 1;
                 due.push((id, forwarded.request));
             }
         }

@@ -5,7 +5,8 @@
 //!
 //! One read index request covers all reads that are waiting when it is sent. Reads that arrive later wait for the next
 //! request. If a request is not answered in time, it is retried together with those later reads. The retry has a new
-//! ID, because a reply to the old request must not confirm reads that arrived after it was sent.
+//! ID, because a reply to the old request must not confirm reads that arrived after it was sent. A late reply
+//! still confirms the earlier reads. Otherwise no read would finish while a round trip exceeds the retry interval.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -42,6 +43,9 @@ pub(super) struct Reads {
     queued: Vec<Waiter>,
     /// The read index request in flight: its ID, the time at which it was sent, and the reads that it covers.
     outstanding: Option<(u64, Instant, Vec<Waiter>)>,
+    /// The reads of requests that were not answered in time, keyed by request ID. The reply to that request or to any
+    /// later one confirms them.
+    overdue: BTreeMap<u64, Vec<Waiter>>,
     /// The confirmed reads, keyed by the read index that must be applied before they are served.
     confirmed: BTreeMap<LogIndex, Vec<Waiter>>,
     /// The requests that the local Raft instance is confirming, keyed by ID.
@@ -63,7 +67,9 @@ impl Reads {
     /// Returns the number of reads in memory, including those whose clients have stopped waiting.
     pub(super) fn len(&self) -> usize {
         let outstanding = self.outstanding.as_ref().map_or(0, |(_, _, waiters)| waiters.len());
-        self.queued.len() + outstanding + self.confirmed.values().map(Vec::len).sum::<usize>()
+        self.queued.len()
+            + outstanding
+            + self.overdue.values().chain(self.confirmed.values()).map(Vec::len).sum::<usize>()
     }
 
     /// Records that a client request timed out. Once the timeouts amount to half of the reads in memory, removes all
@@ -85,16 +91,24 @@ impl Reads {
         if let Some((_, _, waiters)) = &mut self.outstanding {
             waiters.retain(is_wanted);
         }
-        self.confirmed.retain(|_, waiters| {
+        let has_wanted = |waiters: &mut Vec<Waiter>| {
             waiters.retain(is_wanted);
             !waiters.is_empty()
-        });
+        };
+        self.overdue.retain(|_, waiters| has_wanted(waiters));
+        self.confirmed.retain(|_, waiters| has_wanted(waiters));
     }
 
-    /// Abandons the request in flight and returns its reads to the front of the queue.
+    /// Abandons all unanswered requests, and returns their reads to the front of the queue.
     pub(super) fn requeue_outstanding(&mut self) {
-        if let Some((_, _, waiters)) = self.outstanding.take() {
-            self.queued.splice(0..0, waiters);
+        self.mark_overdue();
+        self.queued.splice(0..0, core::mem::take(&mut self.overdue).into_values().flatten());
+    }
+
+    /// Stops waiting for the request in flight, so that the next one can be sent.
+    fn mark_overdue(&mut self) {
+        if let Some((id, _, waiters)) = self.outstanding.take().filter(|(_, _, waiters)| !waiters.is_empty()) {
+            self.overdue.entry(id).or_default().extend(waiters);
         }
     }
 
@@ -112,20 +126,21 @@ impl Reads {
         self.last_id
     }
 
-    /// Removes and returns the reads that request `id` covers, or returns `None` if that request is no longer in
-    /// flight.
+    /// Removes and returns the reads that request `id` covers, or returns `None` if there are none.
     fn take_outstanding(&mut self, id: u64) -> Option<Vec<Waiter>> {
-        match &self.outstanding {
-            Some((outstanding, _, _)) if *outstanding == id => self.outstanding.take().map(|(_, _, waiters)| waiters),
-            _ => None,
+        let latest = self.outstanding.take_if(|(outstanding, ..)| *outstanding == id).map(|(_, _, waiters)| waiters);
+        if id > self.last_id || self.overdue.first_key_value().is_none_or(|(first, _)| *first > id) {
+            return latest;
         }
+        let later = self.overdue.split_off(&(id + 1));
+        Some(core::mem::replace(&mut self.overdue, later).into_values().chain(latest).flatten().collect())
     }
 }
 
 impl Replica {
     /// Sends a read index request for all queued reads, unless a request is in flight or no leader is known.
     pub(super) fn flush_reads(&mut self, out: &mut Vec<Output>) {
-        if self.reads.queued.is_empty() || self.reads.outstanding.is_some() {
+        if (self.reads.queued.is_empty() && self.reads.overdue.is_empty()) || self.reads.outstanding.is_some() {
             return;
         }
         let to = self.remote_leader();
@@ -154,11 +169,11 @@ impl Replica {
         }
     }
 
-    /// Requeues the reads of the request in flight if its reply is overdue.
+    /// Allows another read index request if the reply to the one in flight is overdue.
     pub(super) fn retry_reads(&mut self) {
         if self.now >= self.reads.deadline(&self.config) {
             reach!(ReadIndexResent);
-            self.reads.requeue_outstanding();
+            self.reads.mark_overdue();
         }
     }
 
@@ -185,8 +200,7 @@ impl Replica {
         self.consensus(input, out);
     }
 
-    /// Handles [`PeerMessage::ReadIndexReply`]. Ignores replies to earlier requests and to earlier processes of this
-    /// member.
+    /// Handles [`PeerMessage::ReadIndexReply`]. Ignores replies to earlier processes of this member.
     pub(super) fn on_read_index_reply(
         &mut self,
         read: u64,
