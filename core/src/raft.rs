@@ -20,6 +20,7 @@
 //! | `message.rs` | messages between members |
 //! | `election.rs` | pre-vote, elections, check quorum and leadership transfer |
 //! | `replication.rs`, `progress.rs` | appends, heartbeats, the commit rule and the leader's view of each follower |
+//! | `congestion.rs`, `fitness.rs` | slow links, and members with a slow disk or applier |
 //! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
 //! | `read_index.rs` | linearizable reads |
 //! | `membership.rs`, `quorum.rs` | configuration changes and quorum calculation |
@@ -269,8 +270,10 @@ pub struct Status {
     pub config: Configuration,
 }
 
+mod congestion;
 mod election;
 mod etcd;
+mod fitness;
 mod former_cluster;
 mod log;
 mod membership;
@@ -286,6 +289,7 @@ mod rollback;
 mod snapshot;
 
 pub use etcd::DeriveIncarnation;
+pub(crate) use fitness::Fitness;
 pub use membership::{TargetMembership, UNKNOWN_INCARNATION};
 pub use message::{Body, Message};
 pub use rollback::Rollback;
@@ -295,6 +299,10 @@ use log::Log;
 use progress::Progress;
 use recovery::{Bootstrap, StateChange};
 use rollback::Rollbacks;
+
+/// The maximum number of messages that wait for a write. Further messages are dropped, because a member with a hung
+/// disk would otherwise keep a reply to every heartbeat.
+const HELD_MAX: usize = 4096;
 
 /// The Raft state machine of one member. Drive it with [`Raft::step`].
 #[derive(Clone, Debug)]
@@ -334,6 +342,13 @@ pub struct Raft {
     /// The replies in the current election or pre-vote. Each voter maps to its incarnation and whether it granted its
     /// vote.
     votes: BTreeMap<NodeId, (Incarnation, bool)>,
+    /// The number of elections that this member has started since it last knew a leader.
+    campaigns: u32,
+    /// The number of election timeouts that this member has let pass since it last knew a leader.
+    skipped_campaigns: u32,
+    fitness: Fitness,
+    /// The size of the entries `applied + 1 ..= emitted`, in bytes.
+    backlog_bytes: u64,
     /// The leader's state. It is `Some` if and only if `role` is [`Role::Leader`].
     leader: Option<Box<Leader>>,
     /// The progress of the bootstrap, and the initial members that started after it.
@@ -502,6 +517,10 @@ impl Raft {
             leader_heard: None,
             election_deadline: now,
             votes: BTreeMap::new(),
+            campaigns: 0,
+            skipped_campaigns: 0,
+            fitness: Fitness::Fit,
+            backlog_bytes: 0,
             leader: None,
             bootstrap: Bootstrap::default(),
             bootstrap_peers,
@@ -844,7 +863,9 @@ impl Raft {
             *last_matched = (*matched).max(*last_matched);
             return;
         }
-        self.hold(write, Output::Send { to, message });
+        if self.held.len() < HELD_MAX {
+            self.hold(write, Output::Send { to, message });
+        }
     }
 
     /// Holds `output` back until `write` is durable.
@@ -856,7 +877,9 @@ impl Raft {
     fn emit_committed(&mut self, out: &mut Vec<Output>) {
         let to = self.commit.min(self.log.durable());
         if to > self.emitted {
-            out.push(Output::Commit { entries: self.log.range(self.emitted.next(), to) });
+            let entries = self.log.range(self.emitted.next(), to);
+            self.backlog_bytes += entries.iter().map(log::cost).sum::<u64>();
+            out.push(Output::Commit { entries });
             self.emitted = to;
         }
     }

@@ -32,7 +32,9 @@ mod compactor;
 mod etcd;
 mod exclusion;
 mod feature_level;
+mod handover;
 mod keep_alive;
+mod lag;
 mod leader_request;
 mod lease;
 mod lease_log;
@@ -47,6 +49,7 @@ mod traffic;
 mod waiting;
 
 pub use compactor::AutoCompaction;
+pub use handover::{Handover, HandoverReason};
 pub use peer::{LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;
 pub use traffic::Traffic;
@@ -55,6 +58,7 @@ use compactor::Compactor;
 use etcd::Following;
 use exclusion::Exclusion;
 use feature_level::ClusterLevel;
+use handover::Pace;
 use keep_alive::KeepAlives;
 use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
@@ -224,8 +228,8 @@ pub enum Input {
         /// The directory that holds the snapshot's rows.
         generation: Generation,
     },
-    /// This member is about to stop. If it is the leader, it transfers leadership to the voter with the most up-to-date
-    /// log.
+    /// This member is about to stop. If it is the leader, it transfers leadership to the voter that is furthest
+    /// ahead.
     StepDown,
     /// The applied state is damaged on disk. The member reports the damage to the leader, which excludes this
     /// incarnation once the other voters form a quorum without it.
@@ -365,6 +369,7 @@ pub struct Replica {
     receiver: Option<SnapshotReceiver>,
     hashes: StateHashes,
     exclusion: Exclusion,
+    pace: Pace,
     /// Whether the replica is inactive, after [`Output::Excluded`] or [`Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
@@ -415,6 +420,7 @@ impl Replica {
             receiver: None,
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
+            pace: Pace::default(),
             is_excluded: false,
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
@@ -500,7 +506,10 @@ impl Replica {
             Input::SnapshotWritten { snapshot, sequence, generation } => {
                 self.snapshot_written(snapshot, sequence, generation, out);
             }
-            Input::StepDown => self.consensus(raft::Input::Transfer { to: None }, out),
+            Input::StepDown => {
+                let to = self.ranked_successors().first().copied();
+                self.consensus(raft::Input::Transfer { to }, out);
+            }
             Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
             Input::Damaged => self.damage_found(),
             Input::Wake => {}
@@ -511,6 +520,7 @@ impl Replica {
         self.flush_proposals(out);
         self.flush_reads(out);
         self.run_keep_alives(out);
+        self.run_handover(out);
         self.check();
     }
 
@@ -550,11 +560,24 @@ impl Replica {
             self.compactor.deadline(),
             self.exclusion_deadline(),
             self.senders.values().map(SnapshotSender::deadline).min().unwrap_or(Instant::FAR),
-            self.receiver.as_ref().map_or(Instant::FAR, SnapshotReceiver::deadline),
+            self.receiver_deadline(),
         ]
         .into_iter()
         .min()
         .expect("the list is not empty")
+    }
+
+    /// Returns whether `message` should take the bulk stream to `to`. In addition to [`PeerMessage::is_bulk`], that holds
+    /// for urgent messages that would otherwise wait behind entries on a slow link.
+    #[must_use]
+    pub fn takes_bulk_stream(&self, to: NodeId, message: &PeerMessage) -> bool {
+        match message {
+            PeerMessage::Raft(raft::Message { body: raft::Body::Heartbeat { round, .. }, .. }) => {
+                self.raft.heartbeat_overtakes(to, *round)
+            }
+            PeerMessage::ReadIndexReply { .. } | PeerMessage::LeaderReply { .. } => self.raft.is_congested(to),
+            _ => message.is_bulk(),
+        }
     }
 
     /// Returns the settings that the replica runs with.
@@ -645,6 +668,7 @@ impl Replica {
                 self.on_leader_reply(request_id, BootId::from_field(boot_id), reply, out);
             }
             PeerMessage::Hashes { incarnation, hashes, wants_reply } => {
+                self.on_applied_report(from, &hashes, out);
                 let reply = self.hashes.received(from, incarnation, &hashes, wants_reply);
                 self.send_hashes(reply, false, out);
                 self.compare_hashes(out);
@@ -735,6 +759,9 @@ impl Replica {
             self.stop_excluding();
             self.stop_sending_snapshots(out);
         }
+        if (before.role == Role::Leader) != self.leads() {
+            self.restart_pace();
+        }
         out.push(Output::Changed(status));
     }
 
@@ -777,6 +804,7 @@ impl Replica {
         assert!(index >= self.applied, "restored {index} after {}", self.applied);
         self.applied = index;
         self.leases.restore(leases);
+        self.proposals.results_skipped();
         self.members_changed(members, out);
         self.snapshot_installed(index, out);
         self.serve_reads(out);
@@ -831,6 +859,7 @@ impl Replica {
         let is_leader_known = self.status.leader.is_some();
         while let Some((id, error)) = self.waiting.remove_timed_out(self.now, is_leader_known) {
             let is_transfer = self.transfer.take_if(|(waiting, _)| *waiting == id).is_some();
+            self.note_stuck_forward(id);
             self.forget(id);
             out.push(refusal(id, if is_transfer { Error::TimeoutLeaderTransfer } else { error }));
         }
@@ -842,6 +871,7 @@ impl Replica {
         self.publish();
         self.run_exclusion(out);
         self.retry_snapshots(out);
+        self.expire_incoming_snapshot(out);
     }
 
     /// Drops the state kept for request `id`, because its client has stopped waiting.

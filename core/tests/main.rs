@@ -13,6 +13,7 @@ mod replica;
 mod replica_exclusion;
 mod replica_feature_level;
 mod replica_keep_alive;
+mod replica_lag;
 mod replica_members;
 mod replica_proposals;
 mod replica_races;

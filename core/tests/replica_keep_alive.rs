@@ -121,6 +121,7 @@ fn a_lease_does_not_expire_while_its_keep_alive_waits_for_a_revocation_that_fail
         let mut cluster = with_lease(2, 300);
         let leader = cluster.leader();
         cluster.stall_applier(leader);
+        cluster.hashes_lost.extend(MEMBERS); // Otherwise the leader would notice its lag, and hand over.
         for command in [Command::RaiseAlarm(alarm), Command::LeaseRevoke(ID), Command::ClearAlarm(alarm)] {
             cluster.perform(command);
         }
@@ -152,6 +153,7 @@ fn a_keep_alive_that_arrives_just_in_time_keeps_its_lease_while_the_quorum_respo
 #[test]
 fn a_keep_alive_waits_until_the_clearing_of_a_checkpoint_is_committed_but_not_until_it_is_applied() {
     let mut cluster = with_lease(3, 1);
+    cluster.hashes_lost.extend(MEMBERS); // Otherwise the leader would notice its lag, and hand over.
     let leader = cluster.leader();
     cluster.stall_applier(leader);
     cluster.run(1500 * MILLI);

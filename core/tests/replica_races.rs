@@ -23,11 +23,6 @@ fn elected() -> Cluster {
     Cluster::with(3, config, &Arc::default()).elected()
 }
 
-fn set_slow_disk(cluster: &mut Cluster, at: NodeId, is_slow: bool) {
-    cluster.members.get_mut(&at).expect("a member").slow_disk = is_slow;
-    cluster.write(at);
-}
-
 #[test]
 fn a_keep_alive_during_a_transfer_is_answered_only_after_its_checkpoint_is_cleared() {
     let config = |id| Config { lease_checkpoint: Duration::from_secs(5), ..config(id) };
@@ -97,8 +92,10 @@ fn confirmed_reads_are_dropped_when_they_time_out_but_requests_of_followers_are_
     let mut cluster = elected();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let reads = |cluster: &Cluster| cluster.members[&leader].replica.memory_for_clients().1;
-    // The followers commit the put. The leader cannot apply it, so confirmed reads have to wait.
-    set_slow_disk(&mut cluster, leader, true);
+    // The followers commit the put. The leader cannot apply it, so confirmed reads have to wait. Without the
+    // followers' hashes it does not notice its lag, and stays the leader.
+    cluster.members.get_mut(&leader).unwrap().stalled_applier = Some(Vec::new());
+    cluster.hashes_lost.extend(cluster.members.keys());
     cluster.ask(leader, put("k", "v"));
     cluster.run(10 * MILLI);
     let ids = cluster.ask_all(leader, vec![Request::ReadIndex; 100]);
@@ -110,7 +107,8 @@ fn confirmed_reads_are_dropped_when_they_time_out_but_requests_of_followers_are_
     cluster.run(200 * MILLI);
     assert!(ids.iter().all(|id| cluster.answer(leader, *id) == Some(&Err(Error::Timeout))));
     assert_eq!(reads(&cluster), 1);
-    set_slow_disk(&mut cluster, leader, false);
+    let entries = cluster.members.get_mut(&leader).unwrap().stalled_applier.take().unwrap();
+    cluster.apply(leader, &entries);
     cluster.deliver();
     assert_eq!(cluster.answer(follower, time_to_live), Some(&Ok(Response::TimeToLive(None))));
 }

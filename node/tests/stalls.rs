@@ -1,4 +1,5 @@
 //! Tests that members keep their leader, and answer health checks and keep-alives, while a sync or an apply is stalled.
+//! Only a leader that stays behind the others is replaced.
 
 use std::path::Path;
 use std::process::Command;
@@ -107,6 +108,39 @@ async fn a_stalled_sync_delays_only_writes() {
     std::fs::remove_file(&stall).unwrap();
     nodes[leader].kv().await.put(put("resumed".into())).await.unwrap();
     probe(&nodes, term).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));
+    let mut nodes = cluster(folder.path(), 3);
+    for (at, node) in nodes.iter_mut().enumerate() {
+        compile_stalling_sync(&file("stall.so", at), &file("stall", at), &file("stalled", at));
+        node.preload(&file("stall.so", at));
+    }
+    let (leader, _) = start(&mut nodes).await;
+    let (hung, healthy) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
+    let hung_id = status(hung).await.leader;
+
+    std::fs::write(file("stall", leader), "").unwrap();
+    let mut leases = LeaseClient::new(healthy.channel().await);
+    let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: TTL, id: 0 }).await.unwrap().into_inner().id;
+    let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner().id;
+    wait_for("no reason is logged", hung, async || hung.log().contains("syncs its log much more slowly")).await;
+    wait_for("the leader stays", hung, async || ![0, hung_id].contains(&status(healthy).await.leader)).await;
+
+    let mut renewals =
+        leases.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id: long })).await.unwrap();
+    assert_eq!(renewals.get_mut().message().await.unwrap().map(|renewal| renewal.ttl), Some(TTL));
+    let has_expired = async || {
+        let left = leases.clone().lease_time_to_live(pb::LeaseTimeToLiveRequest { id: short, keys: false }).await;
+        left.is_ok_and(|left| left.get_ref().granted_ttl == 0)
+    };
+    wait_for("the lease does not expire", healthy, has_expired).await;
+
+    std::fs::remove_file(file("stall", leader)).unwrap();
+    hung.catch_up().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,9 +6,15 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::quorum::is_quorum;
-use super::{Body, Leader, Message, Output, Raft, Role, Transfer};
+use super::{Body, Fitness, Leader, Message, Output, Raft, Role, Transfer};
 use crate::entry::{Configuration, Payload, RecoveryState};
 use crate::{Incarnation, Instant, LogIndex, NodeId, Term};
+
+/// The number of consecutive elections that have the usual timeout. Later ones take longer, because they would never
+/// finish if a voter needs more than the timeout to sync its vote.
+const PROMPT_CAMPAIGNS: u32 = 2;
+/// The most times that a candidate's timeout doubles.
+const CAMPAIGN_DOUBLINGS_MAX: u32 = 2;
 
 impl Raft {
     /// Runs the timers that have expired. This is called at the start of every step.
@@ -18,6 +24,10 @@ impl Raft {
             Role::Leader => self.tick_leader(out),
             _ if self.now < self.election_deadline => {}
             _ if self.has_etcds_config() => self.forget_leader(),
+            _ if self.skips_campaign() => {
+                self.skipped_campaigns += 1;
+                self.forget_leader();
+            }
             _ if self.is_promotable() && self.rollbacks.allows_leader(self.log.last()) => self.pre_campaign(out),
             _ => {
                 reach!(NotPromotable);
@@ -107,6 +117,9 @@ impl Raft {
         self.leader_heard = None;
         self.votes.clear();
         self.reset_election_deadline();
+        self.campaigns = self.campaigns.saturating_add(1);
+        let doublings = self.campaigns.saturating_sub(PROMPT_CAMPAIGNS).min(CAMPAIGN_DOUBLINGS_MAX);
+        self.election_deadline = self.now + self.election_deadline.since(self.now).saturating_mul(1 << doublings);
         // The requests are held until our own vote is durable. Otherwise this member could restart and vote for another
         // candidate in the same term.
         let body = Body::Vote { last_index: self.log.last(), last_term: self.log.last_term(), transfer };
@@ -151,6 +164,7 @@ impl Raft {
         assert!(self.leader.is_none(), "elected twice in term {}", self.term);
         self.role = Role::Leader;
         self.leader_id = Some(self.id());
+        (self.campaigns, self.skipped_campaigns) = (0, 0);
         self.votes.clear();
         self.leader = Some(Box::new(Leader {
             peers: BTreeMap::new(),
@@ -287,15 +301,8 @@ impl Raft {
 
     /// Handles [`super::Input::Transfer`]. The transfer is aborted if it takes longer than an election timeout.
     pub(super) fn start_transfer(&mut self, to: Option<NodeId>) {
-        let Some(leader) = &self.leader else { return };
-        let config = self.log.config();
-        let is_voter = |id: NodeId| config.voters.get(&id).is_some_and(|it| self.counted(id, *it).is_some());
-        let is_active = |id: NodeId| leader.peers[&id].is_recently_active(self.now, &self.config);
-        let candidates = leader.peers.keys().copied().filter(|id| is_voter(*id) && is_active(*id));
-        let to = match to {
-            Some(to) => candidates.into_iter().find(|id| *id == to),
-            None => candidates.max_by_key(|id| (leader.peers[id].matched, *id)),
-        };
+        let candidates = self.successors().filter(|(id, _)| to.is_none_or(|to| to == *id));
+        let to = candidates.max_by_key(|&(id, matched)| (matched, id)).map(|(id, _)| id);
         let deadline = self.now + self.config.election_timeout;
         if let (Some(to), Some(leader)) = (to, self.leader.as_mut()) {
             leader.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
@@ -321,6 +328,9 @@ impl Raft {
 
     /// Handles a [`Body::TimeoutNow`] from the current term by starting an election without a pre-vote.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, out: &mut Vec<Output>) {
+        if self.fitness == Fitness::Resigned {
+            return;
+        }
         let may_lead = self.is_promotable() && self.rollbacks.allows_leader(self.log.last());
         if self.role != Role::Leader && self.leader_id.is_none_or(|id| id == from) && may_lead {
             reach!(TransferCampaign);
@@ -354,6 +364,7 @@ impl Raft {
             assert!(self.leader_id.is_none_or(|known| known == id), "two leaders in term {}: {id}", self.term);
             self.leader_id = Some(id);
             self.leader_heard = Some(self.now);
+            (self.campaigns, self.skipped_campaigns) = (0, 0);
             self.reset_election_deadline();
         }
     }

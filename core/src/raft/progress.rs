@@ -4,6 +4,7 @@
 use alloc::collections::{BTreeSet, VecDeque};
 
 use super::Config;
+use super::congestion::CONGESTED_BYTES_MIN;
 use crate::{FeatureLevel, Incarnation, Instant, LogIndex};
 
 /// How the leader sends entries to a follower. (etcd: StateProbe, StateReplicate, StateSnapshot)
@@ -11,8 +12,8 @@ use crate::{FeatureLevel, Incarnation, Instant, LogIndex};
 pub(super) enum ProgressState {
     /// The leader does not know where the logs match. It sends one append at a time and waits for the reply.
     Probe {
-        /// Whether an append is outstanding. A heartbeat reply also clears this flag, because the append may have been
-        /// lost.
+        /// Whether an append is outstanding. The reply to a later heartbeat also clears this flag, if it shows that
+        /// the append was lost.
         waiting: bool,
     },
     /// The logs match. The leader pipelines appends, up to the in-flight limits.
@@ -52,7 +53,13 @@ pub(super) struct Progress {
     pub(super) feature_level_max: Option<FeatureLevel>,
     /// A heartbeat round, and the last index sent before that round started. If the follower's reply to that round
     /// reports a lower index, appends were lost.
-    pub(super) mark: Option<(u64, LogIndex)>,
+    mark: Option<(u64, LogIndex)>,
+    /// When the round in `mark` started.
+    marked_at: Instant,
+    /// The size of the entries in the outstanding probe, in bytes.
+    probe_bytes: u64,
+    /// The latest heartbeat round that started while the link was congested (see [`super::congestion`]), or 0.
+    pub(super) congested_round: u64,
     /// A heartbeat round, and the value of `matched` when that round started. It is used to detect a rollback (see
     /// [`super::rollback`]).
     pub(super) matched_before: Option<(u64, LogIndex)>,
@@ -112,6 +119,9 @@ impl Progress {
             damaged_round: None,
             feature_level_max: None,
             mark: None,
+            marked_at: now,
+            probe_bytes: 0,
+            congested_round: 0,
             matched_before: None,
             is_rolled_back: false,
             sent_commit: LogIndex(0),
@@ -258,15 +268,31 @@ impl Progress {
         }
     }
 
+    /// Notes which appends precede the heartbeat of `round`, and whether appends are delaying an earlier heartbeat.
+    pub(super) fn round_started(&mut self, round: u64, now: Instant, config: &Config) {
+        let (sent, bytes) = match self.state {
+            ProgressState::Replicate => (self.last_sent(), self.inflight_bytes),
+            ProgressState::Probe { waiting: true } => (self.next, self.probe_bytes),
+            ProgressState::Probe { waiting: false } | ProgressState::Snapshot => return,
+        };
+        if self.mark.is_none() {
+            (self.mark, self.marked_at) = (Some((round, sent)), now);
+        } else if bytes >= CONGESTED_BYTES_MIN && now >= self.marked_at + config.heartbeat {
+            self.congested_round = round;
+        }
+    }
+
     /// Uses the follower's reply to heartbeat `round` to detect lost appends. `received` is the index up to which the
     /// follower's log matches, including entries that are not durable yet. If entries sent before that heartbeat are
-    /// missing, `next` is moved back so that they are resent. A paused probe is also resumed.
+    /// missing, `next` is moved back so that they are resent, or a paused probe is resumed.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
-        if let ProgressState::Probe { waiting } = &mut self.state {
+        let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round && !self.may_overtake(round)) else { return };
+        self.mark = None;
+        if let ProgressState::Probe { waiting } = &mut self.state
+            && received < self.next
+        {
             *waiting = false;
         }
-        let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round) else { return };
-        self.mark = None;
         if self.state == ProgressState::Replicate && received < sent {
             reach!(AppendsLost);
             // The entries after `received` were sent before the heartbeat, so they are lost or badly delayed.
@@ -310,7 +336,7 @@ impl Progress {
     /// Records that an append was sent. `last` is the index of its last entry, and `bytes` is the size of its entries.
     pub(super) fn append_sent(&mut self, last: LogIndex, bytes: u64) {
         match &mut self.state {
-            ProgressState::Probe { waiting } => *waiting = true,
+            ProgressState::Probe { waiting } => (*waiting, self.probe_bytes) = (true, bytes),
             ProgressState::Replicate => {
                 self.inflight.push_back((last, bytes));
                 self.inflight_bytes += bytes;
@@ -321,7 +347,7 @@ impl Progress {
     }
 
     /// Returns the index just before `next`. In state `Replicate`, this is the last index sent.
-    pub(super) fn last_sent(&self) -> LogIndex {
+    fn last_sent(&self) -> LogIndex {
         LogIndex(self.next.0 - 1)
     }
 
@@ -345,6 +371,7 @@ impl Progress {
 
     fn clear_inflight(&mut self) {
         self.mark = None;
+        self.probe_bytes = 0;
         self.inflight.clear();
         self.inflight_bytes = 0;
     }

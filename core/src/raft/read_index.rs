@@ -8,7 +8,6 @@
 
 use alloc::vec::Vec;
 
-use super::progress::ProgressState;
 use super::quorum::{agreed, is_quorum};
 use super::{Body, Follower, Output, Raft, Round};
 use crate::entry::RecoveryState;
@@ -67,9 +66,7 @@ impl Raft {
         for (to, progress) in &mut leader.peers {
             let commit = progress.matched.min(self.commit);
             progress.sent_commit = progress.sent_commit.max(commit);
-            if progress.mark.is_none() && progress.state == ProgressState::Replicate {
-                progress.mark = Some((round, progress.last_sent()));
-            }
+            progress.round_started(round, self.now, &self.config);
             progress.matched_before.get_or_insert((round, progress.matched));
             out.push(Output::Send { to: *to, message: header.with(Body::Heartbeat { round, commit }) });
         }

@@ -150,6 +150,9 @@ impl Raft {
     /// Tells the leader that this log matches up to `index`. The message is held until those entries and the current
     /// term are durable.
     pub(super) fn acknowledge(&mut self, leader: NodeId, index: LogIndex, out: &mut Vec<Output>) {
+        if self.is_backlogged() {
+            return; // A later heartbeat reply acknowledges the entries.
+        }
         let write = self.log.write_of(index).map_or(self.vote_write, |write| write.max(self.vote_write));
         self.send_after(write, leader, Body::Accepted { matched: index }, out);
     }
@@ -163,6 +166,7 @@ impl Raft {
         self.commit = self.commit.max(commit.min(self.received));
         let received = self.received;
         let matched = received.min(self.log.durable());
+        let matched = if self.is_backlogged() { matched.min(self.log.applied()) } else { matched };
         let level = self.config.feature_level_max;
         if self.is_state_damaged {
             self.send_after_vote(from, Body::Damaged { round }, out);

@@ -29,7 +29,9 @@ impl Raft {
             // durable.
             return;
         }
+        let applied_bytes = self.log.applied_bytes();
         self.log.set_applied(index);
+        self.backlog_bytes -= self.log.applied_bytes() - applied_bytes;
         for progress in self.leader.iter_mut().flat_map(|leader| leader.peers.values_mut()) {
             progress.release_kept_entries(index);
         }
@@ -90,6 +92,7 @@ impl Raft {
             self.log.restore(index, term, config.clone(), self.next_write);
             self.records.push(Record::Snapshot { index, term, config, generation });
             (self.commit, self.emitted) = (index, index);
+            self.backlog_bytes = 0;
             self.received = self.received.max(index);
             self.hold(self.next_write, Output::Restore { index, generation });
         }

@@ -61,7 +61,8 @@ pub enum PeerMessage {
     Hashes {
         /// The incarnation of the sender's disk.
         incarnation: Incarnation,
-        /// Pairs of a log index and the state hash after applying the entry at that index.
+        /// Pairs of a log index and the state hash after applying the entry at that index. An empty list asks for the
+        /// receiver's latest hash.
         hashes: Vec<(LogIndex, u64)>,
         /// Whether the receiver must reply with its own hashes at these indexes, even if it has sent them before.
         wants_reply: bool,
@@ -101,7 +102,7 @@ impl PeerMessage {
     /// they do not delay other messages.
     ///
     /// Appends are not among them, because the leader resends an append that a heartbeat has overtaken.
-    /// [`raft::Config::inflight_bytes_max`] limits how long they delay a heartbeat.
+    /// [`super::Replica::takes_bulk_stream`] keeps them from delaying all heartbeats on a slow link.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Snapshot(_) | Self::Forward { .. })

@@ -45,6 +45,9 @@ const SMALL_COMMAND_BYTES: usize = 16 << 10;
 /// own.
 const FORWARD_BYTES_MAX: usize = 1 << 20;
 
+/// The number of request timeouts after which a forwarded proposal that has timed out is considered lost.
+const STUCK_TIMEOUTS: u32 = 4;
+
 /// A queued command that has not yet been passed to the leader's Raft log or forwarded to the leader.
 #[derive(Debug)]
 struct Held {
@@ -103,6 +106,9 @@ pub(super) struct Proposals {
     blocked_until: Option<Instant>,
     /// The time at which this leader must propose the batch that it is collecting.
     collecting_until: Option<Instant>,
+    /// The sequence number of a large forwarded proposal that has timed out and may still be on its way, and the time at
+    /// which it is considered lost.
+    stuck: Option<(u64, Instant)>,
 }
 
 impl Proposals {
@@ -125,6 +131,7 @@ impl Proposals {
             timed_out: BTreeSet::new(),
             blocked_until: None,
             collecting_until: None,
+            stuck: None,
         }
     }
 
@@ -163,10 +170,16 @@ impl Proposals {
         if (origin.member != self.member && !origin.is_followed()) || origin.boot_id() != self.boot_id {
             return None;
         }
+        self.stuck.take_if(|(sequence, _)| *sequence <= origin.sequence);
         let (id, command) = self.waiting.remove(&origin.sequence)?;
         self.waiting_bytes -= command.len() as u64;
         self.sequences.remove(&id);
         Some(id)
+    }
+
+    /// Records that a snapshot has replaced entries, which may have included the stuck proposal.
+    pub(super) fn results_skipped(&mut self) {
+        self.stuck = None;
     }
 
     /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
@@ -212,6 +225,7 @@ impl Proposals {
     pub(super) fn leader_changed(&mut self, leader: Option<NodeId>) {
         self.blocked_until = None;
         self.collecting_until = None;
+        self.stuck = None;
         self.last_proposed = 0;
         self.held.clear();
         self.held_bytes = 0;
@@ -328,6 +342,11 @@ impl Replica {
         if lag > self.config.apply_lag_max || !self.proposals.has_room(codec::encoded_len(&command)) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
+        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
+            && codec::encoded_len(&command) > SMALL_COMMAND_BYTES
+        {
+            return self.respond(id, Err(Error::TooManyRequests), out);
+        }
         let (sequence, bytes) = self.proposals.encode(author, command);
         if let Err(error) = self.level.check_encoded(&bytes) {
             return self.respond(id, Err(error), out);
@@ -339,6 +358,17 @@ impl Replica {
         // known.
         if self.status.leader.is_some() {
             self.proposals.hold(bytes, Meta::own(sequence));
+        }
+    }
+
+    /// Handles the timeout of request `id`. If it is a large forwarded proposal, further large proposals are rejected
+    /// until it is applied. Otherwise retries would fill a slow link's queue until every proposal arrives too late.
+    pub(super) fn note_stuck_forward(&mut self, id: RequestId) {
+        let Some(&sequence) = self.proposals.sequences.get(&id) else { return };
+        let is_large = self.proposals.waiting.get(&sequence).is_some_and(|(_, it)| it.len() > SMALL_COMMAND_BYTES);
+        if is_large && sequence <= self.proposals.last_proposed && self.remote_leader().is_some() {
+            let until = self.now + self.config.request_timeout.saturating_mul(STUCK_TIMEOUTS);
+            self.proposals.stuck = Some((sequence, until));
         }
     }
 

@@ -1,50 +1,30 @@
 //! Sending and receiving snapshots. (Raft §7: InstallSnapshot)
 //!
 //! The leader reads a consistent view of its applied state in chunks. The follower stores the chunks next to its
-//! current state, and Raft switches to the snapshot once all chunks are durable. Only one chunk per follower is in
-//! flight at a time, and it is resent until it is acknowledged.
+//! current state, and Raft switches to the snapshot once all chunks are durable. This file has the follower's side,
+//! and `snapshot/sender.rs` has the leader's.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Output, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
 use crate::entry::{Configuration, RecoveryState};
-use crate::{Blob, Generation, Instant, LogIndex, NodeId, Term};
+use crate::{Generation, Instant, LogIndex, NodeId, Term};
 
-/// The time after which an unacknowledged chunk is resent.
-const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+mod sender;
 
-/// The number of times that a chunk is resent before the sender abandons the snapshot. Raft requests a new snapshot
-/// when it hears from the follower again.
-const RESENDS_MAX: u32 = 15;
+pub(super) use sender::SnapshotSender;
 
-/// The time that a receiver waits for the next chunk before it abandons the snapshot. It is longer than the time for
-/// which the sender retries.
+/// The time that both sides allow for one chunk while they exchange heartbeats. A chunk contains at least one row, and a
+/// value of 1.5 MiB takes 100 s at 128 kbit/s.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The time that a receiver waits for the next chunk if the sender is no longer its leader.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
-const _: () =
-    assert!(RECEIVE_TIMEOUT.as_secs() > RESEND_INTERVAL.as_secs() * RESENDS_MAX as u64, "a sender gives up first");
 
 /// The sequence number that a receiver acknowledges if it lacks the earlier chunks, for example after a restart. It
 /// makes the sender start over. Older builds ignore it, because no chunk has this number.
 const START_OVER: u64 = u64::MAX;
-
-/// The state of a snapshot transfer to one follower.
-#[derive(Debug)]
-pub(super) struct SnapshotSender {
-    id: SnapshotId,
-    /// The sequence number of the chunk that is being read or sent.
-    sequence: u64,
-    /// The chunk that is waiting for an acknowledgement, or `None` while the next chunk is being read.
-    chunk: Option<SnapshotChunk>,
-    sent: Instant,
-    resends: u32,
-}
-
-impl SnapshotSender {
-    pub(super) fn deadline(&self) -> Instant {
-        if self.chunk.is_some() { self.sent + RESEND_INTERVAL } else { Instant::FAR }
-    }
-}
 
 /// The state of an incoming snapshot transfer.
 #[derive(Debug)]
@@ -65,10 +45,6 @@ pub(super) struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    pub(super) fn deadline(&self) -> Instant {
-        if self.is_busy() { Instant::FAR } else { self.heard + RECEIVE_TIMEOUT }
-    }
-
     /// Returns whether a chunk is being stored or the snapshot is being installed. A busy receiver accepts no chunks.
     fn is_busy(&self) -> bool {
         self.storing.is_some() || self.is_complete
@@ -76,123 +52,16 @@ impl SnapshotReceiver {
 }
 
 impl Replica {
-    /// Starts a snapshot transfer to a follower that needs entries which the log no longer has. Does nothing if a
-    /// transfer to that follower is in progress.
-    pub(super) fn send_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
-        if self.senders.contains_key(&to) {
-            return;
-        }
-        self.snapshots_sent += 1;
-        let id = SnapshotId { member: self.member, boot_id: self.config.boot_id, number: self.snapshots_sent };
-        let sender = SnapshotSender { id, sequence: 0, chunk: None, sent: self.now, resends: 0 };
-        self.senders.insert(to, sender);
-        out.push(Output::ReadSnapshot { snapshot: id, to });
+    /// Returns the time at which the incoming snapshot is abandoned, unless another chunk arrives.
+    pub(super) fn receiver_deadline(&self) -> Instant {
+        let Some(receiver) = self.receiver.as_ref().filter(|it| !it.is_busy()) else { return Instant::FAR };
+        let is_awaited = self.status.leader == Some(receiver.from) && self.raft.status().commit < receiver.index;
+        receiver.heard + if is_awaited { CHUNK_TIMEOUT } else { RECEIVE_TIMEOUT }
     }
 
-    /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
-    pub(super) fn stop_sending_snapshots(&mut self, out: &mut Vec<Output>) {
-        for sender in core::mem::take(&mut self.senders).into_values() {
-            out.push(Output::DropSnapshot { snapshot: sender.id });
-        }
-    }
-
-    /// Handles [`super::Input::SnapshotRead`] by sending the chunk to the follower.
-    pub(super) fn snapshot_read(
-        &mut self,
-        snapshot: SnapshotId,
-        to: NodeId,
-        (index, index_term): (LogIndex, Term),
-        rows: Vec<(Blob, Blob)>,
-        last: bool,
-        out: &mut Vec<Output>,
-    ) {
-        let term = self.status.term;
-        let config = self.raft.config_at(index);
-        let Some(sender) = self.senders.get_mut(&to).filter(|sender| sender.id == snapshot) else { return };
-        let Some(config) = config else {
-            reach!(SnapshotTooOld);
-            // The log has been compacted past the snapshot's index, so the follower could not catch up from this
-            // snapshot. Start over with a newer snapshot.
-            self.give_up_snapshot(to, out);
-            return;
-        };
-        let sequence = sender.sequence;
-        let chunk = SnapshotChunk { snapshot, term, sequence, index, index_term, config, rows, last };
-        sender.chunk = Some(chunk.clone());
-        sender.sent = self.now;
-        sender.resends = 0;
-        out.push(Output::Send { to, message: PeerMessage::Snapshot(chunk) });
-    }
-
-    /// Cancels the snapshot transfer to `to`, and reports the failure to Raft.
-    fn give_up_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
-        if let Some(sender) = self.senders.remove(&to) {
-            out.push(Output::DropSnapshot { snapshot: sender.id });
-        }
-        self.consensus(raft::Input::SnapshotSent { to, index: None }, out);
-    }
-
-    /// Handles [`PeerMessage::SnapshotAck`] by reading the next chunk, or by ending the transfer.
-    pub(super) fn on_snapshot_ack(
-        &mut self,
-        from: NodeId,
-        snapshot: SnapshotId,
-        sequence: u64,
-        installed: Option<LogIndex>,
-        out: &mut Vec<Output>,
-    ) {
-        let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) else { return };
-        if installed.is_some() {
-            self.senders.remove(&from);
-            self.hashes.discard(from); // These hashes describe the state that the snapshot replaced.
-            out.push(Output::DropSnapshot { snapshot });
-            self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
-            return;
-        }
-        if sequence == START_OVER {
-            return self.give_up_snapshot(from, out);
-        }
-        let is_acknowledged = sender.chunk.as_ref().is_some_and(|chunk| chunk.sequence == sequence);
-        if !is_acknowledged {
-            return;
-        }
-        if sender.chunk.as_ref().is_some_and(|chunk| chunk.last) {
-            // The snapshot is stored but not yet installed. Keep resending the final chunk until the follower reports
-            // the installation.
-            sender.sent = self.now;
-            sender.resends = 0;
-            return;
-        }
-        let chunk = sender.chunk.take().expect("it was just acknowledged");
-        sender.sequence += 1;
-        out.push(Output::ReadSnapshot { snapshot, to: from });
-        let bytes = chunk.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        self.consensus(raft::Input::SnapshotProgress { to: from, bytes }, out);
-    }
-
-    /// Resends overdue chunks, and abandons outgoing and incoming transfers that have timed out.
-    pub(super) fn retry_snapshots(&mut self, out: &mut Vec<Output>) {
-        let mut unreachable = Vec::new();
-        for (&to, sender) in &mut self.senders {
-            if self.now < sender.deadline() {
-                continue;
-            }
-            let Some(chunk) = &mut sender.chunk else { continue };
-            if sender.resends >= RESENDS_MAX {
-                reach!(SnapshotAbandoned);
-                unreachable.push(to);
-                continue;
-            }
-            reach!(ChunkResent);
-            chunk.term = self.status.term;
-            sender.resends += 1;
-            sender.sent = self.now;
-            out.push(Output::Send { to, message: PeerMessage::Snapshot(chunk.clone()) });
-        }
-        for to in unreachable {
-            self.give_up_snapshot(to, out);
-        }
-        if self.receiver.as_ref().is_some_and(|receiver| self.now >= receiver.deadline()) {
+    /// Abandons the incoming snapshot if it has timed out.
+    pub(super) fn expire_incoming_snapshot(&mut self, out: &mut Vec<Output>) {
+        if self.now >= self.receiver_deadline() {
             reach!(SnapshotReceiveTimesOut);
             self.abandon_snapshot(out);
         }
@@ -265,6 +134,10 @@ impl Replica {
                 rows: chunk.rows,
                 last: chunk.last,
             });
+        } else {
+            // This member has lost the earlier chunks, and a probe has started the transfer again.
+            let message = PeerMessage::SnapshotAck { snapshot: receiver.id, sequence: START_OVER, installed: None };
+            out.push(Output::Send { to: from, message });
         }
     }
 
@@ -290,8 +163,8 @@ impl Replica {
         }
         if self.raft.status().commit >= index {
             reach!(SnapshotOvertakenWhileWritten);
-            // The snapshot's entries arrived through the log in the meantime. The leader finds out when it resends the
-            // final chunk.
+            // The snapshot's entries arrived through the log in the meantime. The leader finds out with its next
+            // probe.
             return self.abandon_snapshot(out);
         }
         receiver.is_complete = true;

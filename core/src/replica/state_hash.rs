@@ -67,10 +67,15 @@ impl StateHashes {
         sent
     }
 
+    /// Returns the index and hash of the last entry that was applied since the start or the last snapshot restore.
+    pub(super) fn last(&self) -> Option<(LogIndex, u64)> {
+        self.recent.back().copied()
+    }
+
     /// Chooses the last applied entry for a comparison, and returns its index and hash. Returns `None` if no entry has
     /// been applied since the start or the last snapshot restore.
     pub(super) fn pick_last(&mut self) -> Option<(LogIndex, u64)> {
-        let last = *self.recent.back()?;
+        let last = self.last()?;
         self.keep(&[last]);
         Some(last)
     }

@@ -35,7 +35,7 @@ pub struct Frame {
     pub to: NodeId,
     /// An encoded [`PeerMessage`].
     pub bytes: Bytes,
-    /// Whether the frame is large and not urgent, so that it uses the snapshot lane.
+    /// Whether the frame uses the snapshot lane. See [`Replica::takes_bulk_stream`].
     pub bulk: bool,
 }
 
@@ -187,20 +187,20 @@ impl Driver {
                 }
                 replica::Output::Excluded => {
                     self.lifecycle.excluded();
-                    effects.add(output);
+                    effects.add(output, &self.replica);
                 }
-                output => effects.add(output),
+                output => effects.add(output, &self.replica),
             }
         }
     }
 }
 
 impl Effects {
-    fn add(&mut self, output: replica::Output) {
+    fn add(&mut self, output: replica::Output, replica: &Replica) {
         use replica::Output;
         match output {
             Output::Send { to, message } => {
-                let bulk = message.is_bulk();
+                let bulk = replica.takes_bulk_stream(to, &message);
                 self.frames.push(Frame { to, bytes: codec::encode(&message).into(), bulk });
             }
             Output::Persist { write, records } => {

@@ -105,6 +105,8 @@ struct Link {
     last: [Nanos; 2],
     /// Per lane: when there is bandwidth again.
     free: [Nanos; 2],
+    /// The bytes of all messages that were not lost.
+    accepted_bytes: u64,
 }
 
 /// When a message is delivered.
@@ -132,7 +134,14 @@ impl Network {
     /// A network without cuts; each link draws from a stream of its own.
     #[must_use]
     pub fn new(members: usize, quality: Quality, rng: &Rng) -> Self {
-        let link = |n: usize| Link { rng: rng.split(n as u64), quality, cuts: 0, last: [0; 2], free: [0; 2] };
+        let link = |n: usize| Link {
+            rng: rng.split(n as u64),
+            quality,
+            cuts: 0,
+            last: [0; 2],
+            free: [0; 2],
+            accepted_bytes: 0,
+        };
         Self { members, links: (0..members * members).map(link).collect(), quality, degradations: vec![], last_id: 0 }
     }
 
@@ -173,6 +182,7 @@ impl Network {
             link.free[lane] = start + u64::try_from(busy).expect("a message takes less than a century");
             start = link.free[lane];
         }
+        link.accepted_bytes += bytes as u64;
         let arrival = if is_reordered {
             start + delay + late
         } else {
@@ -226,6 +236,16 @@ impl Network {
         self.degradations.clear();
         self.quality = quality;
         self.update_links();
+    }
+
+    /// Returns the bytes that the link has carried or queued.
+    pub(crate) fn accepted_bytes(&self, from: usize, to: usize) -> u64 {
+        self.links[from * self.members + to].accepted_bytes
+    }
+
+    /// Returns when the last message that is queued for bandwidth on [`Lane::Frames`] has been sent.
+    pub(crate) fn busy_until(&self, from: usize, to: usize) -> Nanos {
+        self.links[from * self.members + to].free[Lane::Frames as usize]
     }
 
     /// Whether the link is not cut.

@@ -15,7 +15,7 @@ use super::{Oracle, Verdict};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A leader must send missing entries to a follower that has answered heartbeats for this long. The limit allows for
-/// lost snapshot chunks, which are resent after 1 s.
+/// lost snapshot chunks, which a probe follows after 1 s.
 const NEGLECT_MAX: Nanos = 3 * SECOND;
 
 /// What each leader has heard from its followers.
@@ -62,8 +62,8 @@ impl Replication {
         }
     }
 
-    /// Checks a message that arrives at `raft` on machine `leader`. `is_ready` is true if that member leads and could
-    /// read a snapshot immediately.
+    /// Checks a message that arrives at `raft` on machine `leader`. `is_ready` is true if that member leads, could
+    /// read a snapshot immediately, and has no entries queued on its link to the sender.
     ///
     /// # Errors
     /// The sender has been neglected for too long.

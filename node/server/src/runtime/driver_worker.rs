@@ -10,6 +10,7 @@ use quorate_member::applier;
 use quorate_member::driver::{Driver, Effects, Event};
 use quorate_member::lifecycle::Gate;
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::queue::Queue;
 use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
@@ -50,6 +51,8 @@ pub(super) struct DriverWorker {
     writing: Option<WriteId>,
     /// The last rollback reported to the observer.
     rollback: Option<raft::Rollback>,
+    /// The last handover that was logged.
+    handover: Option<replica::Handover>,
     is_stopped: bool,
 }
 
@@ -149,6 +152,7 @@ impl DriverWorker {
             effects: Effects::default(),
             writing: None,
             rollback: None,
+            handover: None,
             is_stopped: false,
         }
     }
@@ -173,6 +177,11 @@ impl DriverWorker {
         if let Some(rollback) = self.driver.replica().raft().last_rollback().filter(|it| Some(*it) != self.rollback) {
             self.rollback = Some(rollback);
             self.observer.rolled_back(rollback);
+        }
+        if let Some(handover) = self.driver.replica().last_handover().filter(|it| Some(*it) != self.handover) {
+            self.handover = Some(handover);
+            let (to, reason) = (format!("{:x}", handover.to.0), handover.reason.to_string());
+            warn!(to, reason, "transferring leadership because the leader has fallen behind");
         }
         if !effects.frames.is_empty() {
             self.peers.send(&mut effects.frames);

@@ -1,0 +1,34 @@
+//! Keeps heartbeats flowing while entries fill a slow link.
+//!
+//! Heartbeats normally follow the entries on one stream, so that their replies reveal lost entries. On a slow link, a
+//! single large entry could then delay them for longer than the election timeout. While a link is *congested*, the
+//! heartbeats of odd rounds therefore take the bulk stream. Their replies maintain the leadership and confirm reads,
+//! but prove no loss. The heartbeats of even rounds stay behind the entries.
+
+use super::Raft;
+use super::progress::Progress;
+use crate::NodeId;
+
+/// A link counts as congested if a heartbeat is overdue while this many bytes of entries are unacknowledged.
+pub(super) const CONGESTED_BYTES_MIN: u64 = 16 << 10;
+
+impl Progress {
+    /// Returns whether the heartbeat of `round` may arrive before the entries that were sent earlier.
+    pub(super) fn may_overtake(&self, round: u64) -> bool {
+        round <= self.congested_round && !round.is_multiple_of(2)
+    }
+}
+
+impl Raft {
+    /// Returns whether this leader's link to `to` was congested when the latest heartbeat round started.
+    pub(crate) fn is_congested(&self, to: NodeId) -> bool {
+        let Some(leader) = &self.leader else { return false };
+        leader.peers.get(&to).is_some_and(|progress| progress.congested_round == leader.round)
+    }
+
+    /// Returns whether the heartbeat of `round` to `to` should take the bulk stream.
+    pub(crate) fn heartbeat_overtakes(&self, to: NodeId, round: u64) -> bool {
+        let progress = self.leader.as_ref().and_then(|leader| leader.peers.get(&to));
+        progress.is_some_and(|progress| progress.may_overtake(round))
+    }
+}

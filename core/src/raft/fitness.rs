@@ -1,0 +1,70 @@
+//! Raft's part in keeping the leadership away from slow members. The replica's `handover.rs` decides which members are
+//! slow. Nothing here affects safety, because it only delays campaigns and acknowledgements.
+
+use super::Raft;
+use super::quorum::agreed;
+use crate::{LogIndex, NodeId};
+
+/// The number of election timeouts that a slow member leaves to the others. It campaigns afterwards, because the others
+/// may be slow too, or may lack entries.
+const SKIPPED_CAMPAIGNS_MAX: u32 = 3;
+
+/// The limit on a follower's committed but unapplied entries, as a multiple of [`super::Config::inflight_bytes_max`].
+const BACKLOG_WINDOWS_MAX: u64 = 64;
+
+/// How suitable this member is as a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fitness {
+    /// The member campaigns as usual.
+    Fit,
+    /// The member's disk or applier is stalled, so it lets the others campaign first.
+    Stalled,
+    /// The member has given up its leadership and is still slow. It lets the others campaign first, and ignores
+    /// leadership transfers.
+    Resigned,
+}
+
+impl Raft {
+    pub(crate) fn set_fitness(&mut self, fitness: Fitness) {
+        self.fitness = fitness;
+    }
+
+    /// Returns whether this member lets the current election timeout pass without a campaign.
+    pub(super) fn skips_campaign(&self) -> bool {
+        self.fitness != Fitness::Fit && self.skipped_campaigns < SKIPPED_CAMPAIGNS_MAX && !self.has_single_voter()
+    }
+
+    /// Returns whether this follower withholds acknowledgements until its applier has caught up. The leader's in-flight
+    /// limit then stops further entries, which would all stay in memory.
+    ///
+    /// A member without a state never applies entries, and may be needed to commit its own exclusion. An etcd leader
+    /// would resend the entries instead of waiting.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.backlog_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
+            && !self.is_state_damaged
+            && self.etcd_incarnation.is_none()
+    }
+
+    /// Returns the recently active voters to which this leader can transfer its leadership, with their match indexes.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
+        self.log.config().voters.iter().filter_map(|(id, incarnation)| {
+            let progress = self.counted(*id, *incarnation)?;
+            progress.is_recently_active(self.now, &self.config).then_some((*id, progress.matched))
+        })
+    }
+
+    /// Returns the highest index that a quorum without this leader has reached. `reached` returns the index of an
+    /// active follower, given its match index. A silent follower counts with the index `silent`.
+    pub(crate) fn reached_by_others(
+        &self,
+        silent: LogIndex,
+        reached: impl Fn(NodeId, LogIndex) -> LogIndex,
+    ) -> LogIndex {
+        LogIndex(agreed(self.log.config(), |id, incarnation| {
+            match self.leader.as_ref().and_then(|leader| leader.peers.get(&id)) {
+                Some(progress) if !progress.is_recently_active(self.now, &self.config) => silent.0,
+                _ => self.counted(id, incarnation).map_or(0, |progress| reached(id, progress.matched).0),
+            }
+        }))
+    }
+}

@@ -1,0 +1,208 @@
+//! A leader that stays behind the other voters transfers its leadership.
+//!
+//! Heartbeats wait for neither the disk nor the applier, so no follower would replace such a leader. Yet only the leader
+//! expires leases, compacts and changes the membership, and all of that needs its applied state. The leader therefore
+//! compares itself with the others in three stages, one for each [`HandoverReason`]. `lag.rs` has the measurement.
+//!
+//! Match indexes show what the followers have synced, and state hashes show what they have applied. A leader whose
+//! applier is late asks for their latest hashes. Earlier releases ignore that request, but send a hash every
+//! [`crate::store::HASH_INTERVAL`] entries.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::fmt;
+use core::time::Duration;
+
+use super::lag::Lag;
+use super::{Output, PeerMessage, Replica};
+use crate::raft::{self, Fitness};
+use crate::{Instant, LogIndex, NodeId};
+
+/// The lag at which a leader hands over, in election timeouts.
+const LAG_TIMEOUTS: u32 = 5;
+/// A shorter lag never causes a handover. A short election timeout describes the network, not the disks.
+const LAG_MIN: Duration = Duration::from_secs(5);
+/// The most times that the pause between attempts doubles. Each attempt blocks writes for up to an election timeout.
+const DOUBLINGS_MAX: usize = 4;
+
+/// Why a leader gives up its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandoverReason {
+    /// A quorum of other voters has synced entries that the leader has not.
+    SlowLog,
+    /// The other voters have applied entries that the leader has not.
+    SlowApply,
+    /// Too few of the voters that the leader reaches are syncing entries. A follower may reach more of them.
+    NoCommit,
+}
+
+impl fmt::Display for HandoverReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::SlowLog => "this member syncs its log much more slowly than the others; check its disk",
+            Self::SlowApply => "this member applies entries much more slowly than the others; check its disk and CPU",
+            Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
+        })
+    }
+}
+
+/// An attempt of a lagging leader to transfer its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Handover {
+    /// When the attempt began.
+    pub at: Instant,
+    /// The transfer's target.
+    pub to: NodeId,
+    /// The stage in which the leader lags.
+    pub reason: HandoverReason,
+}
+
+/// This member's lag, and its attempts to hand over.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    log: Lag,
+    apply: Lag,
+    commit: Lag,
+    /// The highest index for which each member has sent a state hash in this leader's term.
+    applied: BTreeMap<NodeId, LogIndex>,
+    next_comparison: Instant,
+    /// The number of attempts in this term.
+    attempts: usize,
+    next_attempt: Instant,
+    last: Option<Handover>,
+    /// The commit index at which this member last gave up the leadership for [`HandoverReason::NoCommit`]. It does not
+    /// do so again at that index, because the silent voters are then probably down.
+    stuck_at: Option<LogIndex>,
+    /// This member is [`Fitness::Resigned`] until this time, which is extended while it is slow.
+    resigned_until: Instant,
+}
+
+impl Pace {
+    fn applied_by(&self, member: NodeId) -> LogIndex {
+        self.applied.get(&member).copied().unwrap_or_default()
+    }
+}
+
+impl Replica {
+    /// Returns this process's latest attempt to give up the leadership because it was lagging. It is meant for logging.
+    #[must_use]
+    pub fn last_handover(&self) -> Option<Handover> {
+        self.pace.last
+    }
+
+    /// Restarts the measurements, because this member has gained or lost the leadership.
+    pub(super) fn restart_pace(&mut self) {
+        let Pace { last, stuck_at, resigned_until, attempts, .. } = self.pace;
+        let was_stuck = attempts > 0 && last.is_some_and(|last| last.reason == HandoverReason::NoCommit);
+        let stuck_at = if was_stuck { Some(self.status.commit) } else { stuck_at };
+        self.pace = Pace { last, stuck_at, resigned_until, ..Pace::default() };
+    }
+
+    /// Notes how far the sender of [`PeerMessage::Hashes`] has applied the log, or answers its request for this member's
+    /// latest hash.
+    pub(super) fn on_applied_report(&mut self, from: NodeId, hashes: &[(LogIndex, u64)], out: &mut Vec<Output>) {
+        if let Some(&(index, _)) = hashes.last() {
+            self.pace.applied.insert(from, index.max(self.pace.applied_by(from)));
+        } else if let Some(last) = self.hashes.last() {
+            let incarnation = self.raft.identity().incarnation;
+            let message = PeerMessage::Hashes { incarnation, hashes: [last].into(), wants_reply: false };
+            out.push(Output::Send { to: from, message });
+        }
+    }
+
+    /// Returns the possible targets of a leadership transfer, starting with the one that is furthest ahead.
+    pub(super) fn ranked_successors(&self) -> Vec<NodeId> {
+        let mut successors: Vec<_> = self.raft.successors().collect();
+        successors.sort_by_key(|&(id, matched)| Reverse((self.pace.applied_by(id), matched, id)));
+        successors.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Updates the measurements, and hands the leadership over if this member lags. It needs no timer, because a leader
+    /// takes a step at every heartbeat.
+    pub(super) fn run_handover(&mut self, out: &mut Vec<Output>) {
+        let raft::Config { heartbeat, election_timeout, .. } = self.config.raft;
+        let raft::Status { commit, last, .. } = *self.raft.status();
+        // A member with a diverged or lost state hands over anyway. See `exclusion.rs`.
+        let applied = if self.is_diverged() { commit } else { self.applied };
+        let (now, lag_max, pace) = (self.now, self.lag_max(), &mut self.pace);
+        pace.log.observe_own(now, self.raft.durable(), last, election_timeout);
+        pace.apply.observe_own(now, applied, commit, election_timeout);
+        pace.commit.observe_own(now, commit, last.min(commit.next()), election_timeout);
+
+        let waited = pace.log.waited(now).max(pace.apply.waited(now));
+        let is_resigned = now < pace.resigned_until;
+        if is_resigned && waited >= election_timeout {
+            pace.resigned_until = now + lag_max;
+        }
+        self.raft.set_fitness(match is_resigned {
+            true => Fitness::Resigned,
+            false if waited >= lag_max => Fitness::Stalled,
+            false => Fitness::Fit,
+        });
+
+        if waited.max(pace.commit.waited(now)) >= heartbeat && now >= pace.next_comparison && self.leads() {
+            self.pace.next_comparison = now + heartbeat;
+            self.observe_followers(out);
+            if let Some(reason) = self.handover_reason().filter(|_| now >= self.pace.next_attempt) {
+                self.hand_over(reason, out);
+            }
+        }
+    }
+
+    fn lag_max(&self) -> Duration {
+        self.config.raft.election_timeout.saturating_mul(LAG_TIMEOUTS).max(LAG_MIN)
+    }
+
+    /// Records how far the other voters have come in each stage, and asks for their hashes if the applier is late.
+    fn observe_followers(&mut self, out: &mut Vec<Output>) {
+        let Self { raft, pace, now, .. } = self;
+        let raft::Status { commit, last, .. } = *raft.status();
+        pace.log.observe_others(*now, raft.reached_by_others(LogIndex(0), |_, matched| matched), last);
+
+        // A voter that is silent here may be able to follow the best successor.
+        let best = raft.successors().map(|(_, matched)| matched).max().unwrap_or_default();
+        pace.commit.observe_others(*now, raft.reached_by_others(best, |_, matched| matched), last);
+
+        // A slow applier does not stop this member from voting, so the others need not form a quorum without it.
+        let applied = || raft.successors().map(|(id, _)| pace.applied_by(id));
+        let by_quorum = raft.reached_by_others(applied().max().unwrap_or_default(), |id, _| pace.applied_by(id));
+        let by_all = applied().min().unwrap_or_default();
+        pace.apply.observe_others(*now, by_quorum.max(by_all), commit);
+
+        if pace.apply.waited(*now) >= self.config.raft.heartbeat {
+            let incarnation = raft.identity().incarnation;
+            let message = PeerMessage::Hashes { incarnation, hashes: Vec::new(), wants_reply: true };
+            out.extend(raft.successors().map(|(to, _)| Output::Send { to, message: message.clone() }));
+        }
+    }
+
+    fn handover_reason(&self) -> Option<HandoverReason> {
+        let (pace, late, lag_max) = (&self.pace, self.config.raft.election_timeout, self.lag_max());
+        if pace.log.sustained(self.now, late) >= lag_max {
+            Some(HandoverReason::SlowLog)
+        } else if pace.apply.sustained(self.now, late) >= lag_max {
+            Some(HandoverReason::SlowApply)
+        } else {
+            // Slow commits are not enough, because the successor may well find no quorum.
+            let is_stuck = pace.commit.current(self.now) >= lag_max;
+            (is_stuck && pace.stuck_at != Some(self.raft.status().commit)).then_some(HandoverReason::NoCommit)
+        }
+    }
+
+    /// Starts a leadership transfer. Attempts rotate through the successors, because a target may hang or refuse.
+    fn hand_over(&mut self, reason: HandoverReason, out: &mut Vec<Output>) {
+        let mut successors = self.ranked_successors();
+        let previous = self.pace.last.filter(|_| self.pace.attempts > 0 && successors.len() > 1);
+        successors.retain(|id| previous.is_none_or(|previous| previous.to != *id));
+        let Some(&to) = successors.iter().cycle().nth(self.pace.attempts.saturating_sub(1)) else { return };
+        self.pace.attempts += 1;
+        let pause = self.config.raft.election_timeout.saturating_mul(1 << self.pace.attempts.min(DOUBLINGS_MAX));
+        self.pace.next_attempt = self.now + pause;
+        self.pace.resigned_until = self.now + self.lag_max();
+        self.pace.last = Some(Handover { at: self.now, to, reason });
+        self.consensus(raft::Input::Transfer { to: Some(to) }, out);
+    }
+}
