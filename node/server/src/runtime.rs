@@ -140,7 +140,12 @@ struct Shared<S> {
     gate: tokio::sync::watch::Receiver<Gate>,
     next_stream: AtomicU64,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    observer: Arc<dyn Observer>,
 }
+
+/// The time that a stopping member waits for its disk. Exiting earlier loses nothing, because every acknowledged write
+/// is already in the log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Bytes delivered to a client are reported to the watch hub in batches of at least this size, because each report
 /// wakes the applier. A full stream resumes when half of [`watch::Config::stream_bytes_max`] remains, so that limit
@@ -222,7 +227,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         });
         let shared = Arc::new(Shared {
             driver,
-            log: WorkerThread::new(to_log, LogWorker::new(wal, archive, observer)),
+            log: WorkerThread::new(to_log, LogWorker::new(wal, archive, Arc::clone(&observer))),
             applier: WorkerThread::new(to_applier, apply_worker),
             read_side,
             epoch,
@@ -232,6 +237,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             gate,
             next_stream: AtomicU64::new(1),
             threads: Mutex::new(Vec::new()),
+            observer,
         });
         let threads = [
             spawn("quorate-timer", {
@@ -447,7 +453,8 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 
     /// Transfers leadership, waiting at most `handover_timeout`, and stops the threads once all writes are synced. Does
-    /// not wait for clients, whose requests then fail with [`Error::Stopped`].
+    /// not wait for clients, whose requests then fail with [`Error::Stopped`]. A disk that hangs is reported to
+    /// [`Observer::fatal`].
     pub async fn stop(&self, handover_timeout: Duration) {
         self.shared.driver.with(|worker| worker.driver.clients_gone());
         self.begin_stop(handover_timeout);
@@ -455,12 +462,17 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.with(DriverWorker::stop);
         self.shared.driver.close();
         let threads = std::mem::take(&mut *self.shared.threads.lock().expect("no holder panics"));
-        let _ = tokio::task::spawn_blocking(move || {
+        let joined = tokio::task::spawn_blocking(move || {
             for thread in threads {
                 let _ = thread.join();
             }
-        })
-        .await;
+        });
+        if tokio::time::timeout(STOP_TIMEOUT, joined).await.is_err() {
+            self.shared.observer.fatal(&format!(
+"cannot stop cleanly, because writes have not finished after {STOP_TIMEOUT:?}; check the disk. The next \
+                 start recovers from the write-ahead log"
+));
+        }
     }
 }
 
