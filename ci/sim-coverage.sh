@@ -65,6 +65,8 @@ done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -n 1 \
   "$sim" "$piece" "$out/runs" || stop 1 "a seed failed"
 LLVM_PROFILE_FILE=$out/runs/%m.profraw "$sim" move --seeds 0..200 >"$out/runs/move.txt" ||
   { cat "$out/runs/move.txt"; stop 1 "a move failed"; }
+LLVM_PROFILE_FILE=$out/runs/%m.profraw "$sim" liveness --seeds 0..100 >"$out/runs/liveness.txt" ||
+  { cat "$out/runs/liveness.txt"; stop 1 "a seed of the liveness mode failed"; }
 
 "$tools/llvm-profdata" merge -sparse "$out"/runs/*.profraw -o "$out/profile"
 measured=(-instr-profile "$out/profile" "$sim" "$root/core/src" "$root/node/member/src")

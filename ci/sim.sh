@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the simulator and runs a campaign: every seed of a range once, and a tenth of them again to check determinism.
-# Before that, it simulates a fixed set of moves from etcd.
+# Before that, it simulates a fixed set of moves from etcd, and runs a fixed set of seeds of the liveness mode.
 #   ci/sim.sh [A..B] [--shard I/N] [--minutes M] [--ledger DIR] [--require-marks]
 # The arguments are those of `quorate-sim campaign`, which docs/reference/quorate-sim.md describes.
 #   JOBS: the number of seeds that run in parallel (default: one per core)
@@ -18,6 +18,7 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 target=${CARGO_TARGET_DIR:-target}
 sim=${SIM_BIN:-$target/release/quorate-sim}
 "$sim" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
+"$sim" liveness --seeds 0..64 --jobs "${JOBS:-$(nproc)}"
 
 defaults=(--ledger "$target/sim" --jobs "${JOBS:-$(nproc)}")
 

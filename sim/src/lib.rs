@@ -42,6 +42,7 @@
 //   host         runs members' processes, and reports to the layers before it
 //   simulation   the event loop
 //   cluster, run the two ways to start a simulation
+//   liveness     drives a simulation in which faults stay
 //   explain      shrinks and displays failed runs
 //   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
 //   moving       a second simulation on the same devices: the move from a running etcd
@@ -98,6 +99,8 @@ pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 // The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
 #[doc(hidden)]
 pub mod failover;
+#[doc(hidden)]
+pub mod liveness;
 #[doc(hidden)]
 pub mod moving;
 #[cfg(feature = "mutants")]

@@ -10,6 +10,7 @@ mod discarded_log;
 mod failover;
 mod flat;
 mod library;
+mod liveness;
 mod moving;
 mod page;
 mod proxy;

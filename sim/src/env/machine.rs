@@ -62,6 +62,10 @@ pub(crate) struct Machine {
     pub(crate) next_sync: Option<Nanos>,
     /// Syncs take this many times as long.
     pub(crate) sync_slowdown: u64,
+    /// Each sync takes this much longer.
+    pub(crate) sync_delay: Nanos,
+    /// Each turn of the applier takes this much longer.
+    pub(crate) apply_delay: Nanos,
     /// No sync ends before this time.
     pub(crate) syncs_stalled_until: Nanos,
     /// The disk is full until this time.
@@ -109,6 +113,8 @@ impl Machine {
             next_apply: None,
             next_sync: None,
             sync_slowdown: 1,
+            sync_delay: 0,
+            apply_delay: 0,
             syncs_stalled_until: 0,
             disk_full_until: 0,
             apply_slowdown: 1,

@@ -50,7 +50,7 @@ impl Env {
             let digest = machine.disk.digest();
             let took =
                 machine.sync_slowdown * (MICRO + latencies.sync / 2 + long_tail(&mut machine.rng, latencies.sync));
-            let took = took.min(SYNC_MAX).max(machine.syncs_stalled_until.saturating_sub(now));
+            let took = took.min(SYNC_MAX).max(machine.syncs_stalled_until.saturating_sub(now)) + machine.sync_delay;
             self.trace.event(now, Kind::Disk, member, digest, &[], || format!("write {records} records, sync {took}"));
             let at = now + took;
             machine.next_sync = Some(at);
@@ -77,6 +77,7 @@ impl Env {
     pub(crate) fn advance_applier(&mut self, now: Nanos, member: usize) -> Option<usize> {
         let (seed, inputs_max) = (self.setup.seed, self.setup.knobs.apply_inputs_max);
         let has_huge_entries = !self.is_healed && !self.is_embedded && self.setup.has_huge_entries();
+        let delay = self.machines[member].apply_delay;
         let process = self.machines[member].process.as_mut()?;
         if let Some(turn) = process.long_turn.take() {
             return Some(turn.inputs);
@@ -85,10 +86,10 @@ impl Env {
         let is_drawn = |index: LogIndex| stream(seed, Stream::Extremes, 11).split(index.0).chance(1, HUGE_ONE_IN);
         let (inputs, time) =
             process.next_work(inputs_max, |index| self.is_overloaded || (has_huge_entries && is_drawn(index)));
-        if time < LONG_TURN_MIN {
+        if time + delay < LONG_TURN_MIN {
             return Some(inputs_max);
         }
-        let took = time >> stream(seed, Stream::Extremes, 12).split(now).below(4).saturating_sub(1);
+        let took = delay + (time >> stream(seed, Stream::Extremes, 12).split(now).below(4).saturating_sub(1));
         process.long_turn = Some(LongTurn { until: now + took, inputs });
         self.last_disruption = now;
         self.trace.event(now, Kind::Backend, member, took, &[], || format!("applying takes {took}"));
@@ -114,6 +115,7 @@ impl Env {
     pub(crate) fn restore_speed(&mut self, now: Nanos, member: usize) {
         let machine = &mut self.machines[member];
         (machine.sync_slowdown, machine.apply_slowdown, machine.syncs_stalled_until) = (1, 1, 0);
+        (machine.sync_delay, machine.apply_delay) = (0, 0);
         let soon = now + MICRO + self.setup.latencies.sync;
         if machine.next_sync.is_some_and(|at| at > soon) {
             machine.next_sync = Some(soon);

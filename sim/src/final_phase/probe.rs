@@ -33,7 +33,7 @@ impl Probe {
     }
 
     /// Returns a new call number for the probe's link.
-    pub(super) fn next_call(&mut self) -> u64 {
+    pub(crate) fn next_call(&mut self) -> u64 {
         self.calls += 1;
         self.calls
     }

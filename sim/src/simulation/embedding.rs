@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
-use quorate_core::Revision;
 use quorate_core::request::KeyRange;
+use quorate_core::{LogIndex, Revision};
 
 use super::World;
 use crate::actors::Outgoing;
+use crate::actors::provisioning::set_up_recorded_members;
 use crate::devices::network::Quality;
 use crate::env::event::{Event, queue};
+use crate::env::member::CallId;
 use crate::oracles::Verdict;
 use crate::plan::call::Answer;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::RequestKind;
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Classes, Setup};
+use crate::plan::workload::members::{Task, encode};
 use crate::plan::workload::watcher::Notification;
 use crate::time::{MILLI, Nanos, SECOND};
 
@@ -100,6 +103,20 @@ impl World {
 
     pub(crate) fn close_external_watch(&mut self, now: Nanos, number: usize) {
         self.actors.external_watches.close(&mut self.env, now, number);
+    }
+
+    /// Asks `member` to change the membership, and ignores the answer.
+    pub(crate) fn send_membership_change(&mut self, now: Nanos, member: usize, task: &Task) {
+        if let Task::Promote(id) = task {
+            self.oracles.membership.observe_promotion_request(*id, LogIndex(0));
+        }
+        let call = CallId { client: self.env.link_of_probe(), call: self.final_phase.probe.next_call() };
+        self.env.send_call(now, member, call, encode(task), None, SECOND);
+    }
+
+    /// Starts the members that were added to the cluster.
+    pub(crate) fn start_added_members(&mut self, now: Nanos) {
+        set_up_recorded_members(&mut self.env, &self.oracles, now);
     }
 
     pub(crate) fn inject_fault(&mut self, now: Nanos, fault: Fault) {

@@ -21,7 +21,7 @@ const EXIT_CODES: &str = "The exit code is 0 if all checks passed, 1 if a check 
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Run one seed, and print its trace hash, statistics and verdict
+    /// Run one seed, and print its trace hash, summary and verdict
     #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
     pub(crate) seed: Option<u64>,
     /// Run the seeds from A up to but not including B, and stop at the first failure
@@ -114,11 +114,16 @@ pub(crate) enum Command {
     /// Each seed moves a cluster of model etcd members under load, or begins a move and goes back. The summary counts
     /// how often the runs reached each important situation. These seeds are unrelated to those of the other commands.
     Move(MoveArguments),
+    /// Require progress while faults stay
+    ///
+    /// Each seed keeps a majority healthy and gives the other members lasting faults, or slows down all members, or
+    /// transfers data over slow links. These seeds are unrelated to those of the other commands.
+    Liveness(MoveArguments),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArguments {
-    /// Run one seed, and print its trace hash, statistics and verdict
+    /// Run one seed, and print its trace hash, summary and verdict
     #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
     pub(crate) seed: Option<u64>,
     /// Run the seeds from A up to but not including B, and stop at the first failure

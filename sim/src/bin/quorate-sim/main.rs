@@ -1,13 +1,14 @@
 //! The `quorate-sim` program.
 //!
 //! [`arguments`] defines the command line. Each mode has its own module: [`single`] for `--seed`, [`range`] for
-//! `--seeds`, and [`campaign`], [`moving`] and [`mutants`] for the subcommands.
+//! `--seeds`, and [`campaign`], [`liveness`], [`moving`] and [`mutants`] for the subcommands.
 
 mod arguments;
 mod campaign;
 mod determinism;
 mod failover;
 mod limits;
+mod liveness;
 mod marks;
 mod moving;
 mod mutants;
@@ -61,6 +62,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
         (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
+        (Some(Command::Liveness(arguments)), ..) => liveness::run(arguments, out),
         (Some(Command::Move(arguments)), ..) => moving::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
         (None, Some(seed), _) => single::run(arguments, seed, out),

@@ -56,5 +56,10 @@ impl Caller {
 
 /// Draws one of these members.
 pub fn pick(rng: &mut Rng, members: &[usize]) -> usize {
-    members[usize::try_from(rng.below(members.len() as u64)).expect("few members")]
+    one_of(rng, members)
+}
+
+/// Draws one of these choices.
+pub(crate) fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[usize::try_from(rng.below(choices.len() as u64)).expect("few choices")]
 }

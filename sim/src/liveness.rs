@@ -1,0 +1,61 @@
+//! The liveness mode: faults stay, and the cluster must work in spite of them. `docs/internals/simulator.md` describes
+//! it.
+//!
+//! A run drives the main simulation from the outside, so all of its oracles apply too.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `bench.rs` | the cluster, and calls and waits with a deadline |
+//! | `services.rs` | one use of each service |
+//! | `lasting_faults.rs` | a faulty minority, and members that are all equally slow |
+//! | `slow_links.rs` | transfers over links with little bandwidth |
+
+mod bench;
+mod lasting_faults;
+mod services;
+mod slow_links;
+
+use self::bench::Bench;
+use crate::oracles::{Verdict, Violation};
+use crate::run::{catch_panic, on_own_thread};
+use crate::time::Nanos;
+
+/// The result of one run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The trace hash.
+    pub hash: u64,
+    /// The faults that the seed has drawn, one per line.
+    pub faults: Vec<String>,
+    /// Whether the checker gave up on the history.
+    pub is_undecided: bool,
+    /// The violation, if any, and the simulated time at which it was detected.
+    pub violation: Option<(Violation, Nanos)>,
+    /// One line per event, if that was requested.
+    pub log: Option<Vec<String>>,
+}
+
+/// Runs `seed`. With `has_log`, the report includes one line per event.
+#[must_use]
+pub fn run(seed: u64, has_log: bool) -> Report {
+    // Consecutive seeds take turns, so that every short range has all scenarios.
+    let (scenario, sizes): (fn(&mut Bench) -> Verdict, &[usize]) = match seed % 8 {
+        0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
+        1 => (slow_links::catch_up, &[3]),
+        2 => (slow_links::large_writes, &[2, 3]),
+        _ => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
+    };
+    on_own_thread(move || {
+        let mut bench = Bench::new(seed, sizes, has_log);
+        let verdict = catch_panic(|| {
+            bench.start()?;
+            scenario(&mut bench)?;
+            bench.world.end_run(bench.now)
+        });
+        let Bench { world, faults, .. } = bench;
+        let violation = verdict.err().map(|violation| (violation, world.now()));
+        let (hash, is_undecided) = (world.env.trace.hash(), world.env.totals.undecided > 0);
+        Report { hash, faults, is_undecided, violation, log: world.env.trace.into_log() }
+    })
+}
