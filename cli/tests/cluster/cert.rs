@@ -119,6 +119,7 @@ fn a_command_that_fails_or_is_repeated_changes_no_file() {
         ("truncate -s 200 pki/members/m/server.crt", "renew pki", Some("server.crt: malformed PEM")),
         ("mkdir pki/members/m/server.crt.part", "renew pki", Some("could not write")),
         (":", "inspect pki", None),
+        ("openssl x509 -in pki/ca/ca.crt -outform der -out x.cer", "inspect x.cer", Some("is DER")),
         (":", "inspect pki/ca/ca.crt pki/members/m/peer.crt", Some("not signed by any of these CAs")),
         ("cp pki/ca/ca.key pki/members/m/peer.key", "inspect pki", Some("does not match the key")),
         ("chmod 644 pki/ca/ca.key", "inspect pki -w table", Some("all users may read")),

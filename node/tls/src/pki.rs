@@ -67,6 +67,12 @@ impl Cert {
     /// # Errors
     /// The file is malformed, or has no certificate.
     pub fn from_pem(path: &Path, text: &[u8]) -> Result<Vec<Self>, TlsError> {
+        if Certificate::parse(text).is_ok() {
+            return Err(files::unusable(
+                path,
+                &"the certificate is DER: convert it to PEM with \"openssl x509 -inform der\"",
+            ));
+        }
         let all = files::certificates(path, text)?;
         all.iter().map(|der| Self::parse(der).map_err(|why| files::unusable(path, &why))).collect()
     }
