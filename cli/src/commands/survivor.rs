@@ -50,6 +50,8 @@ pub(super) fn compare(context: &Context) -> Result<()> {
             "Warning: this member's data is incomplete. Save it with `quoratectl snapshot export --salvage`, and \
              restore that file unless you have a newer backup."
         );
+    } else if survivors.iter().any(|survivor| survivor.condition == Condition::Damaged) {
+        eprintln!("Warning: a damaged member may have had later writes. Check that all its disks are mounted.");
     }
     Ok(())
 }

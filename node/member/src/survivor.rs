@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::entry::{Payload, Recovered};
+use quorate_core::entry::{Payload, Recovered, RecoveryState};
 use quorate_core::raft::{UNKNOWN_INCARNATION, restored};
 use quorate_core::store::Store;
 use quorate_core::{Incarnation, LogIndex, Revision, Term};
@@ -54,6 +54,8 @@ impl Survivor {
                 record.map_or_else(|| format!("{:x}", log.identity.member.0), |record| record.name.clone())
             },
         );
+        // A restored member that has not started knows only its own incarnation.
+        let log = log.filter(|log| log.identity.recovery_state != RecoveryState::Bootstrapping);
         let later = log.iter().flat_map(|log| &log.entries).filter_map(|entry| match &entry.payload {
             Payload::Config(config) => Some(config),
             Payload::Empty | Payload::Command(_) => None,
@@ -86,7 +88,7 @@ pub fn choose(survivors: &[Survivor]) -> Result<usize, NoChoice> {
     let with_data = || survivors.iter().enumerate().filter(|(_, it)| it.condition != Condition::Empty);
     let (position, _) =
         with_data().rev().max_by_key(|(_, it)| (it.term, it.index, it.condition)).ok_or(NoChoice::Empty)?;
-    // A survivor without a log names no incarnations, so its history is unknown.
+    // The history of a survivor that names no incarnations is unknown.
     let with_log = || with_data().map(|(_, it)| it).filter(|it| !it.incarnations.is_empty());
     for one in with_log() {
         if let Some(other) = with_log().find(|other| other.incarnations.is_disjoint(&one.incarnations)) {

@@ -44,8 +44,9 @@ impl DataDir {
     pub(crate) fn check_log_is_own(&self) -> Result<(), DataDirError> {
         let Some(original) = self.original() else { return Ok(()) };
         let text = format!(
-            "it is a copy of {original}, and its link member/wal points to the original's log in {}. Set --wal-dir to \
-             the copy of that log, or replace the link by that copy",
+            "it is a copy of {original}, and its link member/wal points to the original's log in {}. Replace the \
+             link by a copy of that log, or name the log with --wal-dir of the server, `snapshot export` or \
+             `survivor report`",
             self.log_path().display()
         );
         Err(DataDirError::refusal(self.path(), text))
