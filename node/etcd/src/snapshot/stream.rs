@@ -9,7 +9,7 @@ use quorate_core::Blob;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::parallel::Parallel;
-use quorate_core::raft::UNKNOWN_INCARNATION;
+use quorate_core::raft::{UNKNOWN_INCARNATION, restored};
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
 use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
@@ -52,7 +52,8 @@ impl<S: Rows> SnapshotStream<S> {
         let voters = status.raft.config.voters.keys().copied().collect();
         let position = RaftPosition { applied: published.applied, term: status.raft.term, voters };
         let mut incarnations: Vec<_> = status.raft.config.voters.values().copied().collect();
-        incarnations.retain(|incarnation| *incarnation != UNKNOWN_INCARNATION);
+        // A placeholder is the same in every cluster that is restored from one backup.
+        incarnations.retain(|it| *it != UNKNOWN_INCARNATION && !restored::is_placeholder(*it));
         let export = Export::with_incarnations(published.view.clone(), Pinned(published), &position, &incarnations);
         Ok(Self { remaining: export.bytes(), export, rest: Bytes::new() })
     }
