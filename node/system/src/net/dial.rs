@@ -21,8 +21,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of addresses that one dial tries at the same time.
 const ATTEMPTS_MAX: usize = 16;
-/// The head start of a direct connection over one through an HTTP proxy.
-const PROXY_DELAY: Duration = Duration::from_millis(500);
+/// The head start of a direct connection over one through an HTTP proxy. It allows for one lost SYN packet.
+const PROXY_DELAY: Duration = Duration::from_millis(1200);
+/// How long the proxy has after a refusal. That usually comes from the host itself, but may come from a firewall.
+const PROXY_TIMEOUT_AFTER_REFUSAL: Duration = Duration::from_millis(500);
 
 /// Connects to `host` with the default [`Dialer`].
 ///
@@ -72,12 +74,15 @@ impl Dialer {
         let Some(url) = variable.url_for(host, port) else { return direct.await };
         let mut tunnel = pin!(async { HttpProxy::parse(&url)?.tunnel(self, host, port).await });
         let both = |direct: io::Error, tunnel: io::Error| match direct.kind() {
-            ErrorKind::ConnectionRefused => direct, // The host is reachable without the proxy.
+            ErrorKind::ConnectionRefused => direct,
             kind => io::Error::new(kind, format!("{direct}; through {}: {tunnel}", variable.name())),
         };
         tokio::select! {
             result = &mut direct => match result {
                 Ok(stream) => Ok(stream),
+                Err(direct) if direct.kind() == ErrorKind::ConnectionRefused => {
+                    timeout(PROXY_TIMEOUT_AFTER_REFUSAL, tunnel).await.ok().and_then(Result::ok).ok_or(direct)
+                }
                 Err(direct) => tunnel.await.map_err(|tunnel| both(direct, tunnel)),
             },
             result = async { sleep(PROXY_DELAY).await; tunnel.as_mut().await } => match result {

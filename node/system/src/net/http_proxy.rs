@@ -2,10 +2,12 @@
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
+use std::sync::Once;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tracing::info;
 
 use super::{Dialer, split_host_port, without_zone};
 
@@ -112,7 +114,11 @@ impl<'a> HttpProxy<'a> {
         let mut stream = dialer.dial(self.host, self.port).await?;
         let status = tokio::time::timeout(dialer.connect_timeout, exchange(&mut stream, &request)).await??;
         match status.split(' ').nth(1) {
-            Some("200") => Ok(stream),
+            Some("200") => {
+                static LOGGED: Once = Once::new();
+                LOGGED.call_once(|| info!(proxy = self.host, address = target, "connected through an HTTP proxy"));
+                Ok(stream)
+            }
             _ => Err(io::Error::other(format!("the proxy answered {status:?}"))),
         }
     }
