@@ -1,0 +1,177 @@
+"""Three hosts on a bridge, each with a network namespace and a member. Clients and services run on the bridge itself.
+
+The caller must be in new network, mount and PID namespaces, so that nothing here reaches or outlives them.
+"""
+
+import base64
+import http.client
+import ipaddress
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from network_services import NameServer
+
+HOSTS = (1, 2, 3)
+# The host numbers of the bridge, and of an address that drops all packets.
+BRIDGE, BLACK_HOLE = 100, 99
+IPV4, IPV6, LINK_LOCAL = "10.0.0.{}", "fd00::{}", "fe80::{}"
+NAME = "m{}.peers.test"
+CLIENT_PORT, PEER_PORT, METRICS_PORT = 2379, 2380, 2381
+TIMEOUT = 60
+
+
+def shell(script: str, host: int = BRIDGE) -> None:
+    subprocess.run([*entering(host), "sh", "-ec", script], check=True, timeout=TIMEOUT)
+
+
+def entering(host: int) -> list[str]:
+    return [] if host == BRIDGE else ["nsenter", f"--net=net{host}"]
+
+
+def add_address(family: str, number: int) -> str:
+    return f"ip address add {family.format(number)}/{'24' if family == IPV4 else '64 nodad'} dev eth0"
+
+
+def bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    """Waits until `condition` returns a true value without a network error."""
+    deadline, problem = time.monotonic() + TIMEOUT, ""
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except (OSError, http.client.HTTPException) as error:
+            problem = f": {error}"
+        time.sleep(0.2)
+    raise AssertionError(f"timed out waiting until {what}{problem}")
+
+
+class Site:
+    """The attributes are the settings for the next start. In their texts, `{}` stands for a host's number."""
+
+    def __init__(self, server: Path, client: Path, families: tuple[str, ...]) -> None:
+        self.server, self.client, self.families = server, client, families
+        self.scheme = "http"
+        self.listen = "0.0.0.0"
+        self.peer_host = self.client_host = bracketed(families[0])
+        self.flags: dict[str, str] = {}
+        # etcd's releases use Go's own resolver.
+        self.variables = {"PATH": os.environ["PATH"], "GODEBUG": "netdns=go"}
+        self.members: dict[int, subprocess.Popen[bytes]] = {}
+        self.addresses = {host: families[0].format(host) for host in HOSTS}
+        self.connect_hosts()
+        self.dns = NameServer(families[0].format(BRIDGE))
+        for host in HOSTS:
+            self.register(host, host)
+        for name, text in {
+            "resolv.conf": f"nameserver {families[0].format(BRIDGE)}\nsearch peers.test\n",
+            "hosts": "127.0.0.1 localhost\n",
+            "nsswitch.conf": "hosts: files dns\n",
+            "host.conf": "",
+        }.items():
+            Path(name).write_text(text)
+            shell(f"[ ! -e /etc/{name} ] || mount --bind {name} /etc/{name}")
+
+    def connect_hosts(self) -> None:
+        shell("ip link add name eth0 address 02:00:00:00:01:00 type bridge mcast_snooping 0")
+        for host in HOSTS:
+            shell(f"""touch net{host}; unshare --net=net{host} true
+                ip link add name to{host} type veth peer name eth0 netns ./net{host}
+                ip link set to{host} master eth0 up""")
+        for host in (BRIDGE, *HOSTS):
+            steps = ["ip link set lo up", "ip link set eth0 addrgenmode none", "ip link set eth0 up"]
+            for family in self.families:
+                steps.append(add_address(family, host))
+                steps.append(f"ip neighbour add {family.format(BLACK_HOLE)} lladdr 02:00:00:00:00:99 dev eth0")
+            shell("\n".join(steps), host)
+
+    def register(self, host: int, number: int) -> None:
+        """Points the host's name at the addresses with this number. Each address has three reverse names."""
+        self.dns.records[NAME.format(host)] = addresses = [family.format(number) for family in self.families]
+        for address in addresses:
+            self.dns.records[ipaddress.ip_address(address).reverse_pointer] = ["a.test", NAME.format(host), "z.test"]
+
+    def spawn(self, name: str, host: int, *arguments: str) -> subprocess.Popen[bytes]:
+        with open(f"{name}.log", "ab") as log:
+            command = [*entering(host), str(self.server), *arguments]
+            return subprocess.Popen(command, stdout=log, stderr=log, env=self.variables)
+
+    def peer_url(self, host: int) -> str:
+        return f"{self.scheme}://{self.peer_host.format(host)}:{PEER_PORT}"
+
+    def endpoint(self, host: int) -> str:
+        return f"{self.client_host.format(host)}:{CLIENT_PORT}"
+
+    def start(self, host: int) -> None:
+        flags = {
+            "name": "m{}",
+            "initial-cluster": ",".join(f"m{other}={self.peer_url(other)}" for other in HOSTS),
+            "initial-advertise-peer-urls": self.peer_url(host),
+            "advertise-client-urls": f"http://{self.endpoint(host)}",
+            "listen-peer-urls": f"{self.scheme}://{self.listen}:{PEER_PORT}",
+            "listen-client-urls": f"http://{self.listen}:{CLIENT_PORT}",
+            "listen-metrics-urls": f"http://{self.listen}:{METRICS_PORT}",
+            "unsafe-no-fsync": "true",
+        } | self.flags
+        self.members[host] = self.spawn(f"m{host}", host, *(f"--{k}={v.format(host)}" for k, v in flags.items()))
+
+    def stop(self, host: int) -> None:
+        member = self.members.pop(host)
+        member.terminate()
+        member.wait(TIMEOUT)
+
+    def fetch(self, host: int, port: int, path: str, body: str | None = None) -> str:
+        for number, member in self.members.items():
+            assert member.poll() is None, f"m{number} has exited"
+        connection = http.client.HTTPConnection(self.addresses[host], port, timeout=10)
+        connection.request("POST" if body else "GET", path, body)
+        response = connection.getresponse()
+        text = response.read().decode()
+        if response.status != http.client.OK:
+            raise http.client.HTTPException(text)
+        return text
+
+    def call(self, host: int, method: str, **request: object) -> Any:
+        body = json.dumps(request, default=lambda data: base64.b64encode(data).decode())
+        return json.loads(self.fetch(host, CLIENT_PORT, f"/v3/{method}", body))
+
+    def metric(self, host: int, name: str) -> float:
+        lines = self.fetch(host, METRICS_PORT, "/metrics").splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith((name + " ", name + "{")))
+
+    def by_role(self) -> list[int]:
+        """Returns the hosts with the leader's first."""
+        return sorted(self.members, key=lambda host: -self.metric(host, "etcd_server_is_leader"))
+
+    def put(self, host: int, key: bytes, value: bytes) -> None:
+        until(f"m{host} accepts a write", lambda: self.call(host, "kv/put", key=key, value=value))
+
+    def expect(self, endpoint: str, key: str, value: str) -> None:
+        """Reads `key` with the command-line client."""
+
+        def is_read() -> bool:
+            flags = [f"--endpoints=http://{endpoint}", "--dial-timeout=15s", "--command-timeout=15s"]
+            command = [str(self.client), *flags, "get", key, "--print-value-only"]
+            done = subprocess.run(command, env=self.variables, capture_output=True, text=True, check=False)
+            if done.returncode:
+                raise ConnectionError(done.stderr[-300:])
+            assert done.stdout.strip() == value, f"{endpoint} returned {done.stdout[:100]!r}"
+            return True
+
+        until(f"the client reads from {endpoint}", is_read)
+
+    def check(self) -> None:
+        """Requires that every member accepts writes, and that the client then reads the last one."""
+        key = str(time.monotonic_ns())
+        for host in HOSTS:
+            self.put(host, key.encode(), str(host).encode())
+            assert self.metric(host, "etcd_server_proposals_committed_total") > 0
+        self.expect(self.endpoint(HOSTS[0]), key, str(HOSTS[-1]))
