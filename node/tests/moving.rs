@@ -6,6 +6,9 @@
 mod calls;
 mod canary;
 mod cluster;
+mod elections;
+mod harmless;
 mod peer_port;
 mod refusals;
 mod rolling;
+mod steps;

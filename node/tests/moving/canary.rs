@@ -56,6 +56,7 @@ async fn a_canary_replays_the_log_and_leaves_no_trace() {
             "client_urls": members_before[0].client_ur_ls,
         }},
     });
+    wait_migration("a connection is missing", &canary, |page| page["peers"] == expected["peers"]).await;
     assert_eq!(wait_equal(&canary, revision).await, expected);
     let metrics = ["following_etcd", "state_matches", "compared_revision", "halted"].map(|name| metric(&canary, name));
     assert_eq!(metrics, [1, 1, revision, 0]);

@@ -19,6 +19,7 @@ use tonic::{Status, Streaming};
 
 use crate::auth::{unary, with};
 use crate::authority::{self, Authority};
+use crate::etcd::{etcdctl, tool};
 use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, real_etcd, try_http_get, wait_for};
 
 /// The timing for a cluster with one voter, which cannot lose its leader however busy the machine is.
@@ -316,7 +317,47 @@ pub(super) async fn wait_switched(node: &Node) {
 
 /// Returns the value of the metric `quorate_migration_<name>`.
 pub(super) fn metric(node: &Node, name: &str) -> i64 {
-    let (page, prefix) = (http_get(node.client_port, "/metrics"), format!("quorate_migration_{name} "));
+    any_metric(node, &format!("quorate_migration_{name}")) as i64
+}
+
+/// Returns the value of a metric without labels.
+pub(super) fn any_metric(node: &Node, name: &str) -> f64 {
+    let (page, prefix) = (http_get(node.client_port, "/metrics"), format!("{name} "));
+    // etcd sends the page in chunks, whose sizes may stand in the middle of a line.
+    let page: String = page.split("\r\n").filter(|part| usize::from_str_radix(part, 16).is_err()).collect();
     let value = page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
     value.unwrap_or_else(|| panic!("{prefix}is missing in:\n{page}"))
+}
+
+/// Saves a backup of `node` with etcd's own tool.
+pub(super) fn backup(node: &Node) -> PathBuf {
+    let path = node.data_dir().with_extension("backup");
+    assert!(etcdctl(node.client_port, &format!("snapshot save {}", path.display())).0);
+    path
+}
+
+/// Replaces the directory of a stopped member with `backup`, using etcdutl with `more` flags. The IDs stay the same.
+pub(super) fn restore(node: &Node, backup: &Path, more: &[&str]) {
+    std::fs::remove_dir_all(node.data_dir()).unwrap();
+    let names =
+        ["--name", "--data-dir", "--initial-cluster", "--initial-cluster-token", "--initial-advertise-peer-urls"];
+    let (flags, mut words) = (node.flags(), vec!["snapshot", "restore", backup.to_str().unwrap()]);
+    words.extend(flags.windows(2).filter(|pair| names.contains(&&*pair[0])).flatten().map(String::as_str));
+    assert!(tool("etcdutl", &[&words, more].concat()).0);
+}
+
+/// Repeats a command of quoratectl on `node` until its JSON output or its error contains `text`, and returns the output.
+pub(super) async fn wait_quoratectl(node: &Node, words: &[&str], text: &str) -> String {
+    let program = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("quoratectl");
+    let (endpoint, until) = (format!("--endpoints=127.0.0.1:{}", node.client_port), Instant::now() + TIMEOUT);
+    loop {
+        let output = Command::new(&program).env_clear().args([&endpoint, "--write-out=json"]).args(words).output();
+        let output = output.expect("this test needs `cargo build --bin quoratectl`");
+        let json = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        if json.contains(text) {
+            return json.into_owned();
+        }
+        assert!(Instant::now() < until, "{words:?} does not print {text}: {output:?}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }

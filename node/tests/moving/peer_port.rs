@@ -65,7 +65,8 @@ fn status_code(stream: TcpStream) -> u16 {
 /// Checks that a member that has switched tells the etcd with the ID `from` to exit, and ignores its messages.
 pub(super) async fn assert_refuses_etcd(node: &Node, from: u64) {
     let etcd = Sender::new(from, node).await;
-    let term = status(node).await.raft_term + 1000;
+    // Only a member with a leader tells an etcd to exit.
+    let term = retry(node, "", get("any")).await.header.unwrap().raft_term + 1000;
     for stream in ["message", "msgapp"] {
         assert_eq!(etcd.request(&format!("GET /raft/stream/{stream}/{from:x}"), &[]), 410);
     }
