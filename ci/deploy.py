@@ -40,7 +40,7 @@ class Member:
     def __init__(self, name, command, env, paths):
         self.log = os.path.join(TMP, f"{name}.log")
         self.replace = lambda text: self.replaced(text, paths)
-        self.env = {variable: self.replace(value) for variable, value in env.items()}
+        self.env = {variable: self.replace(value) for variable, value in env.items() if value is not None}
         command = [SERVER, *map(self.replace, command[1:])]
         self.process = subprocess.Popen(command, env=self.env, stderr=open(self.log, "w"), cwd=TMP)
 

@@ -4,6 +4,7 @@
 #   node/deploy/certs.sh node/deploy/certs a b c
 #   docker compose -f node/deploy/compose.yaml up --detach
 #   docker compose -f node/deploy/compose.yaml exec a quoratectl member list
+# docs/operations/compose.md has the commands for backups and recovery.
 x-member: &member
   image: quorate
   restart: on-failure
@@ -32,7 +33,10 @@ x-environment: &environment
   ETCDCTL_CACERT: /certs/ca.crt
   ETCDCTL_CERT: /certs/tls.crt
   ETCDCTL_KEY: /certs/tls.key
+  # The value comes from your shell. Once authentication is enabled, the health check needs a login.
+  ETCDCTL_USER:
 
+# The volumes use the long syntax, because Compose reads "a:/data" as a path on the Windows drive A.
 services:
   a:
     <<: *member
@@ -41,7 +45,7 @@ services:
       ETCD_NAME: a
       ETCD_ADVERTISE_CLIENT_URLS: https://a:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://a:2380
-    volumes: ["./certs:/certs:ro", "a:/data"]
+    volumes: ["./certs:/certs:ro", {type: volume, source: a, target: /data}]
     ports: ["127.0.0.1:12379:2379"]
   b:
     <<: *member
@@ -50,7 +54,7 @@ services:
       ETCD_NAME: b
       ETCD_ADVERTISE_CLIENT_URLS: https://b:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://b:2380
-    volumes: ["./certs:/certs:ro", "b:/data"]
+    volumes: ["./certs:/certs:ro", {type: volume, source: b, target: /data}]
     ports: ["127.0.0.1:22379:2379"]
   c:
     <<: *member
@@ -59,8 +63,17 @@ services:
       ETCD_NAME: c
       ETCD_ADVERTISE_CLIENT_URLS: https://c:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://c:2380
-    volumes: ["./certs:/certs:ro", "c:/data"]
+    volumes: ["./certs:/certs:ro", {type: volume, source: c, target: /data}]
     ports: ["127.0.0.1:32379:2379"]
+  # Moves files during a recovery, because the members' image has no shell. `docker compose up` does not start it.
+  files:
+    image: debian:bookworm-slim
+    profiles: [tools]
+    network_mode: none
+    volumes:
+    - {type: volume, source: a, target: /a}
+    - {type: volume, source: b, target: /b}
+    - {type: volume, source: c, target: /c}
 
 volumes:
   a:
