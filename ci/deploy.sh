@@ -54,7 +54,7 @@ node/deploy/certs.sh "$tmp/certs" "${names[@]}" "${pods[@]}" 10.0.0.{1,2,3}
 
 export PYTHONPATH=$python
 # shellcheck disable=SC2016 # The inner shell expands these variables.
-unshare --net --mount --pid --fork --kill-child --mount-proc bash -euc '
+timeout --foreground --signal KILL 900 unshare --net --mount --pid --fork --kill-child --mount-proc bash -euc '
   tmp=$1 server=$2
   mount --bind "$tmp/hosts" /etc/hosts
   ip link set lo up

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart in node/deploy/helm.
 #   ci/helm.sh            checks the templates, and then follows docs/operations/helm.md on a real Kubernetes control plane
+#   ci/helm.sh --runbooks follows only the recovery runbooks
 #   ci/helm.sh --static   only checks the templates, which needs neither root nor a build
 # Variables:
 #   QUORATE_BIN          the server, with quoratectl beside it; otherwise both are built
@@ -28,5 +29,5 @@ python3 ci/helm/templates.py "$tmp"
 
 [ "$(id -u)" = 0 ] || skip "root, for namespaces"
 [ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
-timeout --foreground --signal KILL 1500 unshare --net --mount --pid --fork --kill-child --mount-proc \
-  python3 ci/helm/scenario.py "$tmp" "$(realpath "${QUORATE_BIN:-$target/debug/quorate}")"
+timeout --foreground --signal KILL 2400 unshare --net --mount --pid --fork --kill-child --mount-proc \
+  python3 ci/helm/scenario.py "$tmp" "$(realpath "${QUORATE_BIN:-$target/debug/quorate}")" "$@"

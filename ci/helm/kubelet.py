@@ -13,7 +13,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import signal
 import ssl
 import subprocess
@@ -21,17 +20,12 @@ import time
 from pathlib import Path
 from typing import Any
 
+from containers import container_command, create_host, create_image, create_switch, exec_command, first_process, run
+
 NAMESPACE = "quorate"
 HOST = "10.0.0.1"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
-ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 CONTROLLERS = "deployment,replicaset,statefulset,job,disruption,garbagecollector,serviceaccount,pvc-protection"
-
-
-def run(*command: str, stdin: str = "") -> str:
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{shlex.join(command)}: {done.stdout}{done.stderr}"
-    return done.stdout
 
 
 def replace(path: Path, content: bytes) -> None:
@@ -42,10 +36,7 @@ def replace(path: Path, content: bytes) -> None:
 
 def start_control_plane(tmp: Path, server: Path) -> None:
     """Starts the API server on a Quorate member of its own, and the controllers. Writes $KUBECONFIG."""
-    run("mount", "-t", "tmpfs", "tmpfs", "/run")
-    # Without a fixed address, the bridge would take one from its ports, which come and go.
-    bridge = "link add name switch address 02:00:00:00:00:01 up type bridge"
-    run("ip", "-batch", "-", stdin=f"link set lo up\n{bridge}\naddress add {HOST}/16 dev switch\n")
+    create_switch(HOST)
     pki = tmp / "pki"
     run("node/deploy/certs.sh", str(pki), HOST)
     (pki / "tokens").write_text("admin,admin,admin,system:masters\n")
@@ -129,10 +120,9 @@ class Pod:
         self.is_ready = False
         self.reported: Any = None
         self.log.write_text("")
-        link = f"link add name {self.network} up master switch type veth peer name eth0 netns {self.network}"
-        run("ip", "-batch", "-", stdin=f"netns add {self.network}\n{link}\n")
-        inside = f"link set lo up\nlink set eth0 up\naddress add {self.address}/16 dev eth0\n"
-        run("ip", "-netns", self.network, "-batch", "-", stdin=inside)
+        self.user = "{runAsUser}:{runAsGroup}".format(**self.spec["securityContext"])
+        self.entrance: Path = kubelet.tmp / "exec" / self.name
+        create_host(self.network, self.address)
 
     def volume(self, volume: Any) -> Path:
         """Returns the directory of a volume, after updating its files."""
@@ -145,7 +135,7 @@ class Pod:
         elif "configMap" in volume:
             found = api.call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")
             assert found or volume["configMap"]["optional"]
-            files = {key: value.encode() for key, value in (found["data"] if found else {}).items()}
+            files = {key: value.encode() for key, value in (found or {}).get("data", {}).items()}
         else:
             path = f"{CORE}/serviceaccounts/{self.spec['serviceAccountName']}/token"
             token = api.call("POST", path, {"spec": {}})["status"]["token"]
@@ -155,6 +145,9 @@ class Pod:
         directory.mkdir(parents=True, exist_ok=True)
         for key, content in files.items():
             replace(directory / key, content)
+        for file in directory.iterdir():
+            if file.name not in files:
+                file.unlink()
         return directory
 
     def variables(self, container: Any) -> dict[str, str]:
@@ -175,43 +168,41 @@ class Pod:
     def start(self) -> None:
         container, root = self.containers[0], self.kubelet.image
         volumes = {volume["name"]: volume for volume in self.spec["volumes"]}
-        steps = [["mount", "-t", "proc", "proc", f"{root}/proc"]]
-        for mount in container["volumeMounts"]:
-            options = "bind,ro" if mount.get("readOnly") else "bind"
-            steps.append(
-                ["mount", "-o", options, str(self.volume(volumes[mount["name"]])), f"{root}{mount['mountPath']}"]
-            )
+        mounts = [
+            (self.volume(volumes[mount["name"]]), mount["mountPath"], mount.get("readOnly", False))
+            for mount in container["volumeMounts"]
+        ]
         env = self.env = self.variables(container)
         command = [re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], word) for word in container["command"]]
-        user = "{runAsUser}:{runAsGroup}".format(**self.spec["securityContext"])
-        chroot = [str(shutil.which("chroot")), "--userspec", user, "--groups", "", str(root)]
-        steps.append(["exec", "env", "-i", *(f"{name}={value}" for name, value in env.items()), *chroot, *command])
-        namespaces = ["nsenter", f"--net=/run/netns/{self.network}", "unshare", "--mount", "--pid", "--kill-child"]
+        command = container_command(root, self.user, mounts, env, command)
+        self.entrance.unlink(missing_ok=True)
         with self.log.open("a") as log:
-            script = " && ".join(map(shlex.join, steps))
-            self.process = subprocess.Popen([*namespaces, "sh", "-c", script], stdout=log, stderr=log)
+            network = f"--net=/run/netns/{self.network}"
+            self.process = subprocess.Popen(["nsenter", network, *command], stdout=log, stderr=log)
 
     def process_id(self) -> int:
         """Returns the ID of the container's first process. Raises OSError or ValueError if it is not running."""
         if self.process is None:
             raise ProcessLookupError(self.name)
-        return int(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text())
+        return first_process(self.process.pid)
 
     def send(self, number: signal.Signals) -> None:
         with contextlib.suppress(OSError, ValueError):
             os.kill(self.process_id(), number)
 
-    def execute(self, command: str) -> str:
-        """Runs a command in the container, as `kubectl exec` does, and returns its output."""
-        context = self.spec["securityContext"]
-        user = [f"--setuid={context['runAsUser']}", f"--setgid={context['runAsGroup']}"]
-        enter = [str(shutil.which("nsenter")), f"--target={self.process_id()}", "--net", "--mount", "--root", "--wd"]
-        variables = [f"{name}={value}" for name, value in self.env.items()]
-        return run("env", "-i", *variables, *enter, *user, *command.split())
+    def publish_entrance(self) -> bool:
+        """Writes the script for `kubectl exec` once the container has its root directory. Returns whether it has."""
+        with contextlib.suppress(OSError, ValueError):
+            if not self.entrance.exists() and self.kubelet.image.samefile(f"/proc/{self.process_id()}/root"):
+                self.entrance.write_text(
+                    f'exec {shlex.join(exec_command(self.process_id(), self.user, self.env))} "$@"'
+                )
+        return self.entrance.exists()
 
     def stop(self) -> bool:
         """Sends SIGTERM to the container, and returns whether it has exited. There is no SIGKILL."""
         self.is_ready = False
+        self.entrance.unlink(missing_ok=True)
         if self.process is None or self.process.poll() is not None:
             return True
         self.send(signal.SIGTERM)
@@ -244,7 +235,7 @@ class Pod:
         for volume in self.spec["volumes"]:
             if "configMap" in volume:
                 self.volume(volume)
-        is_main = len(self.containers) == 1
+        is_main = self.publish_entrance() and len(self.containers) == 1
         probes = ["readinessProbe"] if self.is_ready else ["startupProbe", "livenessProbe", "readinessProbe"]
         self.report("Running" if is_main else "Pending", is_main and all(map(self.probe, probes)))
 
@@ -266,15 +257,10 @@ class Kubelet:
         self.pods: dict[str, Pod] = {}
         self.unschedulable: set[str] = set()
         self.numbers = itertools.count()
-        for path in ("usr/local/bin", "etc", "proc", "dev", "data", "certs", "cluster", "backups", ACCOUNT[1:]):
-            (self.image / path).mkdir(parents=True)
-        run("mount", "--rbind", "/dev", f"{self.image}/dev")
-        (self.image / "etc/nsswitch.conf").write_text("hosts: files\n")
-        for program in (server, server.with_name("quoratectl")):
-            shutil.copy(program, self.image / "usr/local/bin")
-            libraries = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
-            for library in re.findall(r"/\S+", libraries):
-                run("cp", "--dereference", "--parents", library, str(self.image))
+        (tmp / "exec").mkdir()
+        # On a busy disk, `quoratectl doctor` would report slow syncs.
+        run("mount", "--mkdir", "-t", "tmpfs", "tmpfs", str(tmp / "volumes"))
+        create_image(self.image, server)
 
     def claim_directory(self, claim: Any) -> Path:
         directory: Path = self.tmp / "volumes" / claim["metadata"]["uid"]

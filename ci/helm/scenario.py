@@ -1,31 +1,22 @@
 """Follows docs/operations/helm.md on a real control plane while a client writes. See ci/helm.sh."""
 
-import base64
 import contextlib
 import http.client
-import itertools
-import json
 import os
 import re
 import signal
-import ssl
 import sys
 import threading
 import time
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-from kubelet import CORE, NAMESPACE, Api, Kubelet, Pod, run, start_control_plane
-from polling import CALL_ERRORS, TIMEOUT, wait
-
-TMP, SERVER = map(Path, sys.argv[1:])
-CHART = "node/deploy/helm"
-CERTS = TMP / "certs"
-WAIT = ["--wait", f"--timeout={TIMEOUT}s"]
-# With the default bcrypt cost, logins time out in a debug build on a busy machine.
-VALUES = "--set=backup.enabled=true,backup.every=10s,backup.keep=2,extraArgs={--bcrypt-cost=4}"
+from containers import run
+from kubelet import NAMESPACE, Api, Kubelet, start_control_plane
+from polling import TIMEOUT, wait
+from recovery import follow_runbooks
+from release import CERTS, CHART, SERVER, TMP, VALUES, WAIT, Cluster, follow, lose_volume, terminal, tls, upgrade
 
 
 def fail() -> None:
@@ -50,116 +41,6 @@ def repeat(action: Callable[[], None], pause: float) -> None:
     threading.Thread(target=loop, daemon=True).start()
 
 
-def encode(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-def tls(certificate: Path | None) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=CERTS / "ca.crt")
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.check_hostname = False  # The test reaches pods by their addresses.
-    if certificate:
-        context.load_cert_chain(certificate, CERTS / "tls.key")
-    return context
-
-
-class Cluster:
-    """The release, as a user sees it."""
-
-    def __init__(self, kubelet: Kubelet) -> None:
-        self.kubelet, self.tls = kubelet, tls(CERTS / "app.crt")
-        self.password, self.tokens = "", dict[str, str]()
-        self.is_writing, self.keys = False, itertools.count()
-        self.acknowledged: list[str] = []
-        self.failed_writes = 0
-
-    def request(self, pod: int, path: str, body: Any, port: int = 2379, context: ssl.SSLContext | None = None) -> Any:
-        address = self.kubelet.pods[f"quorate-{pod}"].address
-        connection = http.client.HTTPSConnection(address, port, context=context or self.tls, timeout=10)
-        token = self.tokens.get(address) if "authenticate" not in path else None
-        with contextlib.closing(connection):
-            method = "GET" if body is None else "POST"
-            connection.request(
-                method, path, None if body is None else json.dumps(body), {"Authorization": token} if token else {}
-            )
-            response = connection.getresponse()
-            if response.status != 200:
-                self.tokens.pop(address, None)
-                raise http.client.HTTPException(response.read())
-            return json.load(response)
-
-    def call(self, pod: int, path: str, **body: Any) -> Any:
-        address = self.kubelet.pods[f"quorate-{pod}"].address
-        if self.password and address not in self.tokens:
-            login = {"name": "root", "password": self.password}
-            self.tokens[address] = self.request(pod, "/v3/auth/authenticate", login)["token"]
-        return self.request(pod, f"/v3/{path}", body)
-
-    def write(self) -> None:
-        """Puts a new key through one of the ready members, as a client of the Service would."""
-        pods = dict(self.kubelet.pods)
-        ready = [n for n in range(7) if (pod := pods.get(f"quorate-{n}")) and pod.is_ready]
-        if self.is_writing and ready:
-            number = next(self.keys)
-            key = encode(f"key-{number}")
-            try:
-                self.call(ready[number % len(ready)], "kv/put", key=key, value=key)
-                self.acknowledged.append(key)
-            except CALL_ERRORS:
-                self.failed_writes += 1
-
-    def members(self) -> list[Any]:
-        members: list[Any] = self.call(0, "cluster/member/list", linearizable=True)["members"]
-        return sorted(members, key=lambda member: member["peerURLs"])
-
-    def voters(self) -> list[str]:
-        return [member.get("name") for member in self.members() if not member.get("isLearner")]
-
-    def log(self, prefix: str) -> str:
-        """Returns the logs of the running pods whose names start with `prefix`."""
-        return "".join(pod.log.read_text() for name, pod in dict(self.kubelet.pods).items() if name.startswith(prefix))
-
-    def pod(self, prefix: str) -> Pod:
-        return next(pod for name, pod in dict(self.kubelet.pods).items() if name.startswith(prefix))
-
-    def wait_for_backups(self, count: int) -> None:
-        count += self.log("quorate-backup").count("Snapshot saved")
-        wait("there are new backups", lambda: self.log("quorate-backup").count("Snapshot saved") >= count)
-
-    def volume(self, claim: str) -> Path:
-        return self.kubelet.claim_directory(Api(TMP).call("GET", f"{CORE}/persistentvolumeclaims/{claim}"))
-
-    def processes(self, count: int) -> list[object]:
-        return [self.kubelet.pods[f"quorate-{pod}"].process for pod in range(count)]
-
-    def check(self, size: int, what: str) -> None:
-        """Checks the members and the pods, and that every member has every acknowledged write."""
-        names = [f"quorate-{pod}" for pod in range(size)]
-        wait(f"the members are {names}", lambda: self.voters() == names and len(self.members()) == size)
-        wait(
-            f"the pods are {names}",
-            lambda: sorted(filter(re.compile(r"quorate-\d$").match, dict(self.kubelet.pods))) == names,
-        )
-        count = len(self.acknowledged)
-        wait("writes succeed", lambda: not self.is_writing or len(self.acknowledged) > count + 5)
-        expected = set(self.acknowledged)
-        for pod in range(size):
-            found: list[Any] = []
-
-            def read(pod: int = pod, found: list[Any] = found) -> bool:
-                found.extend(self.call(pod, "kv/range", key=encode("key-"), range_end=encode("key."))["kvs"])
-                return True
-
-            wait(f"quorate-{pod} serves", read)
-            lost = expected - {kv["key"] for kv in found}
-            assert not lost, f"{what}: quorate-{pod} lacks {len(lost)} acknowledged writes"
-        print(f"ok: {what} ({len(expected)} writes so far, {self.failed_writes} failed)", flush=True)
-
-
-def upgrade(values: str, *flags: str) -> None:
-    run("helm", "upgrade", "quorate", CHART, "--reuse-values", "--set", values, *flags)
-
-
 def template(replicas: int) -> str:
     values = f"--set=replicas={replicas},backup.existingClaim=quorate-backup"
     return run("helm", "template", "quorate", CHART, "--namespace", NAMESPACE, VALUES, values)
@@ -168,12 +49,6 @@ def template(replicas: int) -> str:
 def apply(replicas: int) -> None:
     run("kubectl", "apply", "--filename=-", stdin=template(replicas))
     run("kubectl", "rollout", "status", "deployment/quorate-scaler", f"--timeout={TIMEOUT}s")
-
-
-def lose_volume(cluster: Cluster, pod: str) -> None:
-    old = cluster.kubelet.pods[pod]
-    run("kubectl", "delete", "--wait=false", f"pvc/data-{pod}", f"pod/{pod}")
-    wait("the pod is replaced", lambda: cluster.kubelet.pods[pod] is not old)
 
 
 def create_secret() -> None:
@@ -200,7 +75,7 @@ def grow_and_shrink(cluster: Cluster) -> None:
     assert len(cluster.voters()) == 3, "helm --wait returned early"
     cluster.is_writing = True
     cluster.check(3, "helm install")
-    assert cluster.pod("quorate-0").execute("quoratectl put greeting hello") == "OK\n"
+    assert terminal("kubectl exec quorate-0 -- quoratectl put greeting hello") == "OK\n"
     assert cluster.request(0, "/members", None, 2380, tls(CERTS / "tls.crt"))
     assert is_refused(lambda: cluster.request(0, "/members", None, 2380)), "an application reaches the peer port"
     assert is_refused(lambda: cluster.request(0, "/version", None, 2379, tls(None))), "a client needs no certificate"
@@ -232,8 +107,7 @@ def enable_authentication(cluster: Cluster) -> None:
     cluster.tokens.clear()
 
     # The manual stores the password first, so the pods must also accept one that they do not need yet.
-    run("kubectl", "create", "secret", "generic", "quorate-auth", "--from-literal=user=root:secret")
-    run("kubectl", "rollout", "restart", "deployment", "--selector=app.kubernetes.io/instance=quorate")
+    follow("store-password", {"PASSWORD": "secret"})
     for deployment in ("scaler", "backup"):
         run("kubectl", "rollout", "status", f"deployment/quorate-{deployment}", f"--timeout={TIMEOUT}s")
     cluster.wait_for_backups(1)
@@ -319,7 +193,6 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     backups = cluster.volume("quorate-backup")
     # The next backup may have begun before the last write, so wait for two.
     cluster.wait_for_backups(2)
-    cluster.pod("quorate-backup").execute("quoratectl doctor --endpoints quorate.quorate.svc:2379 --backups /backups")
 
     lose_volume(cluster, "quorate-0")
     wait("the pod waits", lambda: "Waiting for a quorum, because this pod has no data" in cluster.log("quorate-0"))
@@ -329,7 +202,7 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     run("kubectl", "delete", "--filename=-", stdin=template(1))
     run("kubectl", "delete", "pvc", "--selector=app.kubernetes.io/instance=quorate,app.kubernetes.io/component=member")
     run("kubectl", "delete", "configmap", "quorate-cluster")
-    job = re.findall(r"```yaml\n(.*?)```", Path("docs/operations/helm.md").read_text(), re.DOTALL)[0]
+    job = Path("ci/helm/restore-job.yaml").read_text()
     job = re.sub(r"backup-\w+-\w+\.db", max(backups.glob("*.db")).name, job)
     job = job.replace("- restore\n", "- restore\n        - --bump-revision=1000000000\n")
     run("kubectl", "create", "--filename=-", stdin=job)
@@ -348,12 +221,14 @@ def main() -> None:
     cluster = Cluster(Kubelet(TMP, SERVER))
     repeat(cluster.kubelet.sync, 0.7)
     repeat(cluster.write, 0.1)
-    grow_and_shrink(cluster)
-    enable_authentication(cluster)
-    interrupt_and_repair(cluster)
-    change_quickly_and_crash(cluster)
-    without_helm(cluster)
-    lose_everything_and_restore(cluster)
+    follow_runbooks(cluster)
+    if "--runbooks" not in sys.argv:
+        grow_and_shrink(cluster)
+        enable_authentication(cluster)
+        interrupt_and_repair(cluster)
+        change_quickly_and_crash(cluster)
+        without_helm(cluster)
+        lose_everything_and_restore(cluster)
     print("all steps passed", flush=True)
     os._exit(0)
 

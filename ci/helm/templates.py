@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from containers import run
+
 CHART = "node/deploy/helm"
 EVERYTHING = (
     "backup.enabled=true,monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,"
@@ -19,6 +21,7 @@ BAD_VALUES = {
     "replicas=0": "replicas",
     "replicas=4": "1, 3, 5, 7",
     "replicas=three": "replicas",
+    "maintenance=yes": "maintenance",
     "replicaCount=3": "replicaCount",
     "antiAffinity=soft": "preferred",
     "persistence.size=8GB": "size",
@@ -29,12 +32,6 @@ BAD_VALUES = {
     "extraArgs={--force-new-cluster}": "must not contain --force-new-cluster",
     "extraArgs={--initial-cluster-state=new}": "must not contain --initial-cluster-state=new",
 }
-
-
-def run(*command: str, stdin: str = "") -> str:
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
 
 
 def render(values: str, chart: str = CHART) -> dict[str, Any]:
@@ -62,6 +59,18 @@ def main(tmp: Path) -> None:
         assert changed == ["Deployment/db-quorate-scaler"], f"replicas changes {changed}"
     assert "replicas" not in sizes[0]["StatefulSet/db-quorate"]["spec"]
     print("ok: replicas changes only the scaler")
+
+    objects = render("backup.enabled=true")
+    claims = (
+        objects["StatefulSet/db-quorate"]["spec"]["volumeClaimTemplates"][0],
+        objects["PersistentVolumeClaim/db-quorate-backup"],
+    )
+    member_gib, backup_gib = (int(it["spec"]["resources"]["requests"]["storage"].removesuffix("Gi")) for it in claims)
+    quota_gib = int(re.findall(r"0 means (\d+) GiB", Path("docs/reference/server-flags.md").read_text())[0])
+    keep = int(re.findall(r"--keep=(\d+)", json.dumps(objects))[0])
+    # These are the rules in the manual's section "Volume sizes".
+    assert member_gib >= 10 * quota_gib and backup_gib >= 1.5 * (keep + 1) * quota_gib, (member_gib, backup_gib)
+    print("ok: the default volumes fit the default quota")
 
     version = re.findall(r'^version = "(.*)"$', Path("Cargo.toml").read_text(), re.MULTILINE)[0]
     run("helm", "package", CHART, "--destination", str(tmp))
