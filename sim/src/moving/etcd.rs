@@ -98,6 +98,11 @@ impl Etcd {
         self.raft.term
     }
 
+    /// Returns whether this member campaigns when it has no leader, and then asks `other` for its vote.
+    pub(crate) fn asks_for_vote(&self, other: NodeId) -> bool {
+        self.raft.voters.contains(&self.raft.id) && self.raft.voters.contains(&other.0)
+    }
+
     fn id(&self) -> NodeId {
         NodeId(self.raft.id)
     }

@@ -39,6 +39,7 @@ use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::addresses::CLUSTER;
+use crate::time::Nanos;
 
 /// The size that a large store reports.
 const LARGE_BYTES: u64 = 100 << 20;
@@ -63,6 +64,8 @@ pub(crate) struct Quorate {
     is_hash_wanted: bool,
     /// The time at which this process last asked an etcd for a hash.
     hash_asked: Option<Instant>,
+    /// The true time at which the adapter last reported a stalemate.
+    pub(crate) stalemate_reported: Option<Nanos>,
     disk: Disk,
     archive: (Writer<SimDisk>, Reader<SimDisk>),
     /// The entries to archive before the next write to the log.
@@ -94,6 +97,7 @@ impl Quorate {
             watch: None,
             is_hash_wanted: false,
             hash_asked: None,
+            stalemate_reported: None,
             disk: disk.clone(),
             archive: disk.open_archive(),
             runs: Vec::new(),
@@ -104,10 +108,6 @@ impl Quorate {
     /// Returns the adapter's status, until the member refuses etcd's protocol.
     pub(crate) fn following(&self) -> Option<&Status> {
         self.adapter.as_ref().map(Adapter::status).filter(|status| !status.is_switched)
-    }
-
-    pub(crate) fn reports_stalemate(&self) -> bool {
-        self.adapter.as_ref().is_some_and(|adapter| adapter.stalemate().is_some())
     }
 
     fn flush_archive(&mut self) {
@@ -310,6 +310,7 @@ impl Process for Quorate {
                 );
                 self.runs.extend(adapter.take_runs());
                 self.lookups = adapter.take_lookups();
+                self.stalemate_reported = adapter.stalemate().map(|_| cx.now).or(self.stalemate_reported);
             }
             None => self.driver.turn(cx.local, &mut self.events, &mut effects),
         }

@@ -120,7 +120,12 @@ impl Adapter {
         }
         let (etcds, quorates) = self.live_voters(turn);
         let has_majority = 2 * (etcds.len() + quorates.len() + 1) > status.config.voters.len();
-        etcds.iter().find_map(|id| self.relay.blocked.get(id)).copied().filter(|_| has_majority)
+        let blocked = etcds.iter().find_map(|id| self.relay.blocked.get(id)).copied().filter(|_| has_majority);
+        // A voter that this member cannot reach may be the leader.
+        let sees_all = etcds.len() + quorates.len() + 1 == status.config.voters.len();
+        let listens = status.config.voters.contains_key(&turn.own()) && self.halted.is_none();
+        let is_quiet = turn.now >= self.campaign.candidate_heard + STALEMATE_TIMEOUTS * self.campaign.election_timeout;
+        blocked.or(etcds.first().copied().map(Stalemate::NoCandidate).filter(|_| sees_all && listens && is_quiet))
     }
 
     /// Returns whether all other voters except `leader` are known to have started Quorate. They may be down now.

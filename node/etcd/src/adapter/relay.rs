@@ -36,6 +36,9 @@ pub enum Stalemate {
     /// This etcd has no entry of any leader, so it may have been restored from a backup, and must not get older entries.
     #[error("etcd member {:x} has no entry of any leader, and may have been restored from a backup", .0.0)]
     NewLog(NodeId),
+    /// All voters run, but no etcd asks for this member's vote, so it cannot find out which entries this etcd lacks.
+    #[error("etcd member {:x} asks for no votes, probably because it has not received a change of members", .0.0)]
+    NoCandidate(NodeId),
 }
 
 impl Stalemate {

@@ -48,22 +48,24 @@ impl World {
     /// Checks that no Quorate voter can send its entries to the etcd voter with the longest log, and that one reports it.
     fn check_stalemate(&self, voters: &[NodeId]) -> Verdict {
         let etcds = voters.iter().filter_map(|id| match &self.machine(*id).software {
-            Software::Etcd(etcd) => Some((etcd.log_position(), etcd.term())),
+            Software::Etcd(etcd) => Some(etcd),
             _ => None,
         });
-        let (theirs, their_term) = etcds.max().expect("an etcd voter runs");
+        let etcd = etcds.max_by_key(|etcd| etcd.log_position()).expect("an etcd voter runs");
+        let (theirs, their_term) = (etcd.log_position(), etcd.term());
         let mut is_reported = false;
         for id in voters {
             let Software::Quorate(quorate, disk) = &self.machine(*id).software else { continue };
             let ours @ (last_term, _) = quorate.log_position();
             let has_cause = their_term > last_term
                 || theirs.0 == 1
+                || !etcd.asks_for_vote(*id)
                 || theirs < disk.originals_after.get()
                 || self.oracles.log.is_of_quorate(Term(last_term));
             if ours > theirs && !has_cause {
                 return Err(Oracle::Liveness.violation(format!("member {id} does not pass its entries on to etcd")));
             }
-            is_reported |= quorate.reports_stalemate();
+            is_reported |= quorate.stalemate_reported > Some(self.oracles.last_commit.0);
         }
         if is_reported { Ok(()) } else { Err(Oracle::Liveness.violation("no member reports the stalemate")) }
     }
