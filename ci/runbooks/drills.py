@@ -71,7 +71,7 @@ def lost_disk(cluster: Cluster, rng: random.Random) -> None:
     member = rng.choice(MEMBERS)
     cluster.layout.kill(member)
     cluster.layout.lose_disk(member)
-    cluster.layout.start(member)
+    cluster.layout.rejoin(member)
 
 
 def replaced_data(cluster: Cluster, rng: random.Random) -> None:

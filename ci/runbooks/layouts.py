@@ -88,6 +88,10 @@ class Layout(ABC):
     def stop(self, member: int) -> None:
         self.follow("stop", member)
 
+    def rejoin(self, member: int) -> None:
+        """Starts a member that has no data."""
+        self.start(member)
+
     def start_all(self) -> None:
         for member in MEMBERS:
             self.start(member)
@@ -150,7 +154,10 @@ class Plain(Layout):
     def replace_data(self, member: int) -> None:
         self.stop(member)
         self.follow("set-aside", member)
-        self.start(member)
+        self.rejoin(member)
+
+    def rejoin(self, member: int) -> None:
+        self.start(member, "--initial-cluster-state=existing")
 
 
 class Service(Layout):
