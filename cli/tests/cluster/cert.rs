@@ -16,6 +16,16 @@ const AS_ROOT: &str =
     "--cacert pki/clients/root/ca.crt --cert pki/clients/root/client.crt --key pki/clients/root/client.key";
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 
+/// Returns whether OpenSSL 3 or later is installed. With `QUORATE_CI=1`, it must be.
+fn has_openssl() -> bool {
+    let is_installed = Shell::after(":").run("openssl version | grep '^OpenSSL [3-9]'").is_ok();
+    if !is_installed {
+        assert_ne!(std::env::var("QUORATE_CI").as_deref(), Ok("1"), "this test needs OpenSSL 3");
+        eprintln!("skipped: this test needs OpenSSL 3");
+    }
+    is_installed
+}
+
 /// A temporary directory in which shell commands run.
 struct Shell(tempfile::TempDir);
 
@@ -81,6 +91,9 @@ impl Shell {
 
 #[test]
 fn each_certificate_is_valid_only_for_its_ca_and_purpose() {
+    if !has_openssl() {
+        return;
+    }
     let shell = Shell::after("umask 0; quoratectl cert create pki m=10.0.0.1,fd00::1,*.db.example --client root");
     for (ca, check, file, is_valid) in [
         ("ca", "sslserver -verify_ip fd00::1", "members/m/server", true),
@@ -152,6 +165,9 @@ fn renewal_keeps_owners_modes_links_and_the_rest_of_a_file() {
 
 #[test]
 fn old_and_new_files_work_together_after_extending_a_ca_of_any_key_type() {
+    if !has_openssl() {
+        return;
+    }
     for key in ["rsa:2048", "ed25519", "ec -pkeyopt ec_paramgen_curve:P-384", "ec -pkeyopt ec_paramgen_curve:P-521"] {
         let shell = Shell::after(&format!(
             "mkdir -p pki/ca
@@ -169,6 +185,9 @@ fn old_and_new_files_work_together_after_extending_a_ca_of_any_key_type() {
 
 #[test]
 fn certs_sh_keeps_its_ca() {
+    if !has_openssl() {
+        return;
+    }
     let shell = Shell::after("certs.sh new a; cp -a new old; certs.sh new b fd00::1; quoratectl cert renew new");
     shell.ok("cmp old/ca.key new/ca.key; openssl verify -CAfile old/ca.crt -verify_ip fd00::1 new/tls.crt");
     shell.fails("rm new/ca.key; certs.sh new c", "ca.key");
@@ -177,6 +196,9 @@ fn certs_sh_keeps_its_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_each_certificate_of_a_running_member_until_it_is_renewed() {
+    if !has_openssl() {
+        return;
+    }
     let shell = Shell::after("quoratectl cert create pki m --client root,app --ca-days 9");
     let server = Server::start_with(shell.0.path(), "unixs", &shell.member_flags("m")).await;
     let findings = |expected: &[&str]| shell.await_findings(&server.endpoint, expected);
