@@ -28,7 +28,9 @@ async fn a_waiter_whose_lease_was_revoked_does_not_run_its_program() {
     let server = Server::start(folder.path()).await;
     run(&server.endpoint, &["put", "l/holder", "yes"]);
     let mut waiter = Going::start(&server.endpoint, &["lock", "l", "--ttl=600", "--", "echo", "locked"]);
+    let began = std::time::Instant::now();
     let lease = loop {
+        assert!(began.elapsed().as_secs() < 60, "the waiter has not created its key");
         let keys = run(&server.endpoint, &["get", "l/", "l/holder", "--keys-only"]).1;
         if let Some(lease) = keys.trim().strip_prefix("l/") {
             break lease.to_owned();
