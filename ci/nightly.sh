@@ -28,6 +28,11 @@ part ci/sim.sh "$((day * 10000))..$((day * 10000 + 4000))" --require-marks
 # Moves from a model of etcd. The campaigns above have built the simulator with this feature.
 part cargo run --release --locked -p quorate-sim --features marks -- move --jobs "$(nproc)" \
   --seeds "$((day * 10000))..$((day * 10000 + 5000))"
+# Faults that stay, for the members and for our own clients.
+part cargo run --release --locked -p quorate-sim --features marks -- liveness --jobs "$(nproc)" \
+  --seeds "$((day * 10000))..$((day * 10000 + 2000))"
+part cargo run --release --locked -p quorate-sim --features marks -- failover --jobs "$(nproc)" \
+  "$((day * 10000))..$((day * 10000 + 2000))"
 # Simulated code that a campaign does not run must be listed with the reason.
 part ci/sim-coverage.sh 0..1000
 # Tests shrinking and the kill matrix, which both need mutants.
@@ -47,13 +52,16 @@ part env QUORATE_CI=1 JEPSEN_SEED="$day" ci/jepsen.sh routes
 part ci/takeover.sh "$((day * 1000))..$((day * 1000 + 120))"
 part ci/move.sh "$((day * 30))..$((day * 30 + 30))"
 part ci/move.sh pause 3.7 -- --snapshot-catchup-entries 100000
-# `.ci/run` runs these tests only with etcd 3.5.
+# `.ci/run` runs these tests only with etcd 3.5. They call quoratectl, which belongs to another package.
+part cargo build --locked --bin quoratectl
 for version in 3.6 3.7; do
-  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version" etcd)" cargo test --locked -p quorate-node --test all moving::
+  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version")" cargo test --locked -p quorate-node --test all moving::
 done
 # The long forms of the generated tests. `cargo test --workspace` runs a short slice of each.
 part env QUORATE_PROXY_FROM="$((day * 10000))" QUORATE_PROXY_SEEDS=2000 cargo test --release --locked -p quorate-sim --test all proxy::
 part env QUORATE_DATADIR_ROWS=all cargo test --locked -p quorate-node --test all datadir::table
+part env QUORATE_PERMISSIONS=all cargo test --locked -p quorate-node --test all permissions::
+part env RESTORE_SEEDS=20000 cargo test --locked -p quorate-core --test all raft_bootstrap::restores
 part env QUORATE_ROLLING_ROUNDS=50 cargo test --locked -p quorate-node --test all rolling_restart::
 part env QUORATE_HEADER_SEEDS=2000 cargo test --locked -p quorate-node --test all honest::any_authority
 part env QUORATE_CI=1 QUORATE_SEEDS="$((day * 10000))..$((day * 10000 + 3000))" \
@@ -63,6 +71,15 @@ part env QUORATE_CI=1 QUORATE_SEEDS="$((day * 1000000))..$((day * 1000000 + 2000
 for version in 3.4 3.5 3.6 3.7; do
   part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version" etcd)" cargo test --locked -p quorate-node --test all etcd_flags::
 done
+# The long forms of the generators that end `.ci/run`.
+programs=${CARGO_TARGET_DIR:-target}/release
+part cargo build --release --locked --bin quorate --bin quoratectl
+part ci/network/network.py --quorate "$programs" --etcd "$(ci/etcd.sh 3.7)"
+part ci/failover.py "$programs"
+part ci/failover.py "$programs" --etcd "$(ci/etcd.sh 3.5 etcd)/etcd"
+part ci/backups.py "$programs/quorate" "$programs/quoratectl" --seeds "$day"
+part ci/backups.py "$(ci/etcd.sh 3.7)/etcd" "$programs/quoratectl" --seeds "$day"
+part env QUORATE_CI=1 ci/runbooks.sh "$((day * 10))..$((day * 10 + 10))"
 part env QUORATE_CI=1 ci/kubeadm.sh --full
 # This version of kubeadm writes --experimental-* flags.
 part env QUORATE_CI=1 KUBERNETES_VERSION=1.32.3 ci/kubeadm.sh --full

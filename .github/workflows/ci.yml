@@ -29,7 +29,9 @@ jobs:
             ~/go/pkg/mod
             target
           key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd-*/go.sum') }}
-      - run: bash .ci/run
+      - uses: mamba-org/setup-micromamba@v2
+      # The script installs packages, and the runbook tests create namespaces with several users.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
 
   simulate:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
