@@ -45,8 +45,8 @@ pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Resu
     let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
-    // `s` is short for `snapshot` in etcd's tools, so `status` must not make it ambiguous.
-    let older = unique(&typed, program.first_words().filter(|word| *word != "status"));
+    // `s` is short for `snapshot` in etcd's tools, so our own commands must not make it ambiguous.
+    let older = unique(&typed, program.first_words().filter(|word| !["status", "survivor"].contains(word)));
     let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else { return Err(typed) };
     let own = program.commands().find(|command| command.name == first);
     // `migrate` is also a command, which ignores its arguments. So its flags take precedence over a subcommand.
