@@ -11,7 +11,7 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::Kind;
 
 use super::Counts;
-use crate::oracles::{Oracle, Verdict};
+use crate::oracles::{Oracle, Verdict, Violation};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The time for the majority to elect a leader, with some split votes.
@@ -42,27 +42,31 @@ impl Promises {
 
     pub(super) fn check_event(&mut self, kv: &KeyValue) -> Verdict {
         let (first, now) = (*self.written.entry(kv.value.clone()).or_insert(kv.mod_revision), kv.mod_revision);
-        require(first == now, Oracle::History, || format!("{:?} was written at revisions {first} and {now}", kv.value))
+        require(first == now, || {
+            Oracle::History.violation(format!("{:?} was written at revisions {first} and {now}", kv.value))
+        })
     }
 
     pub(super) fn check_failed_call(&self, client: usize, kind: Kind, began: Nanos) -> Verdict {
         let text = || format!("client {client}: the {kind:?} that began at {} ms has failed", began / MILLI);
-        require(began < self.settled, Oracle::Progress, text)
+        require(began < self.settled, || Oracle::Progress.violation(text()))
     }
 
     /// Checks a watch that is waiting for the revision `next`.
     pub(super) fn check_watch(&self, client: usize, now: Nanos, next: i64) -> Verdict {
         let Some((revision, &at)) = self.acknowledged.range(next..).next() else { return Ok(()) };
         let text = || format!("client {client}: the watch lacks revision {revision} from {} ms", at / MILLI);
-        require(now < at.max(self.settled) + WATCH_DELAY_MAX, Oracle::Watch, text)
+        require(now < at.max(self.settled) + WATCH_DELAY_MAX, || Oracle::Watch.violation(text()))
     }
 }
 
 /// Checks a lease that its holder considers valid until `expires`.
 pub(super) fn check_lease(client: usize, now: Nanos, expires: Nanos) -> Verdict {
-    require(now < expires, Oracle::Lease, || format!("client {client} has lost its lease at {} ms", now / MILLI))
+    require(now < expires, || {
+        Oracle::Lease.violation(format!("client {client} has lost its lease at {} ms", now / MILLI))
+    })
 }
 
-fn require(holds: bool, oracle: Oracle, text: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(oracle.violation(text())) }
+fn require(holds: bool, violation: impl FnOnce() -> Violation) -> Verdict {
+    if holds { Ok(()) } else { Err(violation()) }
 }

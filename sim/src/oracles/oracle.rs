@@ -53,7 +53,7 @@ oracles! {
     Matched = "matched" in ["oracles/consensus.rs"],
     /// A leader credits a follower only with entries that the follower has acknowledged in its term, and sends it the
     /// entries that it lacks.
-    Replication = "replication" in ["oracles/replication.rs"],
+    Replication = "replication" in ["liveness/slow_links.rs", "oracles/replication.rs"],
     /// A majority of the voters has durably stored each entry that a leader commits.
     Quorum = "quorum" in ["oracles/membership.rs"],
     /// A member applies each entry once and in order.
@@ -86,6 +86,7 @@ oracles! {
     Compaction = "compaction" in ["oracles/reference.rs"],
     /// Responses are strictly serializable; all members create the same revisions, each once.
     History = "history" in [
+        "failover/oracle.rs",
         "moving/oracles.rs",
         "moving/oracles/state.rs",
         "oracles/history.rs",
@@ -102,6 +103,7 @@ oracles! {
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
+        "failover/oracle.rs",
         "final_phase/drills/overload.rs",
         "moving/oracles/leases.rs",
         "oracles/lease.rs",
@@ -116,11 +118,18 @@ oracles! {
         "actors/external_watches.rs",
         "actors/lock_clients.rs",
         "actors/watch_clients.rs",
+        "failover/oracle.rs",
         "moving/oracles/watches.rs",
         "oracles/watch.rs",
     ],
     /// Watchers that request it get progress notifications while nothing changes.
-    Progress = "progress" in ["actors/control_plane.rs", "actors/external_watches.rs", "actors/watch_clients.rs"],
+    Progress = "progress" in [
+        "actors/control_plane.rs",
+        "actors/external_watches.rs",
+        "actors/watch_clients.rs",
+        "failover/network.rs",
+        "failover/oracle.rs",
+    ],
     /// A lock has one holder, and an election one leader; all waiters get their turn.
     Lock = "lock" in ["actors/lock_clients.rs", "oracles/lock.rs"],
     /// The cache of a controller equals the store, and keeps up with it.
@@ -161,16 +170,25 @@ oracles! {
     /// healed, everything works in bounded time.
     Liveness = "liveness" in [
         "final_phase.rs",
+        "liveness/bench.rs",
+        "liveness/lasting_faults.rs",
+        "liveness/services.rs",
         "moving/operator.rs",
         "moving/operator/drills.rs",
-        "moving/operator/ending.rs",
+        "moving/operator/stalemate.rs",
+        "moving/operator/trials.rs",
         "oracles/liveness.rs",
     ],
     /// On a healed cluster every kind of call succeeds and has its effect, while a client writes.
     Availability = "availability" in ["final_phase/drills/calls.rs"],
     /// A follower that needs a snapshot, and a watcher that is behind, catch up while a client writes.
     /// Huge requests and stalled syncs cause no election.
-    Load = "load" in ["final_phase/drills.rs", "final_phase/drills/overload.rs", "final_phase/drills/snapshot.rs"],
+    Load = "load" in [
+        "final_phase/drills.rs",
+        "final_phase/drills/overload.rs",
+        "final_phase/drills/snapshot.rs",
+        "liveness/bench.rs",
+    ],
     /// A leader that serves later requests does not let an earlier request time out.
     Starvation = "starvation" in ["oracles/starvation.rs"],
     /// A member keeps neither requests that have timed out nor old versions of its rows.
@@ -192,7 +210,13 @@ oracles! {
     /// In a move, a member passes on only entries that the leader of their term could have sent.
     Relay = "relay" in ["moving/oracles/log.rs"],
     /// In a move, nothing makes an etcd panic or raises an alarm in it.
-    Harm = "harm" in ["moving/etcd.rs", "moving/oracles/log.rs"],
+    Harm = "harm" in [
+        "moving/etcd.rs",
+        "moving/operator/trials.rs",
+        "moving/oracles/log.rs",
+        "moving/quorate.rs",
+        "moving/quorate/forced.rs",
+    ],
     /// Before the switch of a move, the operator can return to a cluster of etcd alone.
     WayBack = "way-back" in ["moving/operator.rs"],
     /// In the v2 API, writes and quorum reads are linearizable, watches are complete, and nodes expire, but not early.
