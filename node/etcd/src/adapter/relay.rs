@@ -133,6 +133,10 @@ impl Relay {
     /// Starts a transfer to the candidate `etcd`, if its log ends at `theirs` and is behind this member's log. `its_term` is
     /// its current term.
     pub(super) fn pass_on(&mut self, (etcd, its_term): (NodeId, Term), theirs: Position, turn: &Turn<'_>) {
+        // Once restored members have elected a leader, their logs no longer look new, but are still unrelated.
+        if self.blocked.values().any(|it| matches!(it, Stalemate::NewLog(_))) {
+            return;
+        }
         let (raft, status) = (turn.replica().raft(), turn.replica().raft().status());
         let Some((index, term)) = raft.last_possible_match(status.last, status.term) else { return };
         let ours = Position::new(term.0, index.0);
