@@ -15,6 +15,8 @@ pub mod etcd;
 mod member;
 mod ports;
 mod process;
+#[doc(hidden)]
+pub mod programs;
 pub mod test_program;
 mod usage;
 

@@ -6,10 +6,9 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use crate::{Cluster, Error, Result};
+use crate::{Cluster, Error, Result, programs};
 
 /// This variable passes a member's arguments to its process, one per line.
 const VARIABLE: &str = "QUORATE_TEST_MEMBER";
@@ -20,7 +19,7 @@ pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
     let program = std::env::current_exe().map_err(|error| Error::Start { program: test.into(), error })?;
     let mut cluster = Cluster::new(dir, size)?;
     for member in 0..size {
-        let mut command = Command::new(&program);
+        let mut command = programs::command(&program);
         command.args([test, "--exact", "--nocapture"]).env(VARIABLE, cluster.arguments(member).join("\n"));
         cluster.processes[member].start(&mut command)?;
     }
