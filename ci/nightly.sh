@@ -55,7 +55,7 @@ part ci/move.sh pause 3.7 -- --snapshot-catchup-entries 100000
 # `.ci/run` runs these tests only with etcd 3.5. They call quoratectl, which belongs to another package.
 part cargo build --locked --bin quoratectl
 for version in 3.6 3.7; do
-  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version")" cargo test --locked -p quorate-node --test all moving::
+  part env QUORATE_CI=1 QUORATE_ETCD="$(ci/etcd.sh "$version")" cargo test --locked -p quorate-node --test all online_migration::
 done
 # The long forms of the generated tests. `cargo test --workspace` runs a short slice of each.
 part env QUORATE_PROXY_FROM="$((day * 10000))" QUORATE_PROXY_SEEDS=2000 cargo test --release --locked -p quorate-sim --test all proxy::

@@ -329,7 +329,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "migrate status",
         "[options]",
-        "Shows the progress of a move from etcd, its next step and the way back",
+        "Shows the progress of a migration from etcd, its next step and the way back",
         migrate::FLAGS,
         "migrate status",
     )

@@ -248,7 +248,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let problem = format!("has a clock that is at least {seconds:.0} s ahead of {behind}'s");
         add(ahead, "clock", problem, "synchronize both clocks with NTP");
     }
-    // During a move from etcd, only members that run the same program are compared.
+    // During a migration from etcd, only members that run the same program are compared.
     for is_quorate in [true, false] {
         let alike = cluster.answers().filter(|answer| answer.quorate.is_some() == is_quorate);
         let versions = Vec::from_iter(alike.map(version).collect::<BTreeSet<_>>());
@@ -355,7 +355,11 @@ mod tests {
         let full = |it: &mut Answer| (it.status.db_size, it.status.db_size_quota) = (80, 100);
         assert_eq!(after(full), of_m2("quota"));
         assert_eq!(after(|it| it.status.version = "3.6.0".into()), [("cluster".to_owned(), "versions")]);
-        assert_eq!(after(|it| it.quorate = Some("0.1.0".into())), [], "a move from etcd is not an unfinished upgrade");
+        assert_eq!(
+            after(|it| it.quorate = Some("0.1.0".into())),
+            [],
+            "a migration from etcd is not an unfinished upgrade"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The state of a move from etcd, and the decision about its next step. `quoratectl migrate status` collects the facts.
+//! The state of a migration from etcd, and the decision about its next step. `quoratectl migrate status` collects the facts.
 
 pub(crate) mod plan;
 pub(crate) mod report;

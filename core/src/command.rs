@@ -31,10 +31,10 @@ impl Origin {
         BootId::from_field(self.incarnation)
     }
 
-    /// Returns the origin for the entry at `index` of a log that etcd wrote before Quorate took over the cluster.
+    /// Returns the origin for the entry at `index` of a log that etcd wrote before the cluster migrated to Quorate.
     ///
     /// Such an entry was proposed only once, so it is not deduplicated. It does not change the state hash, because one
-    /// member's state may already include it at the takeover while another member still has to apply it.
+    /// member's state may already include it at the conversion while another member still has to apply it.
     #[must_use]
     pub fn in_etcd(index: LogIndex) -> Self {
         Self { member: NodeId(0), incarnation: Incarnation(0), sequence: index.0 }

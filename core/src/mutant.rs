@@ -18,7 +18,7 @@
 //! | U | users |
 //! | Q | quotas, alarms and automatic compaction |
 //! | F | feature levels |
-//! | M | moving from a running etcd |
+//! | M | migration from a running etcd |
 //! | J | the checkers of `quorate-jepsen` |
 //! | O | the simulator's oracles |
 //! | V | the v2 API |

@@ -27,7 +27,7 @@
 //! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
 //! | `rollback.rs` | detection of followers whose disk was reverted to an older copy |
 //! | `former_cluster.rs` | detection of members whose data belongs to an earlier cluster with the same IDs |
-//! | `etcd.rs` | following etcd's log while a cluster moves from etcd |
+//! | `etcd.rs` | following etcd's log while a cluster migrates from etcd |
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};

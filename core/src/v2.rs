@@ -56,9 +56,9 @@ pub enum Command {
     Tick(Tick),
     /// Changes users or roles.
     Auth(AuthChange),
-    /// An entry of etcd's log, which a takeover has translated.
+    /// An entry of etcd's log, which a conversion has translated.
     ///
-    /// Members take over their directories at different entries, and must reach the same state. The index is therefore
+    /// Members convert their directories at different entries, and must reach the same state. The index is therefore
     /// explicit, because etcd also counts records that a state without v2 data does not track. For the same reason, a
     /// state that the entry leaves empty becomes an unused state again.
     Replay {

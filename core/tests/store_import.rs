@@ -157,10 +157,10 @@ proptest! {
         }
     }
 
-    /// Whether etcd had applied an entry, or a member applies it after it has taken over etcd's data, makes no
+    /// Whether etcd had applied an entry, or a member applies it after it has converted etcd's data, makes no
     /// difference: the states are the same, and so is their hash from then on.
     #[test]
-    fn members_may_take_over_different_parts_of_a_log_as_applied(before in any_steps(), after in any_steps()) {
+    fn members_may_convert_different_parts_of_a_log_as_applied(before in any_steps(), after in any_steps()) {
         let mut rows = MemRows::default();
         let mut store = Store::load(NodeId(1), &rows).unwrap();
         run(&mut store, &mut rows, &before, Origin::in_etcd);

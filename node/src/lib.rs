@@ -5,7 +5,7 @@
 //! | package | contents |
 //! |---|---|
 //! | `quorate-server` | configuration, listeners, gRPC and HTTP, the peer transport, telemetry and the proxies |
-//! | `quorate-storage` | the data directory, the fjall backend, restore, takeover and offline tools |
+//! | `quorate-storage` | the data directory, the fjall backend, restore, conversion and offline tools |
 //! | `quorate-etcd` | etcd's file formats and flag syntax |
 //! | `quorate-member` | the member logic that both the server and the simulator run |
 //! | `quorate-api`, `quorate-system`, `quorate-tls` | protobuf types, operating-system services and TLS |

@@ -341,7 +341,7 @@ async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
     assert!(nodes[0].data_dir().join("member").is_dir());
 }
 
-/// What must be the same before and after a move.
+/// What must be the same before and after a migration.
 const QUESTIONS: [&str; 11] = [
     "get k --prefix -w fields",
     "get k --prefix -w fields --rev=40",
@@ -368,7 +368,7 @@ fn answers(port: u16) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_moves_from_etcd_and_back() {
+async fn a_cluster_migrates_from_etcd_and_back() {
     if ["etcd", "etcdctl", "etcdutl"].iter().any(|name| real_etcd(name).is_none()) {
         assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcd, etcdctl and etcdutl in QUORATE_ETCD");
         return eprintln!("skipped: no etcd, etcdctl and etcdutl in QUORATE_ETCD");

@@ -45,7 +45,7 @@
 //   liveness     drives a simulation in which faults stay
 //   explain      shrinks and displays failed runs
 //   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
-//   moving       a second simulation on the same devices: the move from a running etcd
+//   migration    a second simulation on the same devices: the migration from a running etcd
 //
 // How to add:
 // - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give
@@ -102,7 +102,7 @@ pub mod failover;
 #[doc(hidden)]
 pub mod liveness;
 #[doc(hidden)]
-pub mod moving;
+pub mod migration;
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub mod mutants;
@@ -129,5 +129,6 @@ pub use self::{
     devices::{backend, clock, disk, network},
     env::{member, timeline},
     explain::{causality, page, shrink},
+    migration as moving,
     plan::{call, schedule, script, swarm, wire, workload},
 };

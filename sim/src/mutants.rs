@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use quorate_core::mutant::{self, Mutant};
 
-use crate::moving;
+use crate::migration;
 use crate::plan::swarm::Setup;
 use crate::run::{cpu_seconds, run};
 
@@ -213,9 +213,12 @@ fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for seed in first.. {
-        let is_about_move = mutant.id().starts_with('M');
-        let violation =
-            if is_about_move { moving::run(seed, false).violation } else { run(Setup::draw(seed), false).violation };
+        let is_about_migration = mutant.id().starts_with('M');
+        let violation = if is_about_migration {
+            migration::run(seed, false).violation
+        } else {
+            run(Setup::draw(seed), false).violation
+        };
         (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + 1, seed, cpu_seconds() - began);
         made.oracle = violation.map(|(violation, _)| violation.oracle.into());
         if made.oracle.is_some() || made.cpu_seconds >= cpu_seconds_max {

@@ -11,7 +11,7 @@ mod failover;
 mod flat;
 mod library;
 mod liveness;
-mod moving;
+mod migration;
 mod page;
 mod proxy;
 mod released;

@@ -97,7 +97,7 @@ async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Describes a move from etcd that is in progress. That needs no action, because a canary may run for weeks.
+/// Describes a migration from etcd that is in progress. That needs no action, because a canary may run for weeks.
 fn move_notes(cluster: &Cluster, reports: &BTreeMap<u64, Report>, program: &str) -> Vec<String> {
     if reports.is_empty() || reports.values().any(|report| report.phase != Phase::Following) {
         return Vec::new();

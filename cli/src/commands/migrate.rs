@@ -1,4 +1,4 @@
-//! `migrate status`: collects the facts about a move from etcd, and prints the decision of [`crate::migration::plan`].
+//! `migrate status`: collects the facts about a migration from etcd, and prints the decision of [`crate::migration::plan`].
 
 mod hashes;
 mod instructions;
@@ -34,7 +34,7 @@ pub(super) const FLAGS: &[Flag] = &[Flag::strings(
     "comma-separated --listen-client-http-urls of the members that use that flag",
 )];
 
-/// `migrate status`. Fails unless the next step is safe or the move is complete.
+/// `migrate status`. Fails unless the next step is safe or the migration is complete.
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("migrate status does not accept arguments")?;
     let client = Arc::new(client_of(context.config()?)?.silent());

@@ -7,7 +7,7 @@ use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::status as read;
 use quorate_member::survivor::Survivor;
 use quorate_storage::restore::{Restore, RestoreError, restore as make};
-use quorate_storage::{offline, takeover};
+use quorate_storage::{conversion, offline};
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::commands::{Context, Tool};
@@ -74,7 +74,7 @@ pub(super) fn restore(context: &Context) -> Result<()> {
     } else if is_etcd_folder(&file) {
         eprintln!("{FOLDER_WARNING}");
     }
-    if takeover::has_v2_data(&file, None) {
+    if conversion::has_v2_data(&file, None) {
         eprintln!(
             "Warning: etcd's v2 data is not restored. To keep it, start quorate on a copy of the directory, with \
              --force-new-cluster."

@@ -1,4 +1,4 @@
-//! Decides on the next step of a move from etcd, and on the way back. It does no I/O.
+//! Decides on the next step of a migration from etcd, and on the way back. It does no I/O.
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +23,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) back: WayBack<'a>,
 }
 
-/// How far the move has come.
+/// How far the migration has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// No member runs Quorate.
@@ -108,7 +108,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Returns whether the next step is safe, or the move is complete.
+    /// Returns whether the next step is safe, or the migration is complete.
     pub(crate) fn is_safe(&self) -> bool {
         self.problems.is_empty()
     }

@@ -1,4 +1,4 @@
-//! A Quorate member's own view of a move from etcd, from `GET /migration` on its client port.
+//! A Quorate member's own view of a migration from etcd, from `GET /migration` on its client port.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub(crate) enum Phase {
     /// The member follows etcd's log.
     #[default]
     Following,
-    /// The cluster has moved from etcd, or has never run etcd.
+    /// The cluster has migrated from etcd, or has never run etcd.
     Switched,
 }
 

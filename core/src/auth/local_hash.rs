@@ -1,7 +1,7 @@
 //! Password hashes that may differ between members.
 //!
 //! etcd 3.4 replicates the password itself, and each member hashes it with its own salt. These different hashes remain
-//! in the members' databases when etcd is upgraded. A takeover from etcd therefore marks each hash that it finds as
+//! in the members' databases when etcd is upgraded. A conversion of etcd's data therefore marks each hash that it finds as
 //! local, and the state hash omits marked hashes. Otherwise granting a role to such a user would look like a
 //! divergence.
 //!

@@ -1,4 +1,4 @@
-//! The changes to the replica of a member whose cluster is moving from etcd. `docs/internals/moving.md` has the design
+//! The changes to the replica of a member whose cluster is migrating from etcd. `docs/internals/migration.md` has the design
 //! and its safety argument, and `quorate_etcd::adapter` speaks etcd's protocol.
 //!
 //! The *switch* is the first entry that a Quorate leader commits. A member *follows etcd* until it has applied that

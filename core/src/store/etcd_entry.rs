@@ -1,6 +1,6 @@
-//! Applies the entries of etcd's log, which a member has taken over or has received from an etcd leader.
+//! Applies the entries of etcd's log, which a member has converted or has received from an etcd leader.
 //!
-//! etcd accepts a few requests that Quorate rejects, and etcd may have acknowledged such a request. A takeover
+//! etcd accepts a few requests that Quorate rejects, and etcd may have acknowledged such a request. A conversion
 //! therefore checks txns and changes to users by the rules of the etcd version that wrote them. It sets the author of
 //! those that pass to [`Author::Member`], and the store does not authorize them again.
 //!

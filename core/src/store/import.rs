@@ -102,7 +102,7 @@ pub fn import<H: History>(
     import_with_v2(history, import, None, &v2::State::default(), write)
 }
 
-/// Builds the store for a member that takes over from etcd and continues the log of the existing cluster of `members`.
+/// Builds the store for a member that migrates from etcd and continues the log of the existing cluster of `members`.
 /// Passes each row to `write` in ascending key order.
 ///
 /// Unlike with [`import`], the state hash starts at 0. The members may start from different entries of etcd's log, and

@@ -55,7 +55,7 @@ impl Builder<'_> {
         let (view, first) = (&mut self.store.view, self.writes.len());
         let reply = Arc::make_mut(&mut view.v2).apply(command, &mut self.writes);
         if let v2::Command::Replay { .. } = command {
-            // Only builds that support v2 take over v2 data, so it needs no entry that raises the level.
+            // Only builds that support v2 convert v2 data, so it needs no entry that raises the level.
             view.feature_level = if view.v2.is_unused() { FeatureLevel(0) } else { v2::LEVEL };
         }
         self.hasher.effect(Effect::V2);

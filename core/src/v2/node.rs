@@ -23,7 +23,7 @@ pub struct Expiry {
     /// `None`, it is only shown to clients.
     pub expiration: i64,
     /// The remaining time in seconds, rounded up. It is `None` for a node from etcd, which stores only the expiration,
-    /// until the first tick after the takeover.
+    /// until the first tick after the conversion.
     pub ttl: Option<u64>,
 }
 

@@ -13,7 +13,7 @@
 //!
 //! A value has its own row, so that a refresh or a tick does not copy it.
 //!
-//! The `0e` rows are not part of the state hash, because members that take over from etcd may find different ones.
+//! The `0e` rows are not part of the state hash, because members that migrate from etcd may find different ones.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};

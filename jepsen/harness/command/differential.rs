@@ -2,6 +2,7 @@
 //! every response.
 
 mod cluster;
+pub(crate) mod conversion;
 mod generate;
 mod identities;
 mod justified;
@@ -11,7 +12,6 @@ mod report;
 mod session;
 mod shrink;
 mod streams;
-pub(crate) mod takeover;
 mod v2;
 
 use std::path::PathBuf;

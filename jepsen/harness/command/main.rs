@@ -24,11 +24,12 @@ struct Arguments {
 enum Command {
     /// Sends the same requests to a real etcd and to Quorate, and compares every field of every response
     Differential(differential::Flags),
-    /// Stops a real etcd after a random script, and compares Quorate's takeover with etcd's own restart
-    Takeover(differential::takeover::Flags),
+    /// Stops a real etcd after a random script, and compares Quorate's conversion with etcd's own restart
+    #[command(alias = "takeover")]
+    Conversion(differential::conversion::Flags),
     /// Injects faults into a cluster while clients use it, and checks that the responses are linearizable
     Run(run::Flags),
-    /// Measures how long writes pause during a rolling restart of etcd, and during a move from etcd to Quorate
+    /// Measures how long writes pause during a rolling restart of etcd, and during a migration from etcd to Quorate
     Pause(run::pause::Flags),
     /// Checks recorded histories
     Check(check::Flags),
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(async {
             match &command {
                 Command::Differential(flags) => differential::run(flags).await,
-                Command::Takeover(flags) => differential::takeover::run(flags).await,
+                Command::Conversion(flags) => differential::conversion::run(flags).await,
                 Command::Run(flags) => run::run(flags).await,
                 Command::Pause(flags) => run::pause::run(flags).await,
                 Command::Check(flags) => check::check(flags),

@@ -9,7 +9,7 @@ mod disk;
 mod gateway;
 mod measure;
 mod migration;
-mod moving;
+mod migration_report;
 mod nemesis;
 mod network;
 pub(crate) mod pause;
@@ -36,7 +36,7 @@ use tokio::task::JoinSet;
 use self::auth::Session;
 use self::client::Client;
 use self::cluster::{Cluster, Tools};
-use self::moving::{Move, Plan};
+use self::migration::{Migration, Plan};
 use self::nemesis::{Episode, Fault};
 use self::network::Kind;
 use self::recorder::Recorder;
@@ -50,8 +50,8 @@ pub(crate) struct Flags {
     /// run these programs in turn, and a new member runs the program of the member that it replaces
     #[arg(long, env = "QUORATE_BIN", value_name = "PROGRAM", required = true)]
     server: Vec<PathBuf>,
-    /// Start the cluster with this etcd, and move it to --server while it serves. The seed chooses the steps, a fault for
-    /// each step, and whether the move is undone. Going back after the switch needs etcdutl in the same directory
+    /// Start the cluster with this etcd, and migrate it to --server while it serves. The seed chooses the steps, a fault for
+    /// each step, and whether the migration is undone. Going back after the switch needs etcdutl in the same directory
     #[arg(long, value_name = "ETCD", conflicts_with_all = ["via", "nemesis", "faults", "time"])]
     from: Option<PathBuf>,
     /// How clients reach the cluster
@@ -78,7 +78,7 @@ pub(crate) struct Flags {
     /// How members are connected
     #[arg(long, value_enum, default_value = "proxies")]
     network: Kind,
-    /// Time between two faults or steps of a move, in which the clients can make progress
+    /// Time between two faults or steps of a migration, in which the clients can make progress
     #[arg(long, default_value = "2s", value_parser = duration)]
     pause: Duration,
     /// Stop after this many faults, or when --time is over, whichever comes first
@@ -204,15 +204,15 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             writers.shutdown().await;
             return conclude(&cluster, &mut operator, &mut watchers).await;
         };
-        // The duration of a move is not known in advance.
+        // The duration of a migration is not known in advance.
         progress.finish_and_clear();
-        let mut moving = Move::begin(plan, &mut cluster, &mut operator, &mut episodes, &mut notes).await?;
-        for number in 0..moving::LEASE_HOLDERS {
-            writers.spawn(moving.hold_leases(client(u64::from(flags.clients) + 3 + number, auth::WRITER)));
+        let mut migration = Migration::begin(plan, &mut cluster, &mut operator, &mut episodes, &mut notes).await?;
+        for number in 0..migration::LEASE_HOLDERS {
+            writers.spawn(migration.hold_leases(client(u64::from(flags.clients) + 3 + number, auth::WRITER)));
         }
-        moving.run().await?;
+        migration.run().await?;
         writers.shutdown().await;
-        moving.finish(&mut watchers).await
+        migration.finish(&mut watchers).await
     };
     // Missing watch events can be detected only if the run completes.
     let ended = tokio::select! {
@@ -221,7 +221,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         () = show(&progress, &recorder) => Ok(false),
         () = anomaly_found.notified() => Ok(false),
         () = interrupted => match plan {
-            Some(_) => Err(anyhow::anyhow!("interrupted before the end of the move")),
+            Some(_) => Err(anyhow::anyhow!("interrupted before the end of the migration")),
             None => Ok(false),
         },
     };

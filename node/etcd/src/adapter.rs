@@ -1,5 +1,5 @@
 //! Lets a Quorate member follow and vote in a running etcd cluster, until a Quorate leader commits its first entry.
-//! That entry is the *switch*. `docs/internals/moving.md` has the rules and their safety argument.
+//! That entry is the *switch*. `docs/internals/migration.md` has the rules and their safety argument.
 //!
 //! The [`Adapter`] is a state machine without I/O that wraps the member's [`Driver`]. It converts etcd's messages to
 //! inputs of the replica, and the replica's replies to etcd's messages. Terms, votes and indexes are those of one Raft
@@ -106,7 +106,7 @@ pub enum Output {
     Changed(Status),
 }
 
-/// The progress of a member's move from etcd.
+/// The progress of a member's migration from etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// Whether this member has applied the switch. From then on, etcd must be told that it was removed.

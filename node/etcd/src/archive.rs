@@ -177,7 +177,7 @@ enum File {
     Own(u64),
 }
 
-/// Answers lookups from an archive, and from the log of the etcd that the member has taken over.
+/// Answers lookups from an archive, and from the log of the etcd that the member has replaced.
 #[derive(Debug)]
 pub struct Reader<D> {
     disk: D,

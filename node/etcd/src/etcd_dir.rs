@@ -9,7 +9,7 @@
 //! Each entry is decided by the rules of the etcd version that wrote it, and becomes a command with the same effect.
 //! The decision depends only on the state at that entry, so all members translate it alike.
 //!
-//! This module only decodes bytes. `quorate_storage::takeover` reads the files.
+//! This module only decodes bytes. `quorate_storage::conversion` reads the files.
 
 mod access;
 mod entry_error;
@@ -34,6 +34,12 @@ pub(crate) use rules::Release;
 pub use v2_replay::V2Store;
 pub use wal_reader::{LogError, LogReader, RawEntry, WrittenLog, sequence};
 
+// The released names.
+#[doc(hidden)]
+pub use self::{
+    Conversion as Takeover, convert as takeover, convert_with as takeover_with, convert_with_v2 as takeover_with_v2,
+};
+
 use std::collections::BTreeSet;
 
 use quorate_core::command::{Command, Envelope, Origin};
@@ -49,7 +55,7 @@ use self::entry_error::EntryError;
 use self::request::Decoded;
 use self::roster::Roster;
 
-/// Why etcd's data cannot be taken over, although it can be read.
+/// Why etcd's data cannot be converted, although it can be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unsupported(pub String);
@@ -78,9 +84,9 @@ pub struct DatabaseInfo {
     pub members: Members,
 }
 
-/// The members and the log with which a Quorate member starts after a takeover.
+/// The members and the log with which a Quorate member starts after a conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Takeover {
+pub struct Conversion {
     /// The members at the database's applied index.
     pub members: Members,
     /// The log that continues the state.
@@ -118,68 +124,68 @@ impl Default for Replay {
     }
 }
 
-/// Calls [`takeover_with`] with the default [`Replay`].
+/// Calls [`convert_with`] with the default [`Replay`].
 ///
 /// # Errors
-/// As [`takeover_with`].
-pub fn takeover(
+/// As [`convert_with`].
+pub fn convert(
     database: &DatabaseInfo,
     log: WrittenLog,
     snapshot: SnapshotContents,
     hash: &Hash<'_>,
-) -> Result<Takeover, Unsupported> {
-    takeover_with(database, log, snapshot, Replay::default(), hash)
+) -> Result<Conversion, Unsupported> {
+    convert_with(database, log, snapshot, Replay::default(), hash)
 }
 
 /// Combines the contents of etcd's files. `snapshot` is the snapshot file that the log refers to, if any.
 ///
 /// # Errors
 /// The data uses a feature that Quorate does not support, or the files contradict each other. An entry that writes v2
-/// data needs [`takeover_with_v2`].
-pub fn takeover_with(
+/// data needs [`convert_with_v2`].
+pub fn convert_with(
     database: &DatabaseInfo,
     log: WrittenLog,
     snapshot: SnapshotContents,
     replay: Replay,
     hash: &Hash<'_>,
-) -> Result<Takeover, Unsupported> {
-    convert(database, log, (snapshot, None), replay, hash)
+) -> Result<Conversion, Unsupported> {
+    build(database, log, (snapshot, None), replay, hash)
 }
 
-/// Does the work of [`takeover_with`] for an etcd that may have v2 data. `v2` is the v2 store in the snapshot file.
+/// Does the work of [`convert_with`] for an etcd that may have v2 data. `v2` is the v2 store in the snapshot file.
 /// Also returns the v2 data at the entry after which the new log starts.
 ///
 /// # Errors
-/// As [`takeover_with`].
-pub fn takeover_with_v2(
+/// As [`convert_with`].
+pub fn convert_with_v2(
     database: &DatabaseInfo,
     log: WrittenLog,
     (snapshot, mut v2): (SnapshotContents, V2Store),
     replay: Replay,
     hash: &Hash<'_>,
-) -> Result<(Takeover, v2::State), Unsupported> {
+) -> Result<(Conversion, v2::State), Unsupported> {
     // etcd 3.6 has no v2 API, so its members need not agree on leftover v2 data.
     if !database.storage_version.is_empty() {
         if v2.state().has_keys() {
             return Err(members::not_kept("keys of API version 2"));
         }
-        return Ok((takeover_with(database, log, snapshot, replay, hash)?, v2::State::default()));
+        return Ok((convert_with(database, log, snapshot, replay, hash)?, v2::State::default()));
     }
     if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.entries.iter().any(request::writes_v2_data) {
         return Err(Unsupported::missing_v2_snapshot(log.snapshot.0));
     }
-    let takeover = convert(database, log, (snapshot, Some(&mut v2)), replay, hash)?;
-    Ok((takeover, v2.state().clone()))
+    let conversion = build(database, log, (snapshot, Some(&mut v2)), replay, hash)?;
+    Ok((conversion, v2.state().clone()))
 }
 
-/// Builds a takeover. Advances `v2_at_start` to the entry after which the new log starts.
-fn convert(
+/// Builds a conversion. Advances `v2_at_start` to the entry after which the new log starts.
+fn build(
     database: &DatabaseInfo,
     log: WrittenLog,
     (snapshot, mut v2_at_start): (SnapshotContents, Option<&mut V2Store>),
     replay: Replay,
     hash: &Hash<'_>,
-) -> Result<Takeover, Unsupported> {
+) -> Result<Conversion, Unsupported> {
     // etcd up to 3.4 notes the consistent index only when keys are written.
     let (start_index, start_term) = if database.applied >= log.snapshot.0 {
         let term = log.applied_term.or(database.term);
@@ -221,7 +227,7 @@ fn convert(
         }
         // A version that is too old is refused below, unless the cluster was upgraded later.
         let release = Release::parse("cluster", &version).unwrap_or(Some(Release::V3_4)).unwrap_or(undecided);
-        let refused = |error: EntryError| error.in_takeover(raw.index);
+        let refused = |error: EntryError| error.in_conversion(raw.index);
         let Decoded { command, author, proposer } = match request::decode(raw, release, Some(hash)) {
             Err(EntryError::V2Key { .. }) if v2_at_start.is_some() => Decoded::nothing(),
             decoded => decoded.map_err(refused)?,
@@ -275,10 +281,10 @@ fn convert(
         entries,
         generation: Generation::first(incarnation),
     };
-    Ok(Takeover { members, log: recovered })
+    Ok(Conversion { members, log: recovered })
 }
 
-/// The incarnation of a member's disk when it takes over etcd's data. It follows from the IDs, so all members know each
+/// The incarnation of a member's disk when it converts etcd's data. It follows from the IDs, so all members know each
 /// other's from the start.
 #[must_use]
 pub fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {

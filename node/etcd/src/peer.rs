@@ -4,20 +4,24 @@
 //! This module encodes and decodes messages, and checks whether a cluster can be joined. [`crate::adapter`] decides
 //! what to send.
 
+mod conversion_wait;
 pub mod frames;
 pub mod http;
 mod message;
 mod obstacle;
 pub mod proposal;
 mod question;
-mod takeover_wait;
 mod version;
 
+pub use conversion_wait::{ConversionWait, Decision};
 pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
 pub use obstacle::{Majority, Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
-pub use takeover_wait::{Decision, TakeoverWait};
 pub use version::{Program, Version};
+
+// The released name.
+#[doc(hidden)]
+pub use ConversionWait as TakeoverWait;
 
 #[cfg(test)]
 mod tests;

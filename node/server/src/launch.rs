@@ -20,9 +20,9 @@ use quorate_member::service::{Settings, WallClock};
 use quorate_member::url::{Address, Url};
 use quorate_member::wal;
 use quorate_member::wire::Responder;
+use quorate_storage::conversion::{self, ConversionError};
 use quorate_storage::datadir::{DataDir, DataDirError};
 use quorate_storage::fjall::FjallBackend;
-use quorate_storage::takeover::{self, TakeoverError};
 use quorate_tls::TlsError;
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -77,9 +77,9 @@ pub enum LaunchError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// An existing etcd data directory cannot be taken over.
+    /// An existing etcd data directory cannot be converted.
     #[error(transparent)]
-    Takeover(#[from] TakeoverError),
+    Takeover(#[from] ConversionError),
     /// The log or the applied state on disk cannot be used.
     #[error(transparent)]
     Boot(#[from] BootError),
@@ -157,7 +157,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
     let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, extras.peer_source);
     // This precedes the listeners, so that members which start together do not wait for each other's answers.
-    from_etcd::await_takeover(config, extras.migration, &connector).await?;
+    from_etcd::await_conversion(config, extras.migration, &connector).await?;
     founding::check(config, &connector).await?;
     let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
     let client_listeners = listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?;
@@ -165,8 +165,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let metrics_listeners = listen(&config.listen_metrics_urls, &config.client_tls, config.reuses_ports).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
     let ttl_min = quorate_core::replica::ttl_min(config.election_timeout);
-    let flags = takeover::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
-    takeover::take_over_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
+    let flags = conversion::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
+    conversion::convert_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
     let joining = from_etcd::find_record(config, &connector).await?;
     let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
     if let Some(wal_dir) = &config.wal_dir {

@@ -12,7 +12,7 @@
 //! | `console` | the web console |
 //! | [`http`] | health checks, metrics and debug pages |
 //! | [`grpc`], `json_gateway` | etcd's API, over gRPC and as JSON |
-//! | `migration` | the progress of a move from a running etcd |
+//! | `migration` | the progress of a migration from a running etcd |
 //! | [`runtime`] | the threads that run the driver, the log writer and the applier |
 //! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
 

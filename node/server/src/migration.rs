@@ -1,4 +1,4 @@
-//! The progress of this member's move from etcd, as the handlers, the metrics and the log show it. The decisions are
+//! The progress of this member's migration from etcd, as the handlers, the metrics and the log show it. The decisions are
 //! made in [`quorate_etcd::adapter`].
 
 pub(crate) mod archive;
@@ -20,7 +20,7 @@ use crate::telemetry::metrics::Metrics;
 /// The error text for a v2 write before the switch. It must not refer to etcd, because a v2 write there halts this member.
 pub(crate) const NO_V2_WRITES: &str = "etcdserver: v2 writes are not supported until the move from etcd is complete";
 
-/// The flags for a move from etcd.
+/// The flags for a migration from etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MigrationFlags {
@@ -30,12 +30,12 @@ pub struct MigrationFlags {
     pub learner_serves_all: bool,
 }
 
-/// Where a member stands in a move from etcd.
+/// Where a member stands in a migration from etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The member follows etcd's log.
     Following,
-    /// The member has taken over v2 data, so it cannot follow etcd, and waits for a Quorate leader.
+    /// The member has converted v2 data, so it cannot follow etcd, and waits for a Quorate leader.
     WithV2Data,
     /// The member's log was begun by etcd, and a Quorate leader has committed an entry since.
     Switched,
@@ -51,7 +51,7 @@ pub(crate) trait Connections: Send + Sync {
     fn is_reached_by(&self, etcd: NodeId) -> bool;
 }
 
-/// The state of the move, shared by the transport and the handlers.
+/// The state of the migration, shared by the transport and the handlers.
 #[derive(Debug)]
 pub(crate) struct Migration {
     member: NodeId,
@@ -171,7 +171,7 @@ impl Migration {
         )
     }
 
-    /// Sets the gauges of the move. `state_hash` is the hash of the published state.
+    /// Sets the gauges of the migration. `state_hash` is the hash of the published state.
     pub(crate) fn report(&self, metrics: &Metrics, state_hash: u64) {
         let status = self.reported_status(state_hash);
         metrics.following_etcd.set(self.follows_etcd().into());

@@ -9,7 +9,7 @@
 //! when the stream is dead. Frames are queued only while a stream is open, so a new stream never starts with stale
 //! frames.
 //!
-//! While a cluster moves from etcd, `etcd.rs` connects this member to the members that still run etcd.
+//! While a cluster migrates from etcd, `etcd.rs` connects this member to the members that still run etcd.
 
 mod accept;
 mod dial;

@@ -455,7 +455,7 @@ fn check_no_etcd_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
         return Ok(());
     }
     let list = |folder: &Path| names(folder).map_err(|error| DataDirError::Io { path: folder.to_owned(), error });
-    // After a takeover, etcd's own log stays in the directory of `--wal-dir`.
+    // After a conversion, etcd's own log stays in the directory of `--wal-dir`.
     let has_log = !wal.is_symlink() && list(&wal)?.iter().any(|name| etcd_dir::sequence(name).is_some());
     if !has_log && !list(&snap)?.iter().any(|name| Path::new(name).extension().is_some_and(|it| it == "snap")) {
         // etcd leaves a bare database behind if it is started on this directory by mistake.

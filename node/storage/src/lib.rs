@@ -7,9 +7,10 @@
 //! The other modules work on the data of a member that is not running:
 //!
 //! - [`restore`] creates a data directory from a snapshot file ([`snapshot_file`]).
-//! - [`takeover`] converts etcd's data directory to Quorate's.
+//! - [`conversion`] converts etcd's data directory to Quorate's.
 //! - [`offline`] implements the other `etcdutl` commands, such as `defrag`.
 
+pub mod conversion;
 pub mod datadir;
 pub mod etcd_snapshot;
 pub mod file_disk;
@@ -21,4 +22,7 @@ pub mod parallel;
 pub mod restore;
 mod scratch;
 pub mod snapshot_file;
-pub mod takeover;
+
+// The released name.
+#[doc(hidden)]
+pub use conversion as takeover;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use quorate_core::entry::RecoveryState;
 use quorate_core::{LogIndex, NodeId};
 
+use crate::conversion::peek_log;
 use crate::datadir::DataDirError;
 use crate::file_disk::sync_dir;
 use crate::offline::is_quorate;
 use crate::offline::log::LogFiles;
-use crate::takeover::peek_log;
 
 /// The file that records that an etcd cluster has listed the member of this empty directory.
 const CLUSTER_EXISTS: &str = "cluster-exists";
@@ -54,7 +54,7 @@ pub fn check_surroundings(path: &Path, member: NodeId) -> Result<(), DataDirErro
     Err(DataDirError::refusal(path, text))
 }
 
-/// Returns the subdirectories of `path`, except those of an interrupted restore or takeover, which the start handles.
+/// Returns the subdirectories of `path`, except those of an interrupted restore or conversion, which the start handles.
 fn children(path: PathBuf) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().take(ENTRIES_MAX).flatten().map(|entry| entry.path());
     entries

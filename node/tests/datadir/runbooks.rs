@@ -129,7 +129,7 @@ async fn a_follower_from_an_old_image_is_rebuilt() {
     wait_for("the leader does not report the loss", &nodes[0], is_reported).await;
 }
 
-/// The usual restore under kubeadm, on a member that was taken over from etcd.
+/// The usual restore under kubeadm, on a member that was converted from etcd.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_is_swapped_for_a_restored_backup_again_and_again() {
     if real_etcd("etcdutl").is_none() {
@@ -174,9 +174,9 @@ async fn member_is_swapped_for_a_restored_backup_again_and_again() {
     }
 }
 
-/// The log in `--wal-dir` has writes from after the takeover, and an unmarked copy of etcd's `member` comes back.
+/// The log in `--wal-dir` has writes from after the conversion, and an unmarked copy of etcd's `member` comes back.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_takeover_does_not_replace_a_newer_log() {
+async fn a_second_conversion_does_not_replace_a_newer_log() {
     let folder = tempfile::tempdir().unwrap();
     let (original, wal) = (folder.path().join("m1"), folder.path().join("wal"));
     let mut node = cluster(folder.path(), 1).remove(0);

@@ -38,15 +38,15 @@ macro_rules! oracles {
 
 oracles! {
     /// A term has at most one leader.
-    Leader = "leader" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
+    Leader = "leader" in ["migration/oracles/log.rs", "oracles/consensus.rs"],
     /// A leader has the votes of a quorum in its own term.
-    Votes = "votes" in ["moving/oracles/log.rs", "oracles/votes.rs"],
+    Votes = "votes" in ["migration/oracles/log.rs", "oracles/votes.rs"],
     /// Members that talk to each other agree on the term.
     Terms = "terms" in ["oracles/terms.rs"],
     /// The committed entry at an index is the same for all members, forever.
-    Committed = "committed" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
+    Committed = "committed" in ["migration/oracles/log.rs", "oracles/consensus.rs"],
     /// A leader's log has all entries that were committed in earlier terms.
-    Completeness = "completeness" in ["moving/oracles/log.rs", "oracles/consensus.rs"],
+    Completeness = "completeness" in ["migration/oracles/log.rs", "oracles/consensus.rs"],
     /// The disk has everything that a member considers durable.
     Durable = "durable" in ["oracles/consensus.rs"],
     /// A follower durably has the entries up to the leader's match index.
@@ -61,8 +61,8 @@ oracles! {
     /// All members have the same state after the same index, and only a diverged member is reported as diverged.
     State = "state" in [
         "host/peers.rs",
-        "moving/oracles/state.rs",
-        "moving/quorate.rs",
+        "migration/oracles/state.rs",
+        "migration/quorate.rs",
         "oracles/consensus.rs",
         "oracles/divergence.rs",
     ],
@@ -73,7 +73,7 @@ oracles! {
     /// A linearizable read is confirmed only by messages that a majority sent after the read arrived.
     Reads = "reads" in ["oracles/reads.rs"],
     /// Records and configurations follow from the log; removed members have no influence.
-    Membership = "membership" in ["actors/admins.rs", "moving/oracles/switch.rs", "oracles/membership.rs"],
+    Membership = "membership" in ["actors/admins.rs", "migration/oracles/switch.rs", "oracles/membership.rs"],
     /// The feature level only rises, and only to a level that all members support.
     Level = "level" in ["host/start.rs", "oracles/level.rs"],
     /// Results, revisions, alarms and users are those that follow from the log.
@@ -87,8 +87,8 @@ oracles! {
     /// Responses are strictly serializable; all members create the same revisions, each once.
     History = "history" in [
         "failover/oracle.rs",
-        "moving/oracles.rs",
-        "moving/oracles/state.rs",
+        "migration/oracles.rs",
+        "migration/oracles/state.rs",
         "oracles/history.rs",
         "oracles/incremental_check.rs",
     ],
@@ -105,7 +105,7 @@ oracles! {
     Lease = "lease" in [
         "failover/oracle.rs",
         "final_phase/drills/overload.rs",
-        "moving/oracles/leases.rs",
+        "migration/oracles/leases.rs",
         "oracles/lease.rs",
         "oracles/lease/in_time.rs",
         "oracles/lease/time_to_live.rs",
@@ -119,7 +119,7 @@ oracles! {
         "actors/lock_clients.rs",
         "actors/watch_clients.rs",
         "failover/oracle.rs",
-        "moving/oracles/watches.rs",
+        "migration/oracles/watches.rs",
         "oracles/watch.rs",
     ],
     /// Watchers that request it get progress notifications while nothing changes.
@@ -139,7 +139,7 @@ oracles! {
     Proxy = "proxy" in ["oracles/proxy.rs"],
     /// A diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that
     /// lost its state does not serve, and leads only if no other can.
-    Exclusion = "exclusion" in ["host/peers.rs", "moving/world.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
+    Exclusion = "exclusion" in ["host/peers.rs", "migration/world.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
     /// A member restarts, distinguishes a damaged log from an intact one, keeps its log as long as its votes count,
     /// and stays out of the cluster if its log belongs to a former cluster.
     Recovery = "recovery" in [
@@ -147,7 +147,7 @@ oracles! {
         "host/actions.rs",
         "host/start.rs",
         "host/turns.rs",
-        "moving/machine.rs",
+        "migration/machine.rs",
         "nemesis/former_member.rs",
         "oracles/lost_state.rs",
         "oracles/storage.rs",
@@ -163,7 +163,7 @@ oracles! {
     /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
     Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
     /// A member can store its applied state, and keeps the one that its durable log continues.
-    Backend = "backend" in ["host/turns.rs", "moving/quorate/applying.rs", "oracles/storage.rs"],
+    Backend = "backend" in ["host/turns.rs", "migration/quorate/applying.rs", "oracles/storage.rs"],
     /// A member can decode every frame that another member sends.
     Codec = "codec" in ["host/actions.rs"],
     /// A healed majority makes progress in bounded time, whatever is wrong with the other members. After all are
@@ -173,10 +173,10 @@ oracles! {
         "liveness/bench.rs",
         "liveness/lasting_faults.rs",
         "liveness/services.rs",
-        "moving/operator.rs",
-        "moving/operator/drills.rs",
-        "moving/operator/stalemate.rs",
-        "moving/operator/trials.rs",
+        "migration/operator.rs",
+        "migration/operator/drills.rs",
+        "migration/operator/stalemate.rs",
+        "migration/operator/trials.rs",
         "oracles/liveness.rs",
     ],
     /// On a healed cluster every kind of call succeeds and has its effect, while a client writes.
@@ -202,23 +202,23 @@ oracles! {
     Assertion = "assertion" in ["run.rs"],
     /// A member that reports ready is a voter, unless it is a learner or has waited several seconds for its vote.
     Voting = "voting" in ["oracles/restart.rs"],
-    /// In a move from etcd, the switch is final, etcd is refused only after it, and a forbidden one does not happen.
-    Switch = "switch" in ["moving/oracles.rs", "moving/oracles/log.rs", "moving/oracles/switch.rs"],
-    /// In a move, a member stores the translation of etcd's entries. It stops serving if, and only if, it cannot
+    /// In a migration from etcd, the switch is final, etcd is refused only after it, and a forbidden one does not happen.
+    Switch = "switch" in ["migration/oracles.rs", "migration/oracles/log.rs", "migration/oracles/switch.rs"],
+    /// In a migration, a member stores the translation of etcd's entries. It stops serving if, and only if, it cannot
     /// translate an entry or its state differs.
-    Translation = "translation" in ["moving/oracles.rs"],
-    /// In a move, a member passes on only entries that the leader of their term could have sent.
-    Relay = "relay" in ["moving/oracles/log.rs"],
-    /// In a move, nothing makes an etcd panic or raises an alarm in it.
+    Translation = "translation" in ["migration/oracles.rs"],
+    /// In a migration, a member passes on only entries that the leader of their term could have sent.
+    Relay = "relay" in ["migration/oracles/log.rs"],
+    /// In a migration, nothing makes an etcd panic or raises an alarm in it.
     Harm = "harm" in [
-        "moving/etcd.rs",
-        "moving/operator/trials.rs",
-        "moving/oracles/log.rs",
-        "moving/quorate.rs",
-        "moving/quorate/forced.rs",
+        "migration/etcd.rs",
+        "migration/operator/trials.rs",
+        "migration/oracles/log.rs",
+        "migration/quorate.rs",
+        "migration/quorate/forced.rs",
     ],
-    /// Before the switch of a move, the operator can return to a cluster of etcd alone.
-    WayBack = "way-back" in ["moving/operator.rs"],
+    /// Before the switch of a migration, the operator can return to a cluster of etcd alone.
+    WayBack = "way-back" in ["migration/operator.rs"],
     /// In the v2 API, writes and quorum reads are linearizable, watches are complete, and nodes expire, but not early.
     V2 = "v2" in ["oracles/v2.rs"],
 }

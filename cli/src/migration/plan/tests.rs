@@ -74,7 +74,7 @@ fn learners_are_replaced_first_and_the_leader_last() {
 }
 
 #[test]
-fn v2_data_rules_out_a_rolling_move_and_a_canary() {
+fn v2_data_rules_out_an_online_migration_and_a_canary() {
     let facts = Facts { has_v2_data: true, ..cluster("E e e") };
     assert_eq!(summary(&facts), "Etcd, v2-data, Unneeded");
     assert!(!Plan::new(&facts).suggests_canary);

@@ -1,6 +1,6 @@
 //! The cluster under test: its members and proxies, and the operations that faults perform on them.
 
-mod moving;
+mod migration;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -70,7 +70,7 @@ pub(crate) enum Fault {
     Kill9,
 }
 
-/// A fault, or a step of a move from etcd, that has ended.
+/// A fault, or a step of a migration from etcd, that has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Episode {
     /// The name of the fault or the step.

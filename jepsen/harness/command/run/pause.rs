@@ -1,4 +1,4 @@
-//! `quorate-jepsen pause`: measures how long writes pause during a rolling restart of etcd, and during a move to Quorate.
+//! `quorate-jepsen pause`: measures how long writes pause during a rolling restart of etcd, and during a migration.
 //!
 //! Both replace the followers first and the leader last, without faults. The members are connected directly.
 
@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use self::load::{Load, Statistics};
 use crate::run::cluster::probe;
 use crate::run::connection::{Connection, Route};
-use crate::run::migration::Migration;
+use crate::run::migration_report::MigrationReport;
 use crate::run::{duration, interrupted};
 
 const MEMBERS: usize = 3;
@@ -51,7 +51,7 @@ pub(crate) struct Flags {
     /// Time between two steps
     #[arg(long, default_value = "5s", value_parser = duration)]
     interval: Duration,
-    /// Fail if writes pause for this long during the move
+    /// Fail if writes pause for this long during the migration
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     pause_max: Duration,
     /// Directory for the logs and the data. It must not exist. The data is deleted at the end
@@ -81,7 +81,7 @@ struct Measurement<'a> {
     periods: Vec<Period>,
 }
 
-/// Runs the measurement and prints its results. Returns whether the pause of the move was short enough.
+/// Runs the measurement and prints its results. Returns whether the pause of the migration was short enough.
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     ensure!(!flags.dir.exists(), "{} exists: remove it or choose another --dir", flags.dir.display());
     let (interrupted, cluster) = (interrupted()?, Cluster::new(&flags.dir, MEMBERS)?);
@@ -181,7 +181,12 @@ impl Measurement<'_> {
     }
 
     /// Restarts each member with `program`, and records a period for each and for all. Returns the latter.
-    async fn replace_all(&mut self, name: &str, program: &Path, is_move: bool) -> anyhow::Result<(Instant, Instant)> {
+    async fn replace_all(
+        &mut self,
+        name: &str,
+        program: &Path,
+        is_migration: bool,
+    ) -> anyhow::Result<(Instant, Instant)> {
         let (began, first, mut left) = (Instant::now(), self.periods.len(), Vec::from_iter(0..MEMBERS));
         while !left.is_empty() {
             let leader = self.leader().await?;
@@ -192,7 +197,7 @@ impl Measurement<'_> {
             self.start(number, program)?;
             self.wait_until_serving(number).await?;
             let served = from.elapsed().as_secs_f64();
-            if is_move {
+            if is_migration {
                 self.wait_for_comparison(number).await?;
             }
             let role = if number == leader { "leader" } else { "follower" };
@@ -216,7 +221,7 @@ impl Measurement<'_> {
     async fn wait_for_comparison(&self, number: usize) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let report = Migration::of(self.cluster.members[number].client_address()).await?;
+            let report = MigrationReport::of(self.cluster.members[number].client_address()).await?;
             report.check().with_context(|| format!("m{number}"))?;
             if report.is_equal() || report.is_switched() {
                 return Ok(());

@@ -29,7 +29,7 @@ pub(super) enum EntryError {
     Request(#[from] RequestError),
 }
 
-/// A problem with a v3 request. It no longer prevents a takeover once etcd has applied the request to its database.
+/// A problem with a v3 request. It no longer prevents a conversion once etcd has applied the request to its database.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error("it has {bytes} bytes, and the limit is {limit}")]
@@ -47,8 +47,8 @@ pub(super) enum RequestError {
 }
 
 impl EntryError {
-    /// Converts this error to the public error of a takeover, for the entry at `index`.
-    pub(super) fn in_takeover(self, index: u64) -> Unsupported {
+    /// Converts this error to the public error of a conversion, for the entry at `index`.
+    pub(super) fn in_conversion(self, index: u64) -> Unsupported {
         let advice = match self {
             Self::V2Key { .. } | Self::V2(_) => {
                 ": remove the v2 keys first, then restart etcd once with --snapshot-count=1 so that its log no longer \

@@ -78,7 +78,7 @@ impl Log {
         self.request(1000, Vec::new())
     }
 
-    fn take_over(&self, applied: u64) -> Result<Takeover, Unsupported> {
+    fn convert(&self, applied: u64) -> Result<Conversion, Unsupported> {
         let (applied, last) = (LogIndex(applied), LogIndex(self.entries.len() as u64));
         let is_read = |entry: &&RawEntry| entry.index > applied.0 || request::is_about_cluster(entry);
         let log = WrittenLog {
@@ -94,14 +94,14 @@ impl Log {
         let database =
             DatabaseInfo { applied, term: None, storage_version: String::new(), members: Members::default() };
         let hash = |password: &str, _| format!("$2a${password}");
-        takeover_with(&database, log, SnapshotContents::default(), self.replay.clone(), &hash)
+        convert_with(&database, log, SnapshotContents::default(), self.replay.clone(), &hash)
     }
 
     /// The state after a store has applied the whole log.
     fn state(&self) -> View {
         let mut rows = MemRows::default();
         let mut store = Store::load(NodeId(1), &rows).unwrap();
-        let batch = store.apply(&self.take_over(0).unwrap().log.entries, &rows);
+        let batch = store.apply(&self.convert(0).unwrap().log.entries, &rows);
         rows.write(&batch.writes);
         let store = Store::load(NodeId(1), &rows).unwrap();
         store.check_deep(&rows);
@@ -112,7 +112,7 @@ impl Log {
     fn learners(&self) -> Vec<u64> {
         let listed: Vec<_> = self.state().members().iter().filter(|it| it.is_learner).map(|it| it.id.0).collect();
         for applied in 0..=self.entries.len() as u64 {
-            let config = self.take_over(applied).unwrap().log.config;
+            let config = self.convert(applied).unwrap().log.config;
             assert_eq!(config.learners.keys().map(|id| id.0).collect::<Vec<_>>(), listed, "after entry {applied}");
         }
         listed
@@ -151,7 +151,7 @@ fn the_limit_of_learners_is_that_of_the_version() {
 fn a_refused_learner_does_not_block_a_later_member_with_its_url() {
     let mut log = Log::new("3.4.0");
     log.learner(2).learner(3).member(0, 4, r#""peerURLs":["http://3"]"#);
-    assert_eq!(log.take_over(0).unwrap().log.config.voters.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 4]);
+    assert_eq!(log.convert(0).unwrap().log.config.voters.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 4]);
 }
 
 #[test]
@@ -194,9 +194,9 @@ fn a_txn_may_write_a_key_twice() {
 fn a_txn_may_be_nested_as_deeply_as_etcd_allows_by_default() {
     assert_eq!(Log::new("3.7.0").txn(vec![nested(127)]).state().keys(), 1);
     let mut log = Log::new("3.7.0");
-    let refusal = log.txn(vec![nested(128)]).take_over(0).unwrap_err().0;
+    let refusal = log.txn(vec![nested(128)]).convert(0).unwrap_err().0;
     assert!(refusal.starts_with("entry 3 of etcd's log: a txn is nested more than 128 levels deep; start etcd"));
-    assert!(log.take_over(3).is_ok(), "an entry that the database contains is not decoded");
+    assert!(log.convert(3).is_ok(), "an entry that the database contains is not decoded");
 }
 
 #[test]

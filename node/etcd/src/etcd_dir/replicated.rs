@@ -105,7 +105,7 @@ pub(crate) struct Authenticate {
     pub(crate) simple_token: String,
 }
 
-/// A request whose content does not matter: it changes nothing that is taken over, or has no content.
+/// A request whose content does not matter: it changes nothing that is converted, or has no content.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct NoEffect {}
 

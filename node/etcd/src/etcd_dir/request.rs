@@ -32,7 +32,7 @@ pub(super) const LIMITS: Limits = Limits { request_bytes_max: u64::MAX, txn_ops_
 const ENTRY_BYTES_MAX: usize = 300 << 20;
 
 /// The fields of [`Replicated`] that are about the cluster. An entry that the database contains is decoded only this
-/// far, so the rest of it cannot prevent a takeover.
+/// far, so the rest of it cannot prevent a conversion.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Outline {
     #[prost(message, tag = "2")]

@@ -17,7 +17,7 @@ pub(super) struct Roster {
     /// The members as etcd lists them, which is what it validates changes against.
     listed: Members,
     /// The members with the roles that they have in consensus. Some releases of etcd list a learner as a voter after an
-    /// update of its URLs. If it became a voter in the takeover, the cluster could lose its quorum.
+    /// update of its URLs. If it became a voter in the conversion, the cluster could lose its quorum.
     members: Members,
     /// The value of `--max-learners`.
     learners_max: u32,

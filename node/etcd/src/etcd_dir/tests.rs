@@ -61,9 +61,9 @@ fn database(applied: u64, version: &str) -> DatabaseInfo {
     DatabaseInfo { applied, term: None, storage_version, members: Members::default() }
 }
 
-fn taken_over(applied: u64, log: &Writer) -> Result<Takeover, Unsupported> {
+fn converted(applied: u64, log: &Writer) -> Result<Conversion, Unsupported> {
     let log = read(applied, &[(FIRST, &log.bytes)]).unwrap();
-    takeover(&database(applied, ""), log, SnapshotContents::default(), &|password, _| format!("hash of {password}"))
+    convert(&database(applied, ""), log, SnapshotContents::default(), &|password, _| format!("hash of {password}"))
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn missing_parts_of_a_log_are_named() {
 
 #[test]
 fn entries_behind_the_database_become_the_log() {
-    let Takeover { members, log } = taken_over(3, &written()).unwrap();
+    let Conversion { members, log } = converted(3, &written()).unwrap();
     assert_eq!((log.start_index, log.start_term), (LogIndex(3), Term(2)));
     assert_eq!(log.entries.iter().map(|entry| (entry.term, entry.index)).collect::<Vec<_>>(), [(Term(2), LogIndex(4))]);
     assert_eq!(log.config.voters.keys().collect::<Vec<_>>(), [&NodeId(7)]);
@@ -159,7 +159,7 @@ fn entries_behind_the_database_become_the_log() {
 fn a_change_of_the_membership_counts_once_it_is_committed() {
     let mut log = written();
     log.entry(&add(8, 5)).entry(&add(9, 6)).record(kind::STATE, &[8, 2, 24, 5]);
-    let Takeover { members, log } = taken_over(4, &log).unwrap();
+    let Conversion { members, log } = converted(4, &log).unwrap();
     assert_eq!(members.iter().map(|member| member.id.0).collect::<Vec<_>>(), [7]);
     assert_eq!(log.config.voters.keys().map(|id| id.0).collect::<Vec<_>>(), [7, 8]);
     assert_eq!(log.entries.len(), 2);
@@ -167,7 +167,7 @@ fn a_change_of_the_membership_counts_once_it_is_committed() {
 
 fn command_of(entry: &RawEntry) -> Result<Command, String> {
     let decoded = request::decode(entry, Release::V3_5, Some(&|password, _| format!("hash of {password}")));
-    decoded.map(|decoded| decoded.command).map_err(|error| error.in_takeover(entry.index).to_string())
+    decoded.map(|decoded| decoded.command).map_err(|error| error.in_conversion(entry.index).to_string())
 }
 
 /// Tag 1100 with a request to add user `u`: 3.4 replicates the password, later versions its hash.
@@ -209,7 +209,7 @@ fn keys_of_version_2_are_refused_and_its_other_requests_understood() {
     }
     let mut log = written();
     log.entry(&v2("PUT", "/0/version", "3.3.0"));
-    assert!(taken_over(4, &log).unwrap_err().0.contains("etcd's cluster is 3.3.0, and only 3.4 to 3.7"));
+    assert!(converted(4, &log).unwrap_err().0.contains("etcd's cluster is 3.3.0, and only 3.4 to 3.7"));
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn what_no_version_writes_is_refused() {
     assert_eq!(text, "entry 5 of etcd's log: this version of Quorate does not know the request type");
     assert!(command_of(&RawEntry { kind: 2, ..raw(1, 5, &[]) }).unwrap_err().ends_with("unknown entry type 2"));
     let log = read(4, &[(FIRST, &written().bytes)]).unwrap();
-    let newer = takeover(&database(4, "3.8.0"), log, SnapshotContents::default(), &|_, _| String::new()).unwrap_err();
+    let newer = convert(&database(4, "3.8.0"), log, SnapshotContents::default(), &|_, _| String::new()).unwrap_err();
     assert_eq!(newer.0, "the version of etcd's database is 3.8.0, and only 3.4 to 3.7 are taken over");
 }
 
@@ -250,6 +250,6 @@ fn v2_data_in_a_missing_snapshot_file_is_not_dropped() {
     log.entry(&raw(2, 5, b"\x08\x01\x12\x03PUT\x1a\x04/1/a")).entry(&raw(2, 6, &put("c")));
     log.record(kind::STATE, &[8, 2, 24, 6]).record(kind::SNAPSHOT, &[8, 6, 16, 2]);
     let log = read(6, &[(FIRST, &log.bytes)]).unwrap();
-    let result = takeover_with_v2(&database(6, ""), log, Default::default(), Replay::default(), &|_, _| String::new());
+    let result = convert_with_v2(&database(6, ""), log, Default::default(), Replay::default(), &|_, _| String::new());
     assert_eq!(result.unwrap_err(), Unsupported::missing_v2_snapshot(LogIndex(6)));
 }

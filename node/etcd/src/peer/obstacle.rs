@@ -1,4 +1,4 @@
-//! The reasons why a running etcd cluster cannot be moved without an outage. The server checks them before it changes
+//! The reasons why a running etcd cluster cannot be migrated online. The server checks them before it changes
 //! anything, and `quoratectl migrate status` reports them.
 
 use super::Version;
@@ -6,7 +6,7 @@ use super::Version;
 /// The fewest voters that keep their quorum while one of them is replaced.
 pub const VOTERS_MIN: usize = 3;
 
-/// The facts about a running cluster on which a move depends.
+/// The facts about a running cluster on which a migration depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
     /// The name and the version of each etcd member that answered.
@@ -59,10 +59,10 @@ impl Majority {
         }
     }
 
-    /// Returns whether a takeover must wait because of `obstacle`. During an outage, waiting would only prolong it.
+    /// Returns whether a conversion must wait because of `obstacle`. During an outage, waiting would only prolong it.
     ///
-    /// A mixed majority does not wait because of a version. Its Quorate members have already ignored that version in a move
-    /// with an outage, and that move must end once a majority runs Quorate.
+    /// A mixed majority does not wait because of a version. Its Quorate members have already ignored that version in an
+    /// offline migration, which must end once a majority runs Quorate.
     #[must_use]
     pub fn waits_for(self, obstacle: &Obstacle) -> bool {
         match self {

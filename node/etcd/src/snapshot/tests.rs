@@ -165,7 +165,7 @@ fn permissions_that_etcd_lists_twice_are_merged() {
 
 /// Each member of etcd 3.4 has hashed the password with its own salt.
 #[test]
-fn members_with_different_hashes_of_a_password_agree_after_a_takeover() {
+fn members_with_different_hashes_of_a_password_agree_after_a_conversion() {
     let [first, second] = ["$2a$10$first", "$2a$10$second"].map(|hash| {
         let (file, mut rows) = (database(&[], hash), MemRows::default());
         let plan = file.import_member(LogIndex(1), Term(1)).unwrap();

@@ -22,7 +22,7 @@ pub struct Extras {
     pub has_v2: bool,
     /// Whether the user has chosen the format of the log. (`--log-format`)
     pub has_log_format: bool,
-    /// The flags for a move from a running etcd.
+    /// The flags for a migration from a running etcd.
     pub migration: MigrationFlags,
     /// The source address of connections to peers. (`--feature-gates=SetMemberLocalAddr=true`)
     pub(crate) peer_source: Option<IpAddr>,

@@ -79,9 +79,9 @@ pub(crate) const GROUPS: &[Group] = &[
         served("max-learners", Int, "1",
             "The maximum number of learners in the cluster."),
     ]),
-    group("Moving from etcd", "See docs/guides/migration.md for the steps. etcd does not have these flags.", &[
+    group("Migration from etcd", "See docs/guides/migration.md for the steps. etcd does not have these flags.", &[
         served("forbid-unplanned-switch", Bool, "false",
-            "While the cluster moves from etcd, wait for etcd instead of electing a Quorate leader, unless the last \
+            "While the cluster migrates from etcd, wait for etcd instead of electing a Quorate leader, unless the last \
              etcd hands over its leadership or all voters run Quorate. Also exit instead of waiting if the running \
              etcd cluster cannot be joined."),
         served("learner-serves-all", Bool, "false",

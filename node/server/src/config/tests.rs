@@ -354,7 +354,7 @@ fn the_memory_budget_has_a_default_and_a_minimum() {
 }
 
 #[test]
-fn the_flags_for_a_move_from_etcd_are_off_unless_a_flag_or_a_variable_sets_them() {
+fn the_flags_for_a_migration_from_etcd_are_off_unless_a_flag_or_a_variable_sets_them() {
     let flags = |args: &[String], env: &[&str]| {
         let env = env.iter().map(|name| ((*name).to_owned(), "true".to_owned())).collect();
         let flags = Invocation::parse_with(args, &env, |_, _| false, || None).unwrap().1.migration;

@@ -1,4 +1,4 @@
-//! The steps of a start that concern a running etcd cluster: checking it before a takeover, joining it without data,
+//! The steps of a start that concern a running etcd cluster: checking it before a conversion, joining it without data,
 //! and creating the adapter that follows it.
 
 use std::cell::LazyCell;
@@ -12,12 +12,12 @@ use quorate_core::store::Members;
 use quorate_core::{Generation, LogIndex, Term};
 use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
-use quorate_etcd::peer::{Decision, Majority, Obstacle, Survey, TakeoverWait};
+use quorate_etcd::peer::{ConversionWait, Decision, Majority, Obstacle, Survey};
 use quorate_member::boot::{BootError, create_log_of};
 use quorate_member::url::Url;
 use quorate_member::wal::{self, WalError};
+use quorate_storage::conversion::{self, ConversionError};
 use quorate_storage::datadir::DataDir;
-use quorate_storage::takeover::{self, TakeoverError};
 use quorate_system::service_manager::{self, State};
 use quorate_tls::Connector;
 use tracing::{info, warn};
@@ -31,33 +31,33 @@ use crate::peer::join::{self, Joined};
 /// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
 pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster";
 
-/// The timeout of a request before a takeover. It is short, because a machine that is down delays the takeover by it.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a request before a conversion. It is short, because a machine that is down delays the conversion by it.
+const CONVERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns once etcd's data directory may be taken over. It may not while etcd runs this member on another copy of the
+/// Returns once etcd's data directory may be converted. It may not while etcd runs this member on another copy of the
 /// directory, or while a cluster that Quorate cannot follow safely has a running majority.
 ///
 /// # Errors
 /// With `--forbid-unplanned-switch`, fails on any obstacle instead of waiting.
-pub(super) async fn await_takeover(
+pub(super) async fn await_conversion(
     config: &Config,
     flags: MigrationFlags,
     connector: &Connector,
-) -> Result<(), TakeoverError> {
+) -> Result<(), ConversionError> {
     // A forced cluster has no other members, so it never contacts the one that the directory came from.
-    if !takeover::is_etcd(&config.data_dir) || config.forces_new_cluster {
+    if !conversion::is_etcd(&config.data_dir) || config.forces_new_cluster {
         return Ok(());
     }
     let (own, others): (Vec<_>, Vec<_>) =
-        takeover::peer_urls(&config.data_dir).into_iter().partition(|member| is_own(config, member));
-    let surveyor = Surveyor::new(connector, TAKEOVER_TIMEOUT);
+        conversion::peer_urls(&config.data_dir).into_iter().partition(|member| is_own(config, member));
+    let surveyor = Surveyor::new(connector, CONVERSION_TIMEOUT);
 
-    // The leader would count the copy's acknowledgements for the original. The takeover itself waits for an etcd that
+    // The leader would count the copy's acknowledgements for the original. The conversion itself waits for an etcd that
     // uses this very directory.
     let (own_urls, mut reminder) = (own.iter().flat_map(peer_urls).collect(), Reminder::default());
-    while !takeover::is_in_use(&config.data_dir)
+    while !conversion::is_in_use(&config.data_dir)
         && let Some(original) = surveyor.witnesses(&own_urls).await.into_iter().find(Witness::is_etcd)
     {
         if reminder.pause().await {
@@ -73,10 +73,10 @@ pub(super) async fn await_takeover(
     urls.extend(others.iter().flat_map(peer_urls));
     urls.retain(|url| !config.advertise_peer_urls.contains(url));
     // This reads etcd's log, so it is checked only once, and only if the cluster still runs.
-    let has_v2_data = LazyCell::new(|| takeover::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
-    let (mut wait, began) = (TakeoverWait::default(), Instant::now());
+    let has_v2_data = LazyCell::new(|| conversion::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
+    let (mut wait, began) = (ConversionWait::default(), Instant::now());
     loop {
-        let (mut obstacles, majority) = takeover_obstacles(config, flags, &surveyor, &mut urls).await;
+        let (mut obstacles, majority) = conversion_obstacles(config, flags, &surveyor, &mut urls).await;
         obstacles.extend((majority != Majority::Lost && *has_v2_data).then_some(Obstacle::V2Data));
         let obstacles = match wait.decide(obstacles, majority, began.elapsed()) {
             Decision::Begin(ignored) if ignored.is_empty() => return Ok(()),
@@ -92,7 +92,7 @@ pub(super) async fn await_takeover(
             Decision::Wait(obstacles) => describe(&obstacles),
         };
         if flags.forbids_unplanned_switch {
-            return Err(TakeoverError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
+            return Err(ConversionError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
         if reminder.pause().await {
             warn!(
@@ -104,7 +104,7 @@ pub(super) async fn await_takeover(
     }
 }
 
-/// Paces a wait before the takeover. It holds the time of the last log line.
+/// Paces a wait before the conversion. It holds the time of the last log line.
 #[derive(Default)]
 struct Reminder(Option<Instant>);
 
@@ -131,7 +131,7 @@ fn is_own(config: &Config, member: &Member) -> bool {
 /// Returns the obstacles in this member's cluster and its majority. Adds the members that it finds to `urls`.
 ///
 /// If unplanned switches are forbidden, any etcd counts as a majority, so that no obstacle is ignored.
-async fn takeover_obstacles(
+async fn conversion_obstacles(
     config: &Config,
     flags: MigrationFlags,
     surveyor: &Surveyor,

@@ -18,7 +18,7 @@ use crate::config::Config;
 const DIRECTORY: &str = "member/etcd-log";
 /// With `--wal-dir`, the files are in this subdirectory of it instead, because each write of the log waits for them.
 const IN_WAL_DIR: &str = "etcd-log";
-/// The log of the etcd that the member has taken over, relative to the data directory, unless it is in `--wal-dir`.
+/// The log of the etcd that the member has replaced, relative to the data directory, unless it is in `--wal-dir`.
 const ETCDS_LOG: &str = "member.etcd/wal";
 /// The size of a full archive.
 const BYTES_MAX: u64 = 1 << 30;

@@ -1,4 +1,4 @@
-//! The transport to etcd members while the cluster moves from etcd. It carries out the outputs of
+//! The transport to etcd members while the cluster migrates from etcd. It carries out the outputs of
 //! [`quorate_etcd::adapter`], which makes all decisions. (etcd: rafthttp)
 //!
 //! In etcd's protocol the *receiver* dials, and messages flow in the endless body of the response. A member without

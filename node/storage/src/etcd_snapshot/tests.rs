@@ -13,7 +13,7 @@ use quorate_etcd::peer::{ConfState, Kind};
 use quorate_etcd::snapshot::{Export, RaftPosition};
 
 use super::*;
-use crate::takeover::peer_urls;
+use crate::conversion::peer_urls;
 
 const CLUSTER: ClusterId = ClusterId(9);
 const ID: SnapshotId = SnapshotId { member: NodeId(1), boot_id: Incarnation(5), number: 1 };
@@ -167,7 +167,7 @@ fn a_damaged_snapshot_is_an_error_and_has_no_last_chunk() {
 }
 
 #[test]
-fn the_peers_are_read_from_a_locked_directory_until_it_is_taken_over() {
+fn the_peers_are_read_from_a_locked_directory_until_it_is_converted() {
     let directory = tempfile::tempdir().unwrap();
     let (path, database) = (directory.path(), directory.path().join("member/snap/db"));
     assert_eq!(peer_urls(path), []);

@@ -109,20 +109,22 @@ pub(crate) enum Command {
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
     Mutants(MutantsArguments),
-    /// Simulate moves from a running etcd cluster to Quorate
+    /// Simulate migrations from a running etcd cluster to Quorate
     ///
-    /// Each seed moves a cluster of model etcd members under load, or begins a move and goes back. The summary counts
-    /// how often the runs reached each important situation. These seeds are unrelated to those of the other commands.
-    Move(MoveArguments),
+    /// Each seed migrates a cluster of model etcd members under load, or begins a migration and goes back. The
+    /// summary counts how often the runs reached each important situation. These seeds are unrelated to those of the
+    /// other commands.
+    #[command(alias = "move")]
+    Migration(SeedArguments),
     /// Require progress while faults stay
     ///
     /// Each seed keeps a majority healthy and gives the other members lasting faults, or slows down all members, or
     /// transfers data over slow links. These seeds are unrelated to those of the other commands.
-    Liveness(MoveArguments),
+    Liveness(SeedArguments),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct MoveArguments {
+pub(crate) struct SeedArguments {
     /// Run one seed, and print its trace hash, summary and verdict
     #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
     pub(crate) seed: Option<u64>,

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_sim::liveness::{self, Report};
 use quorate_sim::time::MILLI;
 
-use crate::arguments::MoveArguments;
+use crate::arguments::SeedArguments;
 use crate::progress::Progress;
 use crate::seeds::Seeds;
 use crate::{limits, mutants, verdict};
 
 /// Runs the seed or the seeds, and returns whether all checks passed.
-pub(crate) fn run(arguments: &MoveArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Result<bool> {
     arguments.mutant.as_deref().map(mutants::plant).transpose()?;
     let (failures, undecided) = (Mutex::new(Vec::new()), AtomicU64::new(0));
     let record = |seed: u64, report: &Report| {

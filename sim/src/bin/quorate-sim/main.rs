@@ -1,7 +1,7 @@
 //! The `quorate-sim` program.
 //!
 //! [`arguments`] defines the command line. Each mode has its own module: [`single`] for `--seed`, [`range`] for
-//! `--seeds`, and [`campaign`], [`liveness`], [`moving`] and [`mutants`] for the subcommands.
+//! `--seeds`, and [`campaign`], [`liveness`], [`migration`] and [`mutants`] for the subcommands.
 
 mod arguments;
 mod campaign;
@@ -10,7 +10,7 @@ mod failover;
 mod limits;
 mod liveness;
 mod marks;
-mod moving;
+mod migration;
 mod mutants;
 mod output;
 mod progress;
@@ -63,7 +63,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
         (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
         (Some(Command::Liveness(arguments)), ..) => liveness::run(arguments, out),
-        (Some(Command::Move(arguments)), ..) => moving::run(arguments, out),
+        (Some(Command::Migration(arguments)), ..) => migration::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
         (None, Some(seed), _) => single::run(arguments, seed, out),
         (None, None, Some(seeds)) => Ok(range::run(arguments, seeds, out)?),

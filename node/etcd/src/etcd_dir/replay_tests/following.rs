@@ -94,7 +94,7 @@ fn a_token_ends_in_the_index_of_the_previous_entry() {
     let mut log = Log::of(V3_7);
     log.enable_auth_with_hashes().login("u", "abc").login("root", "def");
     assert_eq!(log.entries.len(), 10);
-    for entries in [log.translated(V3_7), log.take_over(0).unwrap().log.entries] {
+    for entries in [log.translated(V3_7), log.convert(0).unwrap().log.entries] {
         let mut sessions = sessions(&entries);
         let users = ["abc.8", "def.9", "abc.9", "abc.7", "def.10", "def.8"].map(|it| sessions.user(Instant(0), it));
         assert_eq!(users, [Some("u".into()), Some("root".into()), None, None, None, None]);
@@ -108,7 +108,7 @@ fn a_login_opens_no_session_without_a_secret_a_password_or_authentication() {
     log.request(1100, [field(1, "early".into()), field(4, "aGFzaA==".into())].concat()).login("early", "abc");
     log.enable_auth_with_hashes().login("root", "").login("unknown", "abc").login("tls", "abc");
     assert!(sessions(&log.translated(V3_7)).is_empty());
-    assert!(sessions(&log.take_over(0).unwrap().log.entries).is_empty());
+    assert!(sessions(&log.convert(0).unwrap().log.entries).is_empty());
 }
 
 #[test]

@@ -212,7 +212,7 @@ proptest! {
     }
 
     #[test]
-    fn a_takeover_and_a_follower_agree(
+    fn a_conversion_and_a_follower_agree(
         version in select(&VERSIONS[..]),
         requests in vec((any_author(), any_command(), any::<bool>()), 1..30),
     ) {
@@ -229,12 +229,12 @@ proptest! {
                 log.propose(author, command, version);
             }
         }
-        let [taken_over, followed] = [log.take_over(0).unwrap().log.entries, log.translated(version)].map(|entries| {
+        let [converted, followed] = [log.convert(0).unwrap().log.entries, log.translated(version)].map(|entries| {
             let (_, rows, batch) = applied(&entries);
             let rows: Vec<_> = rows.iter().map(|(key, value)| (key, value.clone())).collect();
             (rows, batch.applied.results, batch.sessions)
         });
-        prop_assert_eq!(taken_over, followed);
+        prop_assert_eq!(converted, followed);
     }
 }
 

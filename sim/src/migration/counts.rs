@@ -1,0 +1,85 @@
+//! How often the runs have reached the situations that matter for a migration.
+
+use std::fmt;
+
+macro_rules! counts {
+    ($($variant:ident $label:literal,)+) => {
+        /// A situation that is counted.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Count {
+            $(#[doc = concat!("The number of ", $label, ".")] $variant,)+
+        }
+
+        impl Count {
+            /// All situations, in the order of the summary.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// Returns the name in the summary.
+            #[must_use]
+            pub fn label(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $label,)+
+                }
+            }
+        }
+    };
+}
+
+counts! {
+    Seconds "simulated seconds",
+    Operations "operations",
+    Faults "faults",
+    Takeovers "takeovers",
+    Joins "empty members that joined etcd",
+    Snapshots "snapshots from etcd",
+    Comparisons "equal comparisons",
+    Relays "appends passed on",
+    Redirects "redirected handovers",
+    PlannedSwitches "planned switches",
+    UnplannedSwitches "unplanned switches",
+    SwitchesWithoutEtcd "switches with no etcd voter left",
+    AbortedSwitches "Quorate leaders replaced by etcd",
+    Reoffered "proposals offered again",
+    ChangesInFlight "changes in flight at the switch",
+    RefusedChanges "refused changes",
+    LeftBehind "etcds left behind",
+    WaysBack "ways back",
+    SingleFailures "timed single failures",
+    TimedSwitches "timed planned switches",
+    Differences "detected differences",
+    Halts "halted members",
+    Stalemates "stalemates",
+    Undecided "undecided histories",
+    Maintenances "failures after a maintenance",
+    Floods "floods of a stalled etcd",
+    SlowHashes "hashes of a large store",
+    ForcedCanaries "forced canaries",
+}
+
+/// The number of times that each [`Count`] was reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts([u64; Count::ALL.len()]);
+
+impl Counts {
+    /// Returns one number.
+    #[must_use]
+    pub fn get(&self, count: Count) -> u64 {
+        self.0[count as usize]
+    }
+
+    pub(crate) fn add(&mut self, count: Count, times: u64) {
+        self.0[count as usize] += times;
+    }
+
+    /// Adds the numbers of another run.
+    pub fn merge(&mut self, other: &Self) {
+        Count::ALL.iter().for_each(|count| self.add(*count, other.get(*count)));
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Count::ALL.iter().try_for_each(|count| writeln!(f, "  {:<34}{}", count.label(), self.get(*count)))
+    }
+}

@@ -1,0 +1,102 @@
+//! The drills in which a Quorate member could harm a healthy etcd cluster. (Invariants 8 and 10)
+
+use quorate_core::NodeId;
+
+use super::drills::{Drill, FAILOVER_MAX};
+use super::{POLL, Progress, STEP_TIMEOUT};
+use crate::migration::counts::Count;
+use crate::migration::machine::Software;
+use crate::migration::world::World;
+use crate::oracles::{Oracle, Violation};
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// The duration of a maintenance. The clients write more entries meanwhile than a short log keeps.
+const MAINTENANCE: Nanos = 8 * SECOND;
+/// The time for which etcd is stalled, or a forced canary runs.
+const TRIAL: Nanos = 3 * SECOND;
+/// The most puts that one client may complete while etcd applies nothing. Each etcd may finish one more batch as it stalls.
+const UNAPPLIED_PUTS_MAX: usize = 4;
+
+impl World {
+    pub(super) fn begin_maintenance(&mut self) -> Progress {
+        let Some(leader) = self.leader().filter(|_| self.is_settled()) else { return Progress::After(POLL) };
+        let voters = self.voters();
+        let followers = self.running(|id, machine| machine.runs_etcd() && id != leader && voters.contains(&id));
+        let (&[follower], 3) = (&followers[..], voters.len()) else { return Progress::Done };
+        // With an older configuration on its disk, the follower could not win in a cluster of only etcd either.
+        if self.now() < self.operator.since.unwrap_or_default() + SECOND {
+            return Progress::After(POLL);
+        }
+        self.kill(follower, false, STEP_TIMEOUT);
+        self.operator.drill = Drill::Maintenance(follower);
+        Progress::After(MAINTENANCE)
+    }
+
+    /// Lets the leader fail, perhaps in a power cut of all members, and starts `follower`.
+    pub(super) fn end_maintenance(&mut self, follower: NodeId) -> Result<Progress, Violation> {
+        let leader = self.leader().ok_or_else(|| Oracle::Liveness.violation("two of three voters have no leader"))?;
+        self.kill(leader, true, FAILOVER_MAX + SECOND);
+        if self.operator.rng.chance(1, 2) {
+            self.ids().for_each(|id| self.kill(id, true, MILLI));
+        }
+        self.start(follower)?;
+        self.oracles.counts.add(Count::Maintenances, 1);
+        self.operator.drill = Drill::Failed(leader, self.now());
+        Ok(Progress::After(POLL))
+    }
+
+    pub(super) fn begin_flood(&mut self, to: NodeId) -> Progress {
+        if self.machine(to).runs_etcd() || !self.is_settled() {
+            return Progress::once(self.machine(to).runs_etcd());
+        }
+        let until = self.now() + TRIAL;
+        for id in self.running(|_, machine| machine.runs_etcd()) {
+            self.machine_mut(id).stalled_applier_until = until;
+        }
+        self.faults.over_at = until + SECOND;
+        self.operator.drill = Drill::Flooding(until, Vec::new(), to);
+        Progress::After(0)
+    }
+
+    pub(super) fn flood(&mut self, until: Nanos, mut puts: Vec<u64>, to: NodeId) -> Result<Progress, Violation> {
+        let is_answered = puts.last().is_none_or(|put| self.clients.has_succeeded(*put));
+        if is_answered && self.now() >= until {
+            self.oracles.counts.add(Count::Floods, 1);
+            return Ok(Progress::Done);
+        }
+        if self.now() >= until + SECOND {
+            return Err(Oracle::Liveness.violation(format!("member {to} holds a put although etcd has caught up")));
+        }
+        if is_answered && puts.len() > UNAPPLIED_PUTS_MAX {
+            return Err(Oracle::Harm.violation(format!("a client of member {to} outruns the etcd members")));
+        }
+        puts.extend(is_answered.then(|| self.call_put(to, "k0")));
+        self.operator.drill = Drill::Flooding(until, puts, to);
+        Ok(Progress::After(20 * MILLI))
+    }
+
+    pub(super) fn force_canary(&mut self, id: NodeId) -> Result<Progress, Violation> {
+        if self.voters().contains(&id) || !self.is_settled() {
+            return Ok(Progress::once(self.voters().contains(&id)));
+        }
+        self.kill(id, false, STEP_TIMEOUT);
+        let now = self.now();
+        let machine = self.machine_mut(id);
+        let Software::StoppedQuorate(disk) = &mut machine.software else { unreachable!("a canary runs Quorate") };
+        disk.is_forced = true;
+        // This prolongs the time before the member has applied its own removal of the others.
+        machine.stalled_applier_until = now + machine.rng.below(SECOND);
+        self.start(id)?;
+        self.operator.drill = Drill::Forced(id);
+        Ok(Progress::After(TRIAL))
+    }
+
+    pub(super) fn stop_forced_canary(&mut self, id: NodeId) -> Result<Progress, Violation> {
+        if self.machine(id).quorate().is_some_and(|it| it.following().is_some()) {
+            return Err(Oracle::Liveness.violation(format!("the forced member {id} still follows etcd")));
+        }
+        self.kill(id, false, STEP_TIMEOUT);
+        self.oracles.counts.add(Count::ForcedCanaries, 1);
+        Ok(Progress::Done)
+    }
+}

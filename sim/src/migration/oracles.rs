@@ -1,0 +1,210 @@
+//! Checks the invariants of `docs/internals/migration.md`. This file passes each event to the checks that need it, and
+//! checks what the adapter reports. The operator checks invariants 8 and 9, which are about progress.
+
+mod leases;
+mod log;
+mod state;
+mod switch;
+mod watches;
+
+use std::collections::BTreeSet;
+
+use quorate_core::command::{Envelope, Origin};
+use quorate_core::entry::{Entry, Payload};
+use quorate_core::format::codec;
+use quorate_core::raft::{self, Role};
+use quorate_core::replica::Replica;
+use quorate_core::rows::Rows;
+use quorate_core::store::{Batch, View};
+use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
+use quorate_etcd::adapter::{self, Status};
+use quorate_etcd::etcd_dir::{RawEntry, Rules, translate};
+use quorate_etcd::peer::{Kind, Message};
+use quorate_jepsen::witness::{self, Failure};
+use quorate_member::lifecycle::Gate;
+
+use super::counts::{Count, Counts};
+use super::etcd;
+use super::plan::{Plan, Program, TTL_MIN};
+use crate::oracles::{Oracle, Verdict, Violation};
+use crate::time::Nanos;
+
+/// Everything that the checks know about a run.
+pub(crate) struct Oracles {
+    pub(crate) log: log::Log,
+    pub(crate) switch: switch::Switch,
+    pub(crate) state: state::State,
+    pub(crate) leases: leases::Leases,
+    pub(crate) watches: watches::Watches,
+    pub(crate) counts: Counts,
+    /// The time at which a member last applied a new entry, and the term of that entry.
+    pub(crate) last_commit: (Nanos, Term),
+    rules: Rules,
+    /// The boot ID and the sequence number of each proposal that a Quorate member has sent to etcd.
+    forwarded: BTreeSet<(Incarnation, u64)>,
+}
+
+impl Oracles {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let mut oracles = Self {
+            log: log::Log::default(),
+            switch: switch::Switch::default(),
+            state: state::State::default(),
+            leases: leases::Leases::default(),
+            watches: watches::Watches::default(),
+            counts: Counts::default(),
+            last_commit: (0, Term(0)),
+            rules: Rules { version: plan.version, learners_max: plan.learners_max, ttl_min: TTL_MIN },
+            forwarded: BTreeSet::new(),
+        };
+        oracles.switch.is_unplanned_forbidden = plan.forbids_unplanned_switch;
+        for entry in etcd::Disk::of_founder(plan.founders).log.entries {
+            oracles.log.created(entry, 0).expect("the model has written it");
+        }
+        oracles
+    }
+
+    /// Checks a message of etcd's protocol that member `id` sends.
+    pub(crate) fn check_message(&mut self, id: NodeId, message: &Message) -> Verdict {
+        let (to, term) = (NodeId(message.to), Term(message.term));
+        match message.kind() {
+            Kind::Vote => self.log.voted(id, term, id)?,
+            Kind::VoteReply if !message.reject => self.log.voted(id, term, to)?,
+            Kind::TimeoutNow => self.switch.handed_over(id, to, term),
+            _ if !self.switch.quorates.contains(&id) => {}
+            Kind::Append => {
+                self.counts.add(Count::Relays, 1);
+                self.log.check_passed_on(id, message)?;
+            }
+            Kind::AppendReply if !message.reject && self.log.is_untranslatable_through(message.index) => {
+                let text = format!("member {id} acknowledges an entry that it cannot translate");
+                return Err(Oracle::Translation.violation(text));
+            }
+            Kind::TransferLeader => self.counts.add(Count::Redirects, 1),
+            Kind::Propose => {
+                let entry = translate(&RawEntry { term: 1, index: 1, ..message.entries[0].clone() }, &self.rules);
+                self.forwarded.extend(entry.ok().as_ref().and_then(origin).map(|it| (it.incarnation, it.sequence)));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks an entry that an etcd has applied, and the state after it.
+    pub(crate) fn etcd_applied(&mut self, now: Nanos, id: NodeId, batch: &Batch, state: (&View, &dyn Rows)) -> Verdict {
+        let (index, term) = (batch.applied.index, batch.applied.term);
+        self.commit(now, id, index, term)?;
+        if let Some(members) = &batch.applied.members {
+            self.switch.members_changed(index, members);
+        }
+        self.watches.advance(id, batch.applied.revision);
+        self.leases.check_changes(now, &batch.applied.leases)?;
+        self.state.check_changes(now, id, &batch.events)?;
+        self.state.check(id, index, state)
+    }
+
+    /// Checks an entry that a Quorate member passes to its applier.
+    pub(crate) fn quorate_commits(&mut self, now: Nanos, id: NodeId, entry: &Entry) -> Verdict {
+        let (is_new, origin) = (self.commit(now, id, entry.index, entry.term)?, origin(entry));
+        if self.log.is_of_quorate(entry.term) {
+            let is_reoffered = origin.is_some_and(|it| self.forwarded.contains(&(it.incarnation, it.sequence)));
+            self.counts.add(Count::Reoffered, u64::from(is_new && is_reoffered));
+            return Ok(());
+        }
+        // The state comparison covers the entries from a converted data directory.
+        let is_converted = origin == Some(Origin::in_etcd(entry.index));
+        let raw = self.log.in_log_of(entry.term.0, entry.index.0);
+        if !is_converted && raw.and_then(|raw| translate(raw, &self.rules).ok()).as_ref() != Some(entry) {
+            let text = format!("entry {} of member {id} is not the translation of etcd's", entry.index);
+            return Err(Oracle::Translation.violation(text));
+        }
+        Ok(())
+    }
+
+    /// Checks that committed entries never change, which also keeps etcd from committing at or after the switch.
+    /// Returns whether the entry is new.
+    fn commit(&mut self, now: Nanos, id: NodeId, index: LogIndex, term: Term) -> Result<bool, Violation> {
+        let is_new = self.log.commit(id, index, term)?;
+        if is_new {
+            self.last_commit = (now, term);
+            match (self.switch.at, self.log.is_of_quorate(term)) {
+                (None, true) => self.switch.committed(now, term, &mut self.counts),
+                (Some(_), false) => {
+                    return Err(Oracle::Switch.violation(format!("etcd's entry {index} commits after the switch")));
+                }
+                _ => {}
+            }
+        }
+        Ok(is_new)
+    }
+
+    /// Checks a change of a Quorate member's role. `following` is its adapter's status until it has switched.
+    pub(crate) fn check_role(
+        &mut self,
+        id: NodeId,
+        status: &raft::Status,
+        replica: &Replica,
+        following: Option<&Status>,
+    ) -> Verdict {
+        let raft = replica.raft();
+        if status.role != Role::Follower && raft.has_etcds_config() && following.is_some_and(has_difference) {
+            return Err(Oracle::Translation.violation(format!("member {id} campaigns although its state differs")));
+        }
+        if status.role != Role::Leader || self.log.leader(status.term) == Some((id, Program::Quorate)) {
+            return Ok(());
+        }
+        let holds = |index, term| {
+            index <= raft.log_start().0 || raft.entry(LogIndex(index)).is_some_and(|it| it.term.0 == term)
+        };
+        self.log.elected(id, Program::Quorate, status.term, holds)?;
+        if raft.status().term == status.term { self.switch.check_leader(id, replica, &self.log) } else { Ok(()) }
+    }
+
+    /// Checks that an adapter reports only problems that exist.
+    pub(crate) fn check_status(&mut self, id: NodeId, status: &Status) -> Verdict {
+        self.counts.add(Count::Comparisons, u64::from(matches!(status.verdict, adapter::Verdict::Equal(_))));
+        let is_false_alarm = (status.halted.is_some() && self.log.untranslatable.is_none())
+            || (has_difference(status) && self.state.differing != Some(id));
+        if is_false_alarm {
+            return Err(
+                Oracle::Translation.violation(format!("member {id} stops serving without a reason: {status:?}"))
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks a Quorate member after a turn. (The first half of invariant 5)
+    pub(crate) fn check_member(&self, id: NodeId, following: Option<&Status>, gate: Gate) -> Verdict {
+        match following {
+            None if self.switch.at.is_none() => {
+                Err(Oracle::Switch.violation(format!("member {id} answers 410 before the switch")))
+            }
+            Some(status) if gate.is_healthy() && (status.halted.is_some() || has_difference(status)) => {
+                Err(Oracle::Translation.violation(format!("member {id} serves clients with {status:?}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the history and the watches at the end of a run. The watches on `members` must have reached `through`.
+    pub(crate) fn check_history(&mut self, members: &[NodeId], through: Revision) -> Verdict {
+        match witness::check(&self.state.history) {
+            Ok(witness) => self.watches.check(&witness.kv, self.state.compacted(), (members, through)),
+            Err(Failure::Undecided(_)) => {
+                self.counts.add(Count::Undecided, 1);
+                Ok(())
+            }
+            Err(failure) => Err(Oracle::History.violation(failure.to_string())),
+        }
+    }
+}
+
+/// Returns whether the adapter has found that the member's state differs from etcd's.
+pub(crate) fn has_difference(status: &Status) -> bool {
+    matches!(status.verdict, adapter::Verdict::Different(_))
+}
+
+fn origin(entry: &Entry) -> Option<Origin> {
+    let Payload::Command(bytes) = &entry.payload else { return None };
+    codec::decode::<Envelope>(bytes.0.clone()).ok().map(|envelope| envelope.origin)
+}
