@@ -28,7 +28,7 @@ jobs:
             ~/.cache/go-build
             ~/go/pkg/mod
             target
-          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd-*/go.sum') }}
+          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd/*/go.sum') }}
       - uses: mamba-org/setup-micromamba@v2
       # The script installs packages, and the runbook tests create namespaces with several users.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
@@ -56,7 +56,7 @@ jobs:
           SEEDS: ${{ inputs.seeds }}
         run: |
           day=$(($(date +%s) / 86400))
-          ci/sim.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" \
+          ci/sim/campaign.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" \
             --shard ${{ matrix.shard }}/${{ strategy.job-total }} --minutes 300 --ledger ledger --require-marks | tee sim.txt
       # Always save the ledger. Plain actions/cache would not save it if the shard failed or timed out.
       - uses: actions/cache/save@v4

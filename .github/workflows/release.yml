@@ -19,7 +19,7 @@ jobs:
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq rpm
       - run: QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist
-      - run: sudo env QUORATE_CI=1 ci/packages.sh target/dist
+      - run: sudo env QUORATE_CI=1 ci/deploy/packages.sh target/dist
       - uses: actions/upload-artifact@v4
         with:
           name: release

@@ -1,4 +1,4 @@
-// Tests the page's modules that need no browser. ci/console.sh copies them to ./page.
+// Tests the page's modules that need no browser. ci/console/run.sh copies them to ./page.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,0 +1,91 @@
+#!/usr/bin/env bash
+# Runs a real kube-apiserver on three members with TLS, and kills the leader with SIGKILL while it creates 600 objects.
+# Every request must succeed, and a list and a watch must show every object.
+#   QUORATE_BIN: the server to test (default: a release build)
+# The script needs curl, openssl, Go, and root for a network namespace. Building the API server takes about ten minutes.
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
+
+target=${CARGO_TARGET_DIR:-target}
+case $target in /*) ;; *) target=$PWD/$target ;; esac
+{ command -v go >/dev/null && [ "$(id -u)" = 0 ]; } || skip "Go, and root for a network namespace"
+if [ "${1:-}" != --inside ]; then
+  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
+  (cd ci/apps/kubernetes && GOFLAGS=-mod=readonly CGO_ENABLED=0 go build -o "$target/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver)
+  QUORATE_BIN=$(realpath "${QUORATE_BIN:-$target/release/quorate}")
+  export QUORATE_BIN
+  exec unshare --net --pid --fork --kill-child --mount-proc "$0" --inside
+fi
+
+ip link set lo up
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
+node/deploy/certs.sh "$tmp"
+cd "$tmp"
+cluster=a=https://127.0.0.1:11,b=https://127.0.0.1:21,c=https://127.0.0.1:31
+tls=(--cert-file tls.crt --key-file tls.key --trusted-ca-file ca.crt --client-cert-auth)
+tls+=("${tls[@]/#--/--peer-}")
+declare -A pids
+member() {
+  local client=https://127.0.0.1:${2}0 peer=https://127.0.0.1:${2}1
+  "$QUORATE_BIN" --name "$1" --data-dir "$1" --initial-cluster "$cluster" --listen-client-urls "$client" \
+    --advertise-client-urls "$client" --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
+    --watch-progress-notify-interval 5s "${tls[@]}" >>"$1.log" 2>&1 &
+  pids[$2]=$!
+  disown
+}
+member a 1
+member b 2
+member c 3
+
+openssl genrsa -out accounts.key 2048 2>/dev/null
+openssl rsa -in accounts.key -pubout -out accounts.pub 2>/dev/null
+echo 'token,admin,admin,system:masters' >tokens.csv
+"$target/kube-apiserver" --etcd-servers https://127.0.0.1:10,https://127.0.0.1:20,https://127.0.0.1:30 --etcd-cafile ca.crt \
+  --etcd-certfile tls.crt --etcd-keyfile tls.key --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port 443 \
+  --cert-dir api --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/16 \
+  --service-account-issuer https://127.0.0.1 --service-account-signing-key-file accounts.key \
+  --service-account-key-file accounts.pub --endpoint-reconciler-type none >api.log 2>&1 &
+api() { curl -sk -m 30 -H 'Authorization: Bearer token' -H 'Content-Type: application/json' "https://127.0.0.1$1" "${@:2}"; }
+failed() {
+  echo "$1"
+  tail -n 20 api.log a.log b.log c.log
+  exit 1
+}
+
+for _ in {1..60}; do
+  [ "$(api /readyz)" != ok ] || break
+  sleep 1
+done
+[ "$(api /readyz)" = ok ] || failed "the API server is not ready after a minute"
+objects=/api/v1/namespaces/default/configmaps
+api "$objects?watch=1" -N -m 600 >watched &
+create() {
+  local n status
+  for n in $(seq "$1" "$2"); do
+    status=$(api "$objects" -o answer -w '%{http_code}' -d "{\"metadata\":{\"name\":\"object-$n\"},\"data\":{\"n\":\"$n\"}}")
+    [ "$status" = 201 ] || failed "object $n: status $status: $(cat answer)"
+  done
+}
+create 1 200
+leader=
+for n in 1 2 3; do
+  metrics=$(curl -s --cacert ca.crt --cert tls.crt --key tls.key "https://127.0.0.1:${n}0/metrics")
+  [[ $metrics != *$'\netcd_server_is_leader 1'* ]] || leader=$n
+done
+kill -9 "${pids[${leader:?no member is the leader}]}"
+create 201 500
+names=(- a b c)
+member "${names[leader]}" "$leader"
+create 501 600
+
+listed=$(api "$objects" | grep -c '"name": "object-')
+[ "$listed" = 600 ] || failed "$listed of 600 objects are listed"
+for _ in {1..50}; do
+  seen=$(grep -c '"type":"ADDED".*"name":"object-' watched) || true
+  [ "$seen" != 600 ] || break
+  sleep 0.2
+done
+[ "$seen" = 600 ] || failed "$seen of 600 objects were watched"
+echo "ok: 600 objects were created, listed and watched while the leader was killed"

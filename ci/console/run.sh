@@ -1,0 +1,85 @@
+#!/usr/bin/env bash
+# Checks the web console, whose source is in node/server/src/console/page.
+# Usage: ci/console/run.sh                  run lint, then test
+#        ci/console/run.sh lint             check the format, run ESLint, check the types, and run the unit tests
+#        ci/console/run.sh format           format the page and its tests
+#        ci/console/run.sh test [PATTERN]   run the tests in headless Chromium, or those whose name matches PATTERN
+#        ci/console/run.sh screenshots DIR  save each page in light mode, in dark mode and at phone width
+# Variables: QUORATE           the server to test (default: build target/debug/quorate)
+#            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
+#            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
+# The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
+# The browser tests need Node.js 20 or newer, and Chromium.
+# If a program is missing, the script is skipped. With QUORATE_CI=1, it installs Debian's package instead.
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+
+page=node/server/src/console/page
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+tools=$target/console
+
+# Usage: need PROGRAM    The Debian package has the same name.
+need() {
+  if command -v "$1" >/dev/null; then return; fi
+  if [ "${QUORATE_CI:-}" != 1 ]; then
+    echo "skipped: $1 is not installed"
+    exit 0
+  fi
+  { apt-get update -qq && apt-get install -y -qq --no-install-recommends "$1"; } >&2
+}
+
+need npm
+mkdir -p "$tools"
+# Node.js looks for packages next to the importing file, so the tests and ESLint's configuration run from a copy.
+rm -f "$tools"/*.js
+cp ci/console/*.js ci/console/package*.json "$tools"
+if ! cmp -s ci/console/package-lock.json "$tools/node_modules/.installed"; then
+  (cd "$tools" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
+  cp ci/console/package-lock.json "$tools/node_modules/.installed"
+fi
+export PATH="$tools/node_modules/.bin:$PATH" CONSOLE_PAGE="$PWD/$page"
+
+pretty() { prettier --print-width 120 --single-quote --log-level warn "$@" "$page"/*.{js,css,html} ci/console/*.js; }
+
+lint() {
+  # Run all checks even if one fails, so that a single run shows every finding.
+  local status=0
+  pretty --check || status=1
+  eslint --config "$tools/eslint.config.js" --max-warnings 0 "$page" ci/console || status=1
+  tsc --project ci/console || status=1
+  # The copy is below a package.json that makes Node.js treat its files as modules.
+  rm -rf "$tools/page"
+  cp -r "$page" "$tools/page"
+  node "$tools/unit.test.js" >"$tools/unit.log" || { cat "$tools/unit.log" && status=1; }
+  return "$status"
+}
+
+# Usage: in_browser ARGUMENT...    Runs Node.js with the server and the browser available.
+in_browser() {
+  need chromium
+  [ -n "${QUORATE:-}" ] || cargo build -q --locked --bin quorate
+  QUORATE=${QUORATE:-$target/debug/quorate} CHROMIUM=$(command -v chromium) node "$@"
+}
+
+browser_tests() {
+  local file status=0
+  for file in keys cluster playground; do
+    in_browser --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
+  done
+  return "$status"
+}
+
+case ${1:-all} in
+  all)
+    lint
+    browser_tests
+    ;;
+  lint) lint ;;
+  format) pretty --write ;;
+  test) browser_tests "${2:-}" ;;
+  screenshots) in_browser "$tools/screenshots.js" "${2:?name a directory for the screenshots}" ;;
+  *)
+    echo "usage: ci/console/run.sh [lint | format | test [PATTERN] | screenshots DIR]" >&2
+    exit 2
+    ;;
+esac

@@ -1,0 +1,205 @@
+"""Starts the members that each file in node/deploy/ describes, and runs the file's probes. See manifests.sh.
+
+The test changes two things in a file. It replaces paths, because it must not write to system directories. It also
+replaces 0.0.0.0 with each member's own address, because the members share one network here, unlike in containers.
+"""
+import configparser
+import os
+import shlex
+import socket
+import ssl
+import subprocess
+import sys
+import time
+import urllib.request
+
+import yaml
+
+SERVER, TMP = sys.argv[1:]
+CTL = os.path.join(os.path.dirname(SERVER), "quoratectl")
+CERTS = os.path.join(TMP, "certs")
+UNIT_CERTIFICATES = {"server.": "tls.", "peer.": "tls.", "peer-ca.": "ca.", "ca.": "ca."}
+PATIENCE = 60
+# The limit for the resident memory of a lightly loaded member.
+IDLE_BYTES_MAX = 30_000_000
+
+
+def wait(what, condition):
+    """Returns the first true value of `condition`."""
+    until = time.monotonic() + PATIENCE
+    while time.monotonic() < until:
+        if value := condition():
+            return value
+        time.sleep(0.05)
+    raise SystemExit(f"FAILED: {what}")
+
+
+class Member:
+    """A process started with `command`, whose first word is the program's name in its container."""
+
+    def __init__(self, name, command, env, paths):
+        self.log = os.path.join(TMP, f"{name}.log")
+        self.replace = lambda text: self.replaced(text, paths)
+        self.env = {variable: self.replace(value) for variable, value in env.items() if value is not None}
+        command = [SERVER, *map(self.replace, command[1:])]
+        self.process = subprocess.Popen(command, env=self.env, stderr=open(self.log, "w"), cwd=TMP)
+
+    @staticmethod
+    def replaced(text, paths):
+        for old, new in paths.items():
+            text = text.replace(old, new)
+        return text
+
+    def text(self):
+        with open(self.log) as log:
+            return log.read()
+
+    def is_ready(self):
+        if self.process.poll() is not None:
+            raise SystemExit(f"FAILED: {self.process.args} ended with {self.process.returncode}:\n{self.text()}")
+        return "ready to serve client requests" in self.text()
+
+    def resident_bytes(self):
+        with open(f"/proc/{self.process.pid}/status") as status:
+            return next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmRSS:"))
+
+
+def ctl(endpoint, *args, env=None):
+    tls = ["--cacert", f"{CERTS}/ca.crt", "--cert", f"{CERTS}/tls.crt", "--key", f"{CERTS}/tls.key"]
+    command = [CTL, *(["--endpoints", endpoint, *tls] if env is None else []), *args]
+    done = subprocess.run(command, capture_output=True, text=True, env=env)
+    if done.returncode != 0:
+        raise SystemExit(f"FAILED: {command}: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def serves(what, members, endpoints):
+    """Checks that every member is ready, and that a write to one member reaches all of them."""
+    for member in members:
+        wait(f"{what}: no member is ready:\n{member.text()}", member.is_ready)
+    ctl(endpoints[0], "put", "greeting", what)
+    for endpoint in endpoints:
+        found = ctl(endpoint, "get", "greeting", "--print-value-only").strip()
+        assert found == what, (endpoint, found)
+    print(f"ok: {what}, {len(members)} members", flush=True)
+
+
+def stays_small(members, endpoints):
+    """Checks that the members use little memory after some requests and metrics scrapes."""
+    tls = ssl.create_default_context(cafile=f"{CERTS}/ca.crt")
+    tls.load_cert_chain(f"{CERTS}/tls.crt", f"{CERTS}/tls.key")
+    for n in range(100):
+        endpoint = endpoints[n % len(endpoints)]
+        ctl(endpoint, "put", f"key-{n}", "value")
+        ctl(endpoint, "get", f"key-{n}")
+        with urllib.request.urlopen(f"{endpoint}/metrics", context=tls) as metrics:
+            metrics.read()
+    resident = [member.resident_bytes() for member in members]
+    assert max(resident) < IDLE_BYTES_MAX, f"members with little to do have {resident} bytes of resident memory"
+    print(f"ok: at most {max(resident) / 1e6:.1f} MB of resident memory", flush=True)
+
+
+def stop(members):
+    for member in members:
+        member.process.terminate()
+    for member in members:
+        member.process.wait()
+
+
+def probe(container, kind, address):
+    """Returns whether the container's probe of this kind succeeds."""
+    get = container[f"{kind}Probe"]["httpGet"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    url = f"http://{get.get('host', address)}:{ports[get['port']]}{get['path']}"
+    try:
+        with urllib.request.urlopen(url) as answer:
+            return answer.status == 200
+    except OSError:
+        return False
+
+
+def read(file):
+    with open(os.path.join("node/deploy", file)) as text:
+        return text.read()
+
+
+def unit():
+    """Tests the systemd unit with its example configuration. A member must notify systemd when it is ready."""
+    parser = configparser.ConfigParser(strict=False, interpolation=None)
+    parser.optionxform = str
+    parser.read_string(read("quorate.service"))
+    service = parser["Service"]
+    assert service["Type"] == "notify"
+    lines = [line.split("=", 1) for line in read("quorate.conf").splitlines() if line and not line.startswith("#")]
+    members, sockets = [], []
+    for n, name in enumerate("abc", start=1):
+        env = {"ETCD_DATA_DIR": f"{TMP}/unit-{name}", **dict(lines)}
+        for variable in env:
+            if variable != "ETCD_INITIAL_CLUSTER":
+                env[variable] = env[variable].replace("10.0.0.1", f"10.0.0.{n}")
+        env["ETCD_NAME"] = name
+        if n > 1:  # In this test, the members share a loopback address.
+            env["ETCD_LISTEN_CLIENT_URLS"] = env["ETCD_LISTEN_CLIENT_URLS"].split(",")[0]
+        ready = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        ready.bind(f"{TMP}/notify-{name}")
+        ready.settimeout(PATIENCE)
+        sockets.append(ready)
+        env["NOTIFY_SOCKET"] = f"{TMP}/notify-{name}"
+        paths = {f"/etc/quorate/{old}": f"{CERTS}/{new}" for old, new in UNIT_CERTIFICATES.items()}
+        members.append(Member(f"unit-{name}", shlex.split(service["ExecStart"]), env, paths))
+    serves("systemd unit", members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
+    for ready in sockets:
+        while b"READY=1" not in ready.recv(4096):
+            pass
+    stays_small(members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
+    stop(members)
+
+
+def compose():
+    """Tests the members of the compose file, and their health checks."""
+    members = []
+    services = yaml.safe_load(read("compose.yaml"))["services"]
+    services = {name: service for name, service in services.items() if "profiles" not in service}
+    for n, (name, service) in enumerate(services.items(), start=1):
+        paths = {"/certs/": f"{CERTS}/", "/data/": f"{TMP}/compose-{name}-", "0.0.0.0": f"10.0.0.{n}"}
+        member = Member(f"compose-{name}", ["quorate", *service.get("command", [])], service["environment"], paths)
+        members.append(member)
+    serves("compose file", members, [f"https://{name}:2379" for name in services])
+    for n, (member, service) in enumerate(zip(members, services.values()), start=1):
+        how, program, *args = service["healthcheck"]["test"]
+        assert (how, program) == ("CMD", "quoratectl")
+        ctl(None, *args, env=member.env | {"ETCDCTL_ENDPOINTS": f"https://10.0.0.{n}:2379"})
+    stop(members)
+
+
+def static_pod():
+    """Tests the kubeadm-style static pod, and its probes."""
+    container = yaml.safe_load(read("static-pod.yaml"))["spec"]["containers"][0]
+    pki = "/etc/kubernetes/pki/etcd/"
+    paths = {f"{pki}server.": f"{CERTS}/tls.", f"{pki}peer.": f"{CERTS}/tls.", pki: f"{CERTS}/"}
+    member = Member("pod", container["command"], {}, paths | {"/var/lib/etcd": f"{TMP}/pod"})
+    for kind in ("startup", "readiness", "liveness"):
+        wait(f"static pod: no {kind}:\n{member.text()}", lambda: probe(container, kind, "127.0.0.1"))
+    serves("static pod", [member], ["https://10.0.0.1:2379"])
+    stop([member])
+
+
+def stateful_set():
+    """Tests the pods of the StatefulSet, and their probes."""
+    files = list(yaml.safe_load_all(read("statefulset.yaml")))
+    spec = next(file for file in files if file["kind"] == "StatefulSet")["spec"]
+    container = spec["template"]["spec"]["containers"][0]
+    members = []
+    for n in range(spec["replicas"]):
+        paths = {"$(POD_NAME)": f"quorate-{n}", "/certs/": f"{CERTS}/", "/data/": f"{TMP}/set-{n}-", "0.0.0.0": f"10.0.0.{n + 1}"}
+        members.append(Member(f"set-{n}", container["command"], {}, paths))
+    for n, member in enumerate(members, start=1):
+        for kind in ("startup", "readiness", "liveness"):
+            wait(f"StatefulSet: no {kind}:\n{member.text()}", lambda: probe(container, kind, f"10.0.0.{n}"))
+    serves("StatefulSet", members, [f"https://quorate-{n}.quorate.quorate.svc:2379" for n in range(spec["replicas"])])
+    stop(members)
+
+
+for part in (unit, compose, static_pod, stateful_set):
+    part()
+print("4 passed, 0 failed")

@@ -1,0 +1,203 @@
+"""Breaks a cluster, follows the runbook for that failure, and checks the result. See ci/deploy/runbooks.sh."""
+
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from containers import create_switch, run
+from layouts import ADDRESSES, MEMBERS, Compose, Layout, Plain, Service
+from polling import TIMEOUT, wait
+
+LAYOUTS: dict[str, Callable[[Path], Layout]] = {"plain": Plain, "service": Service, "compose": Compose}
+ROOT = "root:secret"
+
+
+class Cluster:
+    """A client that remembers its acknowledged writes. Each write creates a key and a user with the same name."""
+
+    def __init__(self, layout: Layout) -> None:
+        self.layout = layout
+        self.written: list[str] = []
+        for command in (f"user add {ROOT}", "user grant-role root root", "role add reader"):
+            self.call(0, command)
+        self.call(0, "role grant-permission reader read name- --prefix")
+        self.call(0, "auth enable")
+        os.environ["ETCDCTL_USER"] = ROOT
+
+    def attempt(self, member: int, command: str, user: str) -> subprocess.CompletedProcess[str]:
+        words = ["quoratectl", f"--endpoints={self.layout.hosts[member]}:2379", *command.split()]
+        env = os.environ | {"ETCDCTL_USER": user}
+        return subprocess.run(words, env=env, capture_output=True, text=True, check=False, timeout=TIMEOUT)
+
+    def call(self, member: int, command: str, user: str = ROOT) -> str:
+        """Repeats a command until it has taken effect, and returns its output."""
+        outputs = []
+
+        def succeeds() -> bool:
+            done = self.attempt(member, command, user)
+            outputs.append(done.stdout)
+            (self.layout.tmp / "client.log").write_text(done.stderr)
+            return done.returncode == 0 or "already exists" in done.stderr
+
+        wait(f"{self.layout.names[member]} answers `{command}`", succeeds)
+        return outputs[-1]
+
+    def write(self, member: int) -> None:
+        name = f"name-{len(self.written):04}"
+        for command in (f"user add {name}:{name}", f"user grant-role {name} reader", f"put {name} {name}"):
+            self.call(member, command)
+        self.written.append(name)
+
+    def check(self, members: Sequence[int] = MEMBERS) -> None:
+        """Checks that `members` are one cluster that has every key and user, and that refuses anonymous clients."""
+        latest = self.written[-1]
+        for member in members:
+            users = self.call(member, "user list").split()
+            assert users == [*self.written, "root"], f"the users are {users} instead of root and {self.written}"
+            values = self.call(member, "get name- --prefix --print-value-only", f"{latest}:{latest}").split()
+            assert values == self.written, f"the values are {values} instead of {self.written}"
+            assert self.attempt(member, "put anonymous write", "").returncode != 0, "authentication is off"
+        token = os.urandom(8).hex()
+        self.call(members[0], f"put token {token}")
+        assert all(token in self.call(member, "get token") for member in members[1:]), "there are several clusters"
+
+
+def lost_disk(cluster: Cluster, rng: random.Random) -> None:
+    member = rng.choice(MEMBERS)
+    cluster.layout.kill(member)
+    cluster.layout.lose_disk(member)
+    cluster.layout.rejoin(member)
+
+
+def replaced_data(cluster: Cluster, rng: random.Random) -> None:
+    cluster.layout.replace_data(rng.choice(MEMBERS))
+
+
+def restored_backup(cluster: Cluster, rng: random.Random) -> None:
+    layout = cluster.layout
+    layout.back_up(rng.choice(MEMBERS))
+    cluster.call(0, "put name-after-the-backup discarded")
+    layout.stop_all()
+    for member in rng.sample(MEMBERS, rng.randint(0, len(MEMBERS))):
+        layout.lose_disk(member)
+    layout.restore()
+    layout.start_all()
+
+
+def truncated_backup(cluster: Cluster, rng: random.Random) -> None:
+    """The operator overlooks that the restore has failed. The cluster must come back with its data."""
+    layout, backup = cluster.layout, cluster.layout.work / "backup.db"
+    layout.back_up(rng.choice(MEMBERS))
+    os.truncate(backup, int(rng.random() * backup.stat().st_size))
+    cluster.write(0)
+    layout.stop_all()
+    layout.restore(check=False)
+    layout.start_all()
+
+
+def choose_survivor(cluster: Cluster, rng: random.Random) -> int:
+    """Leaves one member with all writes, one with some or none, and one without a disk. Exports the runbook's choice."""
+    layout = cluster.layout
+    current, stale, lost = rng.sample(MEMBERS, len(MEMBERS))
+    layout.kill(stale)
+    cluster.write(current)
+    layout.kill(lost)
+    layout.lose_disk(lost)
+    if rng.choice((False, True)):
+        layout.kill(current)
+        layout.start(current)
+    if is_wiped := rng.choice((False, True)):
+        layout.lose_disk(stale)
+        layout.start(stale)
+    layout.stop_all()
+    layout.follow("survivor-report", current)
+    # This fails if the member has not yet written to its new disk.
+    layout.follow("survivor-report", stale, check=not is_wiped)
+    layout.shell(stale, "find . -name '*.json' -empty -delete")
+    chosen = layout.names.index(re.findall(r"(?m)^Keep (\S+)", layout.follow("survivor-compare"))[0])
+    layout.follow("survivor-export", chosen)
+    return chosen
+
+
+def lost_quorum(cluster: Cluster, rng: random.Random) -> None:
+    choose_survivor(cluster, rng)
+    cluster.layout.restore()
+    cluster.layout.start_all()
+
+
+def grow(cluster: Cluster, layout: Plain, first: int) -> None:
+    """Adds the other machines to a cluster of one member."""
+    cluster.check([first])
+    entries = [f"{layout.names[first]}=https://{ADDRESSES[first]}:2380"]
+    for member in (member for member in MEMBERS if member != first):
+        url = f"https://{ADDRESSES[member]}:2380"
+        entries.append(f"{layout.names[member]}={url}")
+        layout.follow("set-aside", member, check=False)
+        cluster.call(first, f"member add {layout.names[member]} --peer-urls={url}")
+        layout.start(member, f"--initial-cluster-state=existing --initial-cluster={','.join(entries)}")
+        cluster.call(member, "endpoint health")
+
+
+def forced_cluster(cluster: Cluster, rng: random.Random) -> None:
+    assert isinstance(cluster.layout, Plain)
+    survivor = choose_survivor(cluster, rng)
+    cluster.layout.start(survivor, "--force-new-cluster")
+    grow(cluster, cluster.layout, survivor)
+
+
+def salvaged_log(cluster: Cluster, rng: random.Random) -> None:
+    """The only survivor's log is damaged. Every write before the damage must be restored."""
+    layout, survivor = cluster.layout, rng.choice(MEMBERS)
+    assert isinstance(layout, Plain)
+    marker = f"{rng.getrandbits(64):016x}"
+    for value in (marker, "a-later-write"):
+        cluster.call(survivor, f"put expendable {value}")
+    for member in MEMBERS:
+        layout.kill(member)
+    damage = f"sed -i s/{marker}/{'x' * len(marker)}/ $(grep -l {marker} /var/lib/etcd/member/wal/*.wal)"
+    layout.shell(survivor, damage)
+    for step in ("salvage-export", "restore-survivor"):
+        layout.follow(step, survivor)
+    layout.start(survivor)
+    grow(cluster, layout, survivor)
+
+
+def main(tmp: Path, server: Path, name: str, seed: str) -> None:
+    os.umask(0o022)
+    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(tmp))
+    create_switch("10.0.0.100")
+    (tmp / "bin").mkdir()
+    for program in ("quorate", "quoratectl", "quorate-sim"):
+        shutil.copy(server.with_name(program), tmp / "bin")
+    os.environ["PATH"] = f"{tmp}/bin:{os.environ['PATH']}"
+
+    layout, rng = LAYOUTS[name](tmp), random.Random(f"{name} {seed}")
+    cluster = Cluster(layout)
+    drills = [lost_disk, replaced_data, restored_backup, truncated_backup, lost_quorum]
+    drills += [forced_cluster, salvaged_log] if isinstance(layout, Plain) else []
+    for drill in rng.sample(drills, len(drills)):
+        print(f"{name}, seed {seed}: {drill.__name__}", flush=True)
+        layout.shell(0, "rm -f ./*.db ./*.json")
+        cluster.write(rng.choice(MEMBERS))
+        drill(cluster, rng)
+        cluster.check()
+    layout.manual.check_all_used()
+    print(f"ok: {name}, seed {seed}")
+
+
+if __name__ == "__main__":
+    directory, program, layout_name, seed_text = sys.argv[1:]
+    if layout_name not in LAYOUTS:
+        sys.exit(f"unknown layout {layout_name!r}: choose from {', '.join(LAYOUTS)}")
+    try:
+        main(Path(directory), Path(program), layout_name, seed_text)
+    except Exception:
+        for log in sorted(Path(directory).glob("*.log")):
+            print(f"--- {log.name}", *(line[:500] for line in log.read_text().splitlines()[-8:]), sep="\n")
+        print(f"FAILED: {layout_name}, seed {seed_text}", flush=True)
+        raise

@@ -1,0 +1,244 @@
+"""The ways to install three members. Each layout carries out the same operations with its own pages of the manual.
+
+All members share one working directory, which stands for the files that an operator copies between machines.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from abc import ABC, abstractmethod
+from pathlib import Path
+
+from containers import create_host, create_image, create_root, run
+from manual import Manual, shell
+from polling import TIMEOUT
+
+MEMBERS = (0, 1, 2)
+ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+# Logins and elections would otherwise take most of the time.
+FAST = {"ETCD_BCRYPT_COST": "4", "ETCD_HEARTBEAT_INTERVAL": "50", "ETCD_ELECTION_TIMEOUT": "500"}
+
+
+def write_program(path: Path, command: str) -> None:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+    path.chmod(0o755)
+
+
+def use_certificate(directory: Path, name: str) -> None:
+    """Gives quoratectl a certificate without a common name, so that only a password logs it in."""
+    files = {"CACERT": "ca.crt", "CERT": f"{name}.crt", "KEY": f"{name}.key"}
+    os.environ.update({f"ETCDCTL_{flag}": str(directory / file) for flag, file in files.items()})
+
+
+class Layout(ABC):
+    """Three members. The constructor installs and starts them."""
+
+    names = ("a", "b", "c")
+    # The hosts that the members' certificates cover.
+    hosts = ADDRESSES
+    manual: Manual
+    # The names of this layout's steps start with this text.
+    prefix = ""
+
+    def __init__(self, tmp: Path) -> None:
+        self.tmp, self.work = tmp, tmp / "work"
+        self.work.mkdir()
+        self.entrances: list[list[str]] = [[] for _ in MEMBERS]
+        for name, address in zip(self.names, ADDRESSES, strict=True):
+            create_host(name, address)
+
+    def words(self, member: int) -> dict[str, str]:
+        """Adapts an example for the first member to `member`, by rotating the names and addresses."""
+        return {words[n]: words[(n + member) % len(MEMBERS)] for words in (self.names, ADDRESSES) for n in MEMBERS}
+
+    def shell(self, member: int, script: str, check: bool = True) -> str:
+        return shell(script, self.work, self.entrances[member], check)
+
+    def follow(self, step: str, member: int = 0, check: bool = True) -> str:
+        return self.shell(member, self.manual.step(self.prefix + step, self.words(member)), check)
+
+    def create_machines(self) -> None:
+        """Gives each member private copies of the system's directories."""
+        script = """for directory in etc usr var; do
+          mkdir -p $0/$directory $0/work/$directory
+          mount -t overlay overlay -o lowerdir=/$directory,upperdir=$0/$directory,workdir=$0/work/$directory /$directory
+        done
+        rm -rf /var/lib/etcd /var/lib/quorate /etc/quorate
+        mount -t tmpfs tmpfs /run
+        echo ready
+        exec sleep infinity"""
+        for member, name in enumerate(self.names):
+            command = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--mount", "sh", "-ec", script]
+            holder = subprocess.Popen([*command, self.tmp / name], stdout=subprocess.PIPE)
+            assert holder.stdout and holder.stdout.readline() == b"ready\n", "cannot mount the overlays"
+            self.entrances[member] = ["nsenter", f"--target={holder.pid}", "--net", "--mount"]
+
+    @abstractmethod
+    def kill(self, member: int) -> None: ...
+
+    @abstractmethod
+    def lose_disk(self, member: int) -> None: ...
+
+    def start(self, member: int) -> None:
+        self.follow("start", member)
+
+    def stop(self, member: int) -> None:
+        self.follow("stop", member)
+
+    def rejoin(self, member: int) -> None:
+        """Starts a member that has no data."""
+        self.start(member)
+
+    def start_all(self) -> None:
+        for member in MEMBERS:
+            self.start(member)
+
+    def stop_all(self) -> None:
+        for member in MEMBERS:
+            self.stop(member)
+
+    def replace_data(self, member: int) -> None:
+        self.follow("replace", member)
+
+    def back_up(self, member: int) -> None:
+        self.shell(member, "quoratectl snapshot save backup.db")
+
+    def restore(self, check: bool = True) -> None:
+        for member in MEMBERS:
+            self.follow("restore", member, check)
+
+
+class Plain(Layout):
+    """The programs alone, started with the command in cluster.md."""
+
+    names = ("m1", "m2", "m3")
+
+    def __init__(self, tmp: Path) -> None:
+        super().__init__(tmp)
+        self.manual = Manual("cluster.md", "backup.md", "recovery.md")
+        self.servers: dict[int, subprocess.Popen[bytes]] = {}
+        self.create_machines()
+        run("node/deploy/certs.sh", str(tmp / "certs"), *ADDRESSES)
+        use_certificate(tmp / "certs", "tls")
+        files = {"CERT_FILE": "tls.crt", "KEY_FILE": "tls.key", "TRUSTED_CA_FILE": "ca.crt"}
+        tls = {flag: str(tmp / "certs" / file) for flag, file in files.items()} | {"CLIENT_CERT_AUTH": "true"}
+        self.env = FAST | {f"ETCD_{side}{flag}": value for side in ("", "PEER_") for flag, value in tls.items()}
+        # The data directory is a mount point, as in most production systems, so it cannot be renamed.
+        for member in MEMBERS:
+            self.shell(member, "mkdir /var/lib/etcd; mount -t tmpfs -o mode=700 tmpfs /var/lib/etcd")
+        self.start_all()
+
+    def words(self, member: int) -> dict[str, str]:
+        return super().words(member) | {"http": "https", "survivor.db": "backup.db"}
+
+    def start(self, member: int, flags: str = "") -> None:
+        command = f"exec {self.manual.step('start', self.words(member)).strip()} {flags}"
+        with (self.tmp / f"{self.names[member]}.log").open("a") as log:
+            words = [*self.entrances[member], "bash", "-c", command]
+            self.servers[member] = subprocess.Popen(words, env=os.environ | self.env, stdout=log, stderr=log)
+
+    def stop(self, member: int) -> None:
+        self.servers[member].terminate()
+        self.servers[member].wait(TIMEOUT)
+
+    def kill(self, member: int) -> None:
+        self.servers[member].kill()
+        self.servers[member].wait(TIMEOUT)
+
+    def lose_disk(self, member: int) -> None:
+        self.shell(member, "rm -rf /var/lib/etcd/*; mkdir /var/lib/etcd/lost+found")
+
+    def replace_data(self, member: int) -> None:
+        self.stop(member)
+        self.follow("set-aside", member)
+        self.rejoin(member)
+
+    def rejoin(self, member: int) -> None:
+        self.start(member, "--initial-cluster-state=existing")
+
+
+class Service(Layout):
+    """The Debian package, whose service runs as its own user. ci/deploy/packages/systemctl stands in for systemd."""
+
+    prefix = "service-"
+
+    def __init__(self, tmp: Path) -> None:
+        super().__init__(tmp)
+        self.manual = Manual("service.md")
+        # The package gets scripts that run the programs, because compressing the programs takes longer than the test.
+        for program in (tmp / "bin").iterdir():
+            write_program(tmp / "packaged" / program.name, str(program))
+        run("env", f"QUORATE_PROGRAMS={tmp}/packaged", "QUORATE_PACKAGES=deb", "node/deploy/release.sh", str(tmp))
+        run("quoratectl", "cert", "create", str(tmp / "pki"), *map("=".join, zip(self.names, ADDRESSES, strict=True)))
+        use_certificate(tmp / "pki/members/a", "server")
+        self.create_machines()
+        for member, name in enumerate(self.names):
+            self.entrances[member] += ["env", f"SERVICE_LOG={tmp}/{name}.log"]
+            settings = " ".join(map("=".join, FAST.items()))
+            script = f"""install {Path("ci/deploy/packages/systemctl").absolute()} /usr/bin/systemctl
+                dpkg --no-triggers --install {tmp}/*.deb
+                sed -e '/^ETCD_NAME=/s/=.*/={name}/' -e '/_URLS=/s/{ADDRESSES[0]}/{ADDRESSES[member]}/' \\
+                  /usr/share/quorate/cluster.conf >/etc/quorate/quorate.conf
+                printf '%s\\n' {settings} >>/etc/quorate/quorate.conf
+                install -o quorate -m 600 {tmp}/pki/members/{name}/* /etc/quorate/"""
+            self.shell(member, script)
+        self.start_all()
+
+    def kill(self, member: int) -> None:
+        self.shell(member, "kill -KILL $(cat /run/quorate.pid); systemctl stop quorate")
+
+    def lose_disk(self, member: int) -> None:
+        self.shell(member, "rm -rf /var/lib/quorate/*")
+
+
+class Compose(Layout):
+    """The Compose file. docker.py stands in for the container engine."""
+
+    prefix = "compose-"
+    hosts = Layout.names
+
+    def __init__(self, tmp: Path) -> None:
+        super().__init__(tmp)
+        self.manual = Manual("compose.md")
+        for file in ("compose.yaml", "certs.sh"):
+            shutil.copy(Path("node/deploy", file), self.work)
+        # The members' commands have the three forms that Compose files use.
+        commands = {"a": "--log-level info", "b": "etcd --log-level info", "c": "/usr/local/bin/etcd"}
+        services = {name: {"command": command, "environment": FAST} for name, command in commands.items()}
+        (self.work / "compose.override.yaml").write_text(json.dumps({"services": services}))
+        (tmp / "project.json").write_text(self.shell(0, "docker-compose --profile '*' config --format json"))
+        create_image(tmp / "images/quorate", tmp / "bin/quorate")
+        create_root(tmp / "images/debian", [Path("/bin/mv")])
+        hosts = "".join(f"{address} {name}\n" for address, name in zip(ADDRESSES, self.names, strict=True))
+        (tmp / "images/quorate/etc/hosts").write_text(hosts)
+        run("mount", "--bind", str(tmp / "images/quorate/etc/hosts"), "/etc/hosts")
+        run("ip", "netns", "add", "files")
+        for directory in ("shm", *(f"volumes/{name}" for name in self.names)):
+            (tmp / directory).mkdir(parents=True)
+        write_program(tmp / "bin/docker", f"env ENGINE={tmp} {sys.executable} {Path(__file__).with_name('docker.py')}")
+        self.follow("install")
+        use_certificate(self.work / "certs", "tls")
+
+    def start(self, member: int) -> None:
+        run("docker", "compose", "up", "--detach", self.names[member])
+
+    def start_all(self) -> None:
+        self.follow("start")
+
+    def stop_all(self) -> None:
+        self.follow("stop")
+
+    def kill(self, member: int) -> None:
+        run("docker", "compose", "kill", self.names[member])
+
+    def lose_disk(self, member: int) -> None:
+        self.shell(member, f"rm -rf {self.tmp}/volumes/{self.names[member]}/*")
+
+    def back_up(self, member: int) -> None:
+        self.follow("backup", member)
+
+    def restore(self, check: bool = True) -> None:
+        self.follow("restore", check=check)

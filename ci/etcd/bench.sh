@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# Benchmarks Quorate and etcd alternately, on the same file system and with the same load.
+#   ci/etcd/bench.sh: prints medians and their ratios
+#   BENCH_SECONDS=3 BENCH_RUNS=5 BENCH_MEMBERS=1,3 BENCH_CLIENTS=1,64,512 BENCH_OPS=put,txn,get,sget,watch BENCH_KEYS=100000
+#   ci/etcd/bench.sh kubernetes [FLAGS]: prints how many Kubernetes nodes each supports; FLAGS go to `quorate-load kubernetes`
+#   ci/etcd/bench.sh large [FLAGS]: measures puts, memory and restarts of a large store; FLAGS go to `quorate-load large`
+#   ci/etcd/bench.sh cost [FLAGS]: measures the CPU time and memory of each call at two store sizes; FLAGS go to `quorate-load cost`
+#   ci/etcd/bench.sh production [FLAGS]: measures with etcd's Go client and mutual TLS; FLAGS go to `quorate-load production`
+#   ci/etcd/bench.sh neighbours [FLAGS]: measures how demanding clients affect a quiet one; FLAGS go to `quorate-load neighbours`
+#   Both take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
+# Variables for all modes:
+#   QUORATE_BIN, QUORATE_LOAD_BIN: the server and the load generator to use (default: release builds)
+#   BENCH_DIR: the directory for the data (default: under target/, because a temporary directory may be in memory)
+#   BENCH_ONLY=etcd or quorate: measure only that server
+#   QUORATE_ETCD: the directory of the etcd to compare with (default: 3.7.5, which needs Go). Note that a single member
+#   of etcd 3.5.0 to 3.5.4 acknowledges a put before it is synced (etcd#14370).
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+
+target=${CARGO_TARGET_DIR:-target}
+servers=()
+[ -n "${QUORATE_LOAD_BIN:-}" ] || cargo build --release --locked --bin quorate-load
+load=${QUORATE_LOAD_BIN:-$target/release/quorate-load}
+if [ "${BENCH_ONLY:-}" != etcd ]; then
+  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
+  servers+=(--quorate "${QUORATE_BIN:-$target/release/quorate}")
+fi
+if [ "${BENCH_ONLY:-}" != quorate ]; then
+  [ -n "${QUORATE_ETCD:-}" ] || QUORATE_ETCD=$(ci/lib/etcd.sh 3.7 etcd)
+  "$QUORATE_ETCD/etcd" --version | sed -n 1p
+  servers+=(--etcd "$QUORATE_ETCD/etcd")
+fi
+mkdir -p "${BENCH_DIR:-$target}"
+dir=$(mktemp -d "${BENCH_DIR:-$target}/bench.XXXXXX")
+trap 'rm -rf "$dir"' EXIT
+echo "$(nproc) cores, $(stat -f -c %T "$dir"), $(uname -sr)"
+if [ "${1:-}" = production ]; then
+  client=$(realpath -m "$target/clients/go-load")
+  CGO_ENABLED=0 go build -C jepsen/clients/go -mod=readonly -o "$client" ./load
+  servers+=(--go-client "$client")
+fi
+if [ $# -gt 0 ]; then
+  "$load" "$1" --dir "$dir/data" "${servers[@]}" "${@:2}"
+  exit
+fi
+"$load" bench --dir "$dir/data" "${servers[@]}" --do-nothing \
+  --seconds "${BENCH_SECONDS:-3}" --runs "${BENCH_RUNS:-5}" --members "${BENCH_MEMBERS:-1,3}" \
+  --clients "${BENCH_CLIENTS:-1,64,512}" --ops "${BENCH_OPS:-put,txn,get,sget,watch}" --keys "${BENCH_KEYS:-100000}"

@@ -1,0 +1,37 @@
+#!/bin/sh
+# Fuzzes all targets, or the named one: ci/faults/fuzz.sh [seconds per target (default 60)] [target]
+#
+# The script needs a C++ compiler, but not cargo-fuzz or nightly Rust. It uses no sanitizer, because our code is safe
+# Rust. If an input fails, the script keeps it and prints the command that reproduces the failure.
+set -eu
+cd "$(dirname "$(realpath "$0")")/../../fuzz"
+seconds=${1:-60}
+targets=${2:-"wal records peer command member snapshot etcd etcd_peer certificate"}
+host=$(rustc -vV | sed -n 's/^host: //p')
+# These are the flags that cargo-fuzz uses, except for those that need nightly Rust.
+export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
+-Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
+-Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"
+cargo build --release --target "$host" --bins
+built=${CARGO_TARGET_DIR:-target}/$host/release
+for target in $targets; do
+    # New inputs go to a scratch corpus. Copy the useful ones to corpus/ manually.
+    mkdir -p "artifacts/$target" "scratch/$target"
+    echo "== $target, $seconds s"
+    if ! "$built/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 -max_len=65536 \
+        -print_final_stats=1 -artifact_prefix="artifacts/$target/" "scratch/$target" "corpus/$target"; then
+        package=quorate-core
+        case $target in snapshot | etcd) package=quorate-node ;;
+            etcd_peer) package=quorate-etcd ;;
+            certificate) package=quorate-tls ;; esac
+        # shellcheck disable=SC2012 # libFuzzer names its files after hashes, so they are safe to parse.
+        failing=$(ls -t "artifacts/$target" | head -n 1)
+        if [ -z "$failing" ]; then
+            echo "FAILED: $built/$target exited with an error, but saved no failing input" >&2
+            exit 1
+        fi
+        echo "FAILED. To reproduce: cp fuzz/artifacts/$target/$failing fuzz/corpus/$target/ &&" \
+            "cargo test -p $package --test fuzz_corpus $target"
+        exit 1
+    fi
+done

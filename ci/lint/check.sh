@@ -1,0 +1,92 @@
+#!/usr/bin/env bash
+# Checks formatting, lints, documentation and the dependency rules. To run the tests, use `cargo test --workspace`.
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+
+step() { printf '\n== %s\n' "$*"; }
+
+# These variables would override the compiler flags in .cargo/config.toml.
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+
+step "format"
+cargo fmt --all --check
+(cd fuzz && cargo fmt --check)
+(cd jepsen/clients/rust && cargo fmt --check)
+
+step "lock files"
+# These separate workspaces depend on our packages, so their lock files can go out of date.
+for workspace in fuzz jepsen/clients/rust; do
+  cargo metadata --manifest-path $workspace/Cargo.toml --locked --format-version 1 >/dev/null
+done
+
+step "lints"
+cargo clippy --workspace --all-targets --locked -- -D warnings
+cargo clippy -p quorate-sim --features marks,mutants --all-targets --locked -- -D warnings
+cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
+
+step "scripts"
+ci/lint/scripts.sh
+ci/console/run.sh lint
+[ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
+CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
+[ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
+# `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.
+CGO_ENABLED=0 go build -C jepsen/clients/go -mod=readonly -o /dev/null ./load
+
+step "test files"
+# A test file runs only if it is a module of its package's test program, or a test program itself.
+for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
+  package=${file%/tests/*} name=$(basename "$file" .rs)
+  if [ ! -e "$package/tests/main.rs" ] || [ "$name" = main ]; then continue; fi
+  grep -qx "mod $name;" "$package/tests/main.rs" || grep -qx "name = \"$name\"" "$package/Cargo.toml" || {
+    echo "$file is not part of any test program"
+    exit 1
+  }
+done
+
+step "documentation"
+RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --no-deps --locked
+
+step "links and paths in the manual"
+ci/docs/links.py
+
+# forbid PACKAGE NAMES [FLAGS]: fails if PACKAGE depends on one of NAMES.
+forbid() {
+  local package=$1 names=$2
+  shift 2
+  local tree
+  tree=$(cargo tree --locked -p "$package" -e normal --prefix none --format '{p}' "$@" | awk '{print $1}' | sort -u)
+  local found
+  found=$(grep -xE "$names" <<<"$tree" || true)
+  if [ -n "$found" ]; then
+    echo "$package must not depend on: ${found//$'\n'/ }"
+    exit 1
+  fi
+  echo "$package: $(wc -l <<<"$tree") packages, none of $names"
+}
+
+step "forbidden dependencies"
+# The core is deterministic, so it must not use randomness, clocks or threads.
+forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
+# The simulator runs the server's code without a real network or storage engine.
+forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|quorate-cli|quorate-node'
+forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|quorate-etcd'
+forbid quorate-etcd 'tonic|tokio|fjall|rustix'
+forbid quorate-storage 'tonic|hyper|rustls'
+# The client does not compile the server.
+forbid quorate-cli 'quorate-node|quorate-server'
+forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
+forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-default-features
+# The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.
+forbid quorate-launcher 'tonic|hyper|quorate-core|quorate-api'
+# The backend uses fjall's API, not the libraries that fjall is built from.
+for manifest in Cargo.toml fuzz/Cargo.toml; do
+  direct=$(cargo tree --locked --manifest-path "$manifest" --workspace --all-features -e normal,build,dev --depth 1 --prefix none --format '{p}')
+  if grep -E '^(lsm-tree|sfa) ' <<<"$direct"; then
+    echo "no package in $manifest may depend directly on lsm-tree or sfa"
+    exit 1
+  fi
+done
+grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
+
+echo "all checks passed"

@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# Cargo's RUSTC_WORKSPACE_WRAPPER for ci/sim/coverage.sh: adds coverage counters to the simulated crates. The simulator
+# needs them too, because it instantiates their generic functions and links the profiling runtime.
+case ${CARGO_CRATE_NAME:-} in
+  quorate_core | quorate_member | quorate_sim) exec "$@" -C instrument-coverage ;;
+  *) exec "$@" ;;
+esac
