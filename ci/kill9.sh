@@ -1,0 +1,1 @@
+faults/kill9.sh

@@ -1,0 +1,1 @@
+apps/kubernetes.sh

@@ -1,0 +1,1 @@
+lint/scripts.sh

@@ -1,0 +1,1 @@
+migration/kubernetes.sh

@@ -1,0 +1,1 @@
+migration/online.sh

@@ -1,0 +1,1 @@
+apps/python-etcd.sh
