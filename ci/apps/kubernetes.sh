@@ -2,20 +2,16 @@
 # Runs a real kube-apiserver on three members with TLS, and kills the leader with SIGKILL while it creates 600 objects.
 # Every request must succeed, and a list and a watch must show every object.
 #   QUORATE_BIN: the server to test (default: a release build)
-# The script needs curl, openssl, Go, and root for a network namespace. Building the API server takes about ten minutes.
+#   KUBERNETES_VERSION: a version from conda-forge. By default, Go builds the newest API server in about ten minutes.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
-{ command -v go >/dev/null && [ "$(id -u)" = 0 ]; } || skip "Go, and root for a network namespace"
 if [ "${1:-}" != --inside ]; then
-  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-  (cd ci/apps/kubernetes && GOFLAGS=-mod=readonly CGO_ENABLED=0 go build -o "$target/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver)
-  QUORATE_BIN=$(realpath "${QUORATE_BIN:-$target/release/quorate}")
-  export QUORATE_BIN
-  exec unshare --net --pid --fork --kill-child --mount-proc "$0" --inside
+  need namespaces curl openssl
+  if [ -n "${KUBERNETES_VERSION:-}" ]; then need kubernetes; else need newest-kube-apiserver; fi
+  need quorate
+  exec "${isolated[@]}" ci/apps/kubernetes.sh --inside
 fi
 
 ip link set lo up
@@ -42,7 +38,7 @@ member c 3
 openssl genrsa -out accounts.key 2048 2>/dev/null
 openssl rsa -in accounts.key -pubout -out accounts.pub 2>/dev/null
 echo 'token,admin,admin,system:masters' >tokens.csv
-"$target/kube-apiserver" --etcd-servers https://127.0.0.1:10,https://127.0.0.1:20,https://127.0.0.1:30 --etcd-cafile ca.crt \
+kube-apiserver --etcd-servers https://127.0.0.1:10,https://127.0.0.1:20,https://127.0.0.1:30 --etcd-cafile ca.crt \
   --etcd-certfile tls.crt --etcd-keyfile tls.key --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port 443 \
   --cert-dir api --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/16 \
   --service-account-issuer https://127.0.0.1 --service-account-signing-key-file accounts.key \

@@ -7,17 +7,11 @@ set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-command -v ip >/dev/null || skip "ip, from the package iproute2"
-"${isolated[@]}" true || skip "permission to create namespaces"
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-server=$(realpath -e "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release/quorate}")
-# The tests call assertEquals, which Python 3.12 has removed.
-provide python-etcd python=3.11 pip
-python -m pip install --quiet --disable-pip-version-check --root-user-action ignore -r ci/apps/python-etcd/requirements.txt
+need namespaces quorate python-etcd
 
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
-ln -s "$server" "$tmp/etcd"
+ln -s "$QUORATE_BIN" "$tmp/etcd"
 cd "$tmp"
 
 # run_tests ARGUMENT...: runs pytest with the server as `etcd`. The tests do not pass --enable-v2 themselves.
@@ -29,7 +23,7 @@ run_tests() {
 # This test fails on any server, because the client rejects the SHA-1 certificate that the test creates.
 selection='not test_get_set_authenticated'
 # etcd 3.5.37 cannot update the TTL of a directory. Quorate can, like etcd 3.4.
-[[ $("$server" --version) == *Quorate* ]] || selection+=' and not test_directory_ttl_update'
+[[ $("$QUORATE_BIN" --version) == *Quorate* ]] || selection+=' and not test_directory_ttl_update'
 run_tests etcd.tests.integration -k "$selection"
 
 # The client cannot parse the objects that etcd 3.5 returns in a user's roles and in the lists of users and roles. Four

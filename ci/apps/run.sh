@@ -19,23 +19,14 @@ for program; do
   fi
 done
 
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate --bin quoratectl
-server=$(realpath -e "${QUORATE_BIN:-$target/release/quorate}")
+[ -n "${QUORATE_BIN:-}" ] || need quorate quoratectl
+server=$(realpath -e "$QUORATE_BIN")
 client=${server%/*}/quoratectl
 [ -x "$client" ] || client=${server%/*}/etcdctl
 if [ ! -x "$client" ]; then
   echo "ci/apps/run.sh: ${server%/*} contains neither quoratectl nor etcdctl" >&2
   exit 2
 fi
-
-# need COMMAND PACKAGE: skips the scenario if the command is missing. With QUORATE_CI=1, it installs the Debian package.
-need() {
-  if [ "${QUORATE_CI:-}" = 1 ] && ! command -v "$1" >/dev/null; then
-    apt-get update -qq && apt-get install -y -qq --no-install-recommends "$2"
-  fi
-  command -v "$1" >/dev/null || skip "$1, from the package $2"
-}
 
 # version NAME: prints the version in the manual's table, or fails if the table has no such row.
 version() {
@@ -45,46 +36,28 @@ version() {
   }
 }
 
-# from_conda PACKAGE COMMAND: installs the package from conda-forge unless its command exists, and adds it to PATH.
-from_conda() {
-  local version prefix
-  version=$(version "$1")
-  prefix=$target/apps/$1-$version
-  if [ ! -x "$prefix/bin/$2" ]; then
-    command -v micromamba >/dev/null || skip micromamba
-    micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$1==$version"
-  fi
-  PATH=$prefix/bin:$PATH
-}
-
-install_patroni() {
-  local version prefix
-  version=$(version patroni)
-  prefix=$target/apps/patroni-$version
-  if [ ! -x "$prefix/bin/patroni" ]; then
-    python3 -m venv --clear "$prefix"
-    "$prefix/bin/python" -m pip install --quiet --disable-pip-version-check --constraint ci/apps/scenarios/constraints.txt \
-      "patroni[etcd3,psycopg3]==$version"
-  fi
-  PATH=$prefix/bin:$PATH
+# need_listed NAME...: provides the version of each program that the manual lists.
+need_listed() {
+  local name version
+  for name; do
+    version=$(version "$name")
+    need "$name==$version"
+  done
 }
 
 # run PROGRAM: installs the program, and runs its scenario.
 run() {
-  need curl curl
-  need jq jq
-  need ip iproute2
+  need curl jq namespaces
   if [ "$1" = kubeadm ]; then
     KUBERNETES_VERSION=$(version kubernetes)
     export KUBERNETES_VERSION QUORATE_BIN=$server
     exec ci/deploy/kubeadm.sh --failover
   fi
-  "${isolated[@]}" true || skip "permission to create namespaces"
   case $1 in
-    patroni) from_conda postgresql postgres; install_patroni ;;
-    patroni-v2) from_conda postgresql postgres; install_patroni; PATH=$(realpath "$(ci/lib/etcd.sh 3.5 etcd)"):$PATH ;;
-    coredns) need dig bind9-dnsutils; from_conda coredns coredns ;;
-    *) from_conda "$1" "$1" ;;
+    patroni) need_listed postgresql patroni ;;
+    patroni-v2) need_listed postgresql patroni; need etcd-3.5; PATH=$etcds/3.5:$PATH ;;
+    coredns) need dig; need_listed coredns ;;
+    *) need_listed "$1" ;;
   esac
   scratch=$(mktemp -d)
   trap 'rm -rf "$scratch"' EXIT

@@ -13,31 +13,13 @@
 # If a program is missing, the script is skipped. With QUORATE_CI=1, it installs Debian's package instead.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
 page=node/server/src/console/page
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$target/console
 
-# Usage: need PROGRAM    The Debian package has the same name.
-need() {
-  if command -v "$1" >/dev/null; then return; fi
-  if [ "${QUORATE_CI:-}" != 1 ]; then
-    echo "skipped: $1 is not installed"
-    exit 0
-  fi
-  { apt-get update -qq && apt-get install -y -qq --no-install-recommends "$1"; } >&2
-}
-
-need npm
-mkdir -p "$tools"
-# Node.js looks for packages next to the importing file, so the tests and ESLint's configuration run from a copy.
-rm -f "$tools"/*.js
-cp ci/console/*.js ci/console/package*.json "$tools"
-if ! cmp -s ci/console/package-lock.json "$tools/node_modules/.installed"; then
-  (cd "$tools" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
-  cp ci/console/package-lock.json "$tools/node_modules/.installed"
-fi
-export PATH="$tools/node_modules/.bin:$PATH" CONSOLE_PAGE="$PWD/$page"
+need console-tools
+export CONSOLE_PAGE=$PWD/$page
 
 pretty() { prettier --print-width 120 --single-quote --log-level warn "$@" "$page"/*.{js,css,html} ci/console/*.js; }
 
@@ -57,8 +39,8 @@ lint() {
 # Usage: in_browser ARGUMENT...    Runs Node.js with the server and the browser available.
 in_browser() {
   need chromium
-  [ -n "${QUORATE:-}" ] || cargo build -q --locked --bin quorate
-  QUORATE=${QUORATE:-$target/debug/quorate} CHROMIUM=$(command -v chromium) node "$@"
+  [ -n "${QUORATE:-}" ] || QUORATE_BUILD=dev need quorate
+  QUORATE=${QUORATE:-$QUORATE_BIN} CHROMIUM=$(command -v chromium) node "$@"
 }
 
 browser_tests() {

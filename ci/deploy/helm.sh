@@ -12,22 +12,18 @@ set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-helm=${HELM_VERSION:-4.2.0}
-provide "helm-$helm" "kubernetes-helm=$helm"
-provide_kubernetes
+need helm kubernetes
 
 tmp=$(mktemp -d)
 # The mounts inside this directory disappear with their namespace.
 trap 'rm -rf --one-file-system "$tmp"' EXIT
 unset "${!ETCD@}" "${!HELM_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 export KUBECONFIG=$tmp/kubeconfig KUBECACHEDIR=$tmp/cache XDG_CACHE_HOME=$tmp/cache XDG_CONFIG_HOME=$tmp/config
-export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/ci/lib
 
 python3 ci/deploy/helm/templates.py "$tmp"
 [ "${1:-}" != --static ] || exit 0
 
-[ "$(id -u)" = 0 ] || skip "root, for namespaces"
-[ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
-timeout --foreground --signal KILL 2400 unshare --net --mount --pid --fork --kill-child --mount-proc \
-  python3 ci/deploy/helm/scenario.py "$tmp" "$(realpath "${QUORATE_BIN:-$target/debug/quorate}")" "$@"
+need root namespaces
+[ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl
+timeout --foreground --signal KILL 2400 "${isolated[@]}" \
+  python3 ci/deploy/helm/scenario.py "$tmp" "$(realpath "$QUORATE_BIN")" "$@"

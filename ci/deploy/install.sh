@@ -7,7 +7,7 @@
 #   QUORATE_SIM_BIN: a simulator built in the checkout, to compare the installed one with (default: it is built)
 #   INSTALL_TARGET_DIR: Cargo's target directory (default: a temporary one). Do not reuse it for `package` after a change
 #   to the code, because Cargo assumes that a package with the same version has the same contents.
-# The test needs root, because it uses the programs' default ports in a private network namespace.
+# The test uses the programs' default ports in a private network namespace.
 set -euo pipefail
 script=$(realpath "$0")
 repository=${script%/ci/*}
@@ -31,23 +31,20 @@ done
 [ ${#parts[@]} -gt 0 ] || parts=(git package)
 
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS AWS_LC_SYS_NO_JITTER_ENTROPY "${!ETCD@}"
-simulator=${QUORATE_SIM_BIN:+$(realpath "$QUORATE_SIM_BIN")}
+[ -z "${QUORATE_SIM_BIN:-}" ] || SIM_BIN=$(realpath "$QUORATE_SIM_BIN")
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
-target=$(realpath --canonicalize-missing "${INSTALL_TARGET_DIR:-$tmp/target}")
+build=$(realpath --canonicalize-missing "${INSTALL_TARGET_DIR:-$tmp/target}")
+cd "$repository"
+. ci/lib/needs.sh
+on_missing=1
+need namespaces
+[[ ${parts[*]} != *git* ]] || need quorate-sim
 cd "$tmp"
 
 # serve DIRECTORY: checks the server and the client in DIRECTORY.
 serve() {
-  PATH=$1:$PATH timeout --foreground --signal KILL 300 unshare --net --pid --fork --kill-child --mount-proc "$script" --serve
-}
-
-checkout_simulator() {
-  if [ -n "$simulator" ]; then
-    "$simulator" "$@"
-  else
-    (cd "$repository" && cargo run --quiet --release --locked -p quorate-sim -- "$@")
-  fi
+  PATH=$1:$PATH timeout --foreground --signal KILL 300 "${isolated[@]}" "$script" --serve
 }
 
 # trace_hash COMMAND SEED: prints the hash of all events in the simulation of SEED.
@@ -57,14 +54,14 @@ trace_hash() {
 
 test_git() {
   local bin=$tmp/root/bin seed hash
-  cargo install "${debug[@]}" --locked --target-dir "$target" --root "$tmp/root" --git "file://$repository" \
+  cargo install "${debug[@]}" --locked --target-dir "$build" --root "$tmp/root" --git "file://$repository" \
     quorate-node quorate-cli quorate-sim quorate-jepsen
   expect "the installed programs" "quorate quorate-jepsen quorate-sim quoratectl" "$(cd "$bin" && LC_ALL=C && echo *)"
   serve "$bin"
   check_tutorial "$repository" "$bin"
 
   for seed in {0..9}; do
-    hash=$(trace_hash checkout_simulator "$seed")
+    hash=$(trace_hash "$SIM_BIN" "$seed")
     expect "the trace hash of seed $seed without madsim" "$hash" "$(trace_hash "$bin/quorate-sim" "$seed")"
   done
   echo "ok: the installed simulator gives the same runs as the one in the checkout"
@@ -78,11 +75,11 @@ test_git() {
 test_package() {
   # Cargo verifies each package by building its unpacked archive, with the other archives as its dependencies. That
   # leaves the programs in the target directory.
-  rm -f "$target"/debug/{quorate,quoratectl}
-  CARGO_PROFILE_DEV_DEBUG=false cargo package --workspace --locked --allow-dirty --target-dir "$target" \
+  rm -f "$build"/debug/{quorate,quoratectl}
+  CARGO_PROFILE_DEV_DEBUG=false cargo package --workspace --locked --allow-dirty --target-dir "$build" \
     --manifest-path "$repository/Cargo.toml"
-  if [ ! -x "$target/debug/quorate" ] || [ ! -x "$target/debug/quoratectl" ]; then fail "cargo package left no programs"; fi
-  serve "$target/debug"
+  if [ ! -x "$build/debug/quorate" ] || [ ! -x "$build/debug/quoratectl" ]; then fail "cargo package left no programs"; fi
+  serve "$build/debug"
   echo "ok: cargo package"
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows the kubeadm recipe of docs/guides/kubernetes.md with the real kubeadm.
-#   ci/deploy/kubeadm.sh              a new member, and a member that takes over from etcd
+#   ci/deploy/kubeadm.sh              a new member, and a member that starts on etcd's data
 #   ci/deploy/kubeadm.sh --full       also runs kube-apiserver, joins a second control-plane node and removes it again
 #   ci/deploy/kubeadm.sh --failover   builds three control-plane nodes and kills the leader; ci/apps/run.sh runs this mode
 # Variables:
@@ -15,17 +15,15 @@ cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
 if [ "${1:-}" != --inside ]; then
-  [ "$(id -u)" = 0 ] || skip "root, for namespaces"
-  target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-  provide_kubernetes
-  [ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl
-  server=$(realpath "${QUORATE_BIN:-$target/debug/quorate}") etcd=
+  need namespaces curl kubernetes
+  [ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl
+  server=$(realpath "$QUORATE_BIN") etcd=
   [ "${1:-}" = --failover ] || etcd=$(realpath "$(ci/lib/etcd.sh)/etcd")
   tmp=$(mktemp -d)
   # The mounts inside this directory disappear with their namespace.
   trap 'rm -rf --one-file-system "$tmp"' EXIT
   timeout --foreground --signal KILL 900 \
-    unshare --net --mount --pid --fork --kill-child --mount-proc ci/deploy/kubeadm.sh --inside "$tmp" "$server" "$etcd" "${1:-}"
+    "${isolated[@]}" ci/deploy/kubeadm.sh --inside "$tmp" "$server" "$etcd" "${1:-}"
   exit
 fi
 
@@ -104,7 +102,7 @@ query() { kubectl label --local --filename "$(manifest "$1" "$2")" a=b --output 
 
 # start N POD IMAGE: runs the static pod of node N.
 start() {
-  local root=$tmp/roots/$1-$2-$3 command path
+  local root=$tmp/roots/$1-$2-$3 command path user
   mkdir -p "$root" && mount --rbind "$tmp/images/$3" "$root"
   mount --rbind /dev "$root/dev" && mount --rbind /proc "$root/proc"
   # kubeadm mounts every volume at its path on the host.
@@ -112,8 +110,10 @@ start() {
     mkdir -p "$tmp/$1$path" "$root$path" && mount --bind "$tmp/$1$path" "$root$path"
   done
   read -ra command <<<"$(query "$1" "$2" '{.spec.containers[0].command[*]}')"
+  # A user namespace does not allow changing the user, not even to root.
+  user=$(grep -vx 0:0 "$tmp/images/$3.user" || true)
   nsenter "--net=/run/netns/node-$1" env -i PATH=/usr/local/bin "$(command -v chroot)" \
-    --userspec "$(cat "$tmp/images/$3.user")" "$root" "${command[@]}" >>"$tmp/$2-$1.log" 2>&1 &
+    ${user:+"--userspec=$user"} "$root" "${command[@]}" >>"$tmp/$2-$1.log" 2>&1 &
   pids[$1-$2]=$!
 }
 
@@ -169,7 +169,7 @@ join_node() {
   register "$1"
 }
 
-take_over() {
+migrate() {
   image etcd 0:0 "$etcd"
   # The etcd version is not known, so run etcd without the version-specific flags.
   node 3
@@ -208,7 +208,7 @@ minor=$("$server" --version | sed -n 's/^etcd Version: \([0-9]*\.[0-9]*\)\..*/\1
 [[ ${name##*:} =~ ^$minor\.[0-9]+-quorate$ ]] || fail "the tag of $name is not a version of etcd $minor"
 echo "ok: a new member from kubeadm $(kubeadm version --output short) passes its probes and serves"
 
-[ "$mode" = --failover ] || take_over
+[ "$mode" = --failover ] || migrate
 [[ $mode == --full || $mode == --failover ]] || exit 0
 
 # Include a shell to get the dynamic loader. kube-apiserver may need the loader even though ldd lists no libraries.

@@ -5,19 +5,18 @@
 #                            be identical. The programs must also pass ci/deploy/nss.sh, and the packages ci/deploy/packages.sh
 #   QUORATE_BIN: the server, with quoratectl in the same directory (default: both are built). It must be a release build,
 #   because the test measures its memory use.
-# The test needs root, because it uses the files' addresses and host names in a private network namespace.
+# The test uses the files' addresses and host names in a private network namespace. --release needs root.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
+on_missing=1
+need namespaces openssl pyyaml
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 
 if [ "${1:-}" = --release ]; then
-  if [ "${QUORATE_CI:-}" = 1 ] && ! command -v rpmbuild >/dev/null; then
-    apt-get update -qq && apt-get install -y -qq --no-install-recommends rpm
-  fi
+  need root rpmbuild
   export QUORATE_PACKAGES="deb rpm"
   node/deploy/release.sh "$tmp/one"
   node/deploy/release.sh "$tmp/two"
@@ -30,13 +29,9 @@ if [ "${1:-}" = --release ]; then
   ci/deploy/nss.sh "$tmp"
   ci/deploy/packages.sh "$tmp/one"
 else
-  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate --bin quoratectl
-  server=${QUORATE_BIN:-$target/release/quorate}
+  [ -n "${QUORATE_BIN:-}" ] || need quorate quoratectl
+  server=$QUORATE_BIN
 fi
-
-python=$target/deploy-python
-PYTHONPATH=$python python3 -c 'import yaml' 2>/dev/null ||
-  python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$python" pyyaml
 
 if command -v systemd-analyze >/dev/null; then
   sed "s|/usr/local/bin/quorate|$(realpath "$server")|" node/deploy/quorate.service >"$tmp/quorate.service"
@@ -52,9 +47,8 @@ pods=(quorate-{0,1,2}.quorate.quorate.svc)
 } >"$tmp/hosts"
 node/deploy/certs.sh "$tmp/certs" "${names[@]}" "${pods[@]}" 10.0.0.{1,2,3}
 
-export PYTHONPATH=$python
 # shellcheck disable=SC2016 # The inner shell expands these variables.
-timeout --foreground --signal KILL 900 unshare --net --mount --pid --fork --kill-child --mount-proc bash -euc '
+timeout --foreground --signal KILL 900 "${isolated[@]}" bash -euc '
   tmp=$1 server=$2
   mount --bind "$tmp/hosts" /etc/hosts
   ip link set lo up

@@ -5,17 +5,10 @@
 # If Prometheus is missing, the test is skipped. With QUORATE_CI=1, the script installs Debian's package instead.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-if ! command -v prometheus promtool >/dev/null; then
-  if [ "${QUORATE_CI:-}" != 1 ]; then
-    echo "skipped: Prometheus is not installed"
-    exit 0
-  fi
-  apt-get update -qq && apt-get install -y -qq prometheus >&2
-fi
-
+need prometheus
 (cd node/deploy/monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml)
 
-server=${1:-${CARGO_TARGET_DIR:-target}/debug/quorate}
-[ -n "${1:-}" ] || cargo build -q --locked --bin quorate
-exec python3 ci/deploy/monitoring.py "$server"
+[ -n "${1:-}" ] || QUORATE_BUILD=dev need quorate
+exec python3 ci/deploy/monitoring.py "${1:-$QUORATE_BIN}"

@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
 # Checks that static programs resolve names without loading a plugin that /etc/nsswitch.conf names.
 #   ci/deploy/nss.sh DIRECTORY   DIRECTORY holds the static quorate and quoratectl of a release archive
-# The plugin here kills any process that loads it. The script needs root, for network and mount namespaces.
+# The plugin here kills any process that loads it.
 set -euo pipefail
 
 if [ "${1:-}" != --inside ]; then
   programs=$(realpath "${1:?usage: ci/deploy/nss.sh DIRECTORY}")
+  cd "$(dirname "$(realpath "$0")")/../.."
+  . ci/lib/needs.sh
+  on_missing=1
+  need namespaces openssl
   tmp=$(mktemp -d)
   trap 'rm -rf "$tmp"' EXIT
-  timeout --foreground --signal KILL 300 unshare --net --mount --pid --fork --kill-child --mount-proc "$0" --inside "$programs" "$tmp"
+  timeout --foreground --signal KILL 300 "${isolated[@]}" ci/deploy/nss.sh --inside "$programs" "$tmp"
   exit
 fi
 
 PATH=$2:$PATH
-cd "$(dirname "$(realpath "$0")")/../.."
 node/deploy/certs.sh "$3" member.test
 cd "$3"
 unset "${!ETCD@}"

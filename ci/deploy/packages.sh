@@ -7,12 +7,10 @@
 set -euo pipefail
 release=$(realpath "${1:?usage: ci/deploy/packages.sh DIRECTORY}")
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-for need in rpmbuild:rpm systemd-analyze:systemd man:man-db zsh:zsh fish:fish; do
-  command -v "${need%:*}" >/dev/null && continue
-  [ "${QUORATE_CI:-}" = 1 ] || { echo "ci/deploy/packages.sh needs ${need%:*}: install the package ${need#*:}" >&2; exit 2; }
-  apt-get update -qq && apt-get install -y -qq --no-install-recommends "${need#*:}"
-done
+on_missing=2
+need root ip rpmbuild systemd-analyze man zsh fish
 
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

@@ -16,23 +16,21 @@ fi
 first=${BASH_REMATCH[1]} end=${BASH_REMATCH[2]} layouts=("${@:2}")
 [ $# -gt 1 ] || layouts=(plain service compose)
 
-[ "$(id -u)" = 0 ] || skip "root, for namespaces"
-provide compose-5.5.1 docker-compose=5.5.1
-[ -n "${QUORATE_BIN:-}" ] || cargo build --locked --bin quorate --bin quoratectl --bin quorate-sim
-server=$(realpath "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/debug/quorate}")
+need root namespaces docker-compose jq openssl
+[ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl quorate-sim
+server=$(realpath "$QUORATE_BIN")
 
 # Each layout mounts its own file system on this directory.
 tmp=$(mktemp -d -p /tmp)
 trap 'rmdir "$tmp"' EXIT
 unset "${!ETCD@}" "${!COMPOSE_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
-export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/ci/lib
 
 status=0
 for ((seed = first; seed < end; seed++)); do
   jobs=()
   for layout in "${layouts[@]}"; do
     # The shell is process 1, so that it reaps the servers that exit.
-    timeout --foreground --signal KILL 900 unshare --net --mount --pid --fork --kill-child --mount-proc \
+    timeout --foreground --signal KILL 900 "${isolated[@]}" \
       bash -c '"$@"; exit' - python3 ci/deploy/runbooks/drills.py "$tmp" "$server" "$layout" "$seed" &
     jobs+=($!)
   done

@@ -16,14 +16,13 @@
 #   of etcd 3.5.0 to 3.5.4 acknowledges a put before it is synced (etcd#14370).
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
 servers=()
-[ -n "${QUORATE_LOAD_BIN:-}" ] || cargo build --release --locked --bin quorate-load
-load=${QUORATE_LOAD_BIN:-$target/release/quorate-load}
+need quorate-load
 if [ "${BENCH_ONLY:-}" != etcd ]; then
-  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-  servers+=(--quorate "${QUORATE_BIN:-$target/release/quorate}")
+  need quorate
+  servers+=(--quorate "$QUORATE_BIN")
 fi
 if [ "${BENCH_ONLY:-}" != quorate ]; then
   [ -n "${QUORATE_ETCD:-}" ] || QUORATE_ETCD=$(ci/lib/etcd.sh 3.7 etcd)
@@ -35,14 +34,13 @@ dir=$(mktemp -d "${BENCH_DIR:-$target}/bench.XXXXXX")
 trap 'rm -rf "$dir"' EXIT
 echo "$(nproc) cores, $(stat -f -c %T "$dir"), $(uname -sr)"
 if [ "${1:-}" = production ]; then
-  client=$(realpath -m "$target/clients/go-load")
-  CGO_ENABLED=0 go build -C jepsen/clients/go -mod=readonly -o "$client" ./load
-  servers+=(--go-client "$client")
+  need go-load
+  servers+=(--go-client "$target/clients/go-load")
 fi
 if [ $# -gt 0 ]; then
-  "$load" "$1" --dir "$dir/data" "${servers[@]}" "${@:2}"
+  "$QUORATE_LOAD_BIN" "$1" --dir "$dir/data" "${servers[@]}" "${@:2}"
   exit
 fi
-"$load" bench --dir "$dir/data" "${servers[@]}" --do-nothing \
+"$QUORATE_LOAD_BIN" bench --dir "$dir/data" "${servers[@]}" --do-nothing \
   --seconds "${BENCH_SECONDS:-3}" --runs "${BENCH_RUNS:-5}" --members "${BENCH_MEMBERS:-1,3}" \
   --clients "${BENCH_CLIENTS:-1,64,512}" --ops "${BENCH_OPS:-put,txn,get,sget,watch}" --keys "${BENCH_KEYS:-100000}"

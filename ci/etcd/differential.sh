@@ -12,39 +12,27 @@
 # If etcd must be built and Go is missing, the test is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
-
-# needs_go VERSION: skips the rest of the test if Go is missing.
-needs_go() {
-  if ! command -v go >/dev/null; then
-    echo "skipped: building etcd $1 needs Go, which is not installed"
-    [ "${QUORATE_CI:-}" != 1 ]
-    exit
-  fi
-}
 
 if [ -z "${ETCD_BIN:-}" ]; then
-  needs_go 3.7.5
+  need go
   ETCD_BIN=$(ci/lib/etcd.sh 3.7 etcd)/etcd
 fi
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-[ -n "${JEPSEN_BIN:-}" ] || cargo build --release --locked --bin quorate-jepsen
-jepsen=${JEPSEN_BIN:-$target/release/quorate-jepsen}
+need quorate quorate-jepsen
 seeds=${1:-0..8}
 
 # compare ETCD FLAG...
 compare() {
   "$1" --version | sed -n 1p
-  "$jepsen" differential --etcd "$@" --quorate "${QUORATE_BIN:-$target/release/quorate}" \
+  "$JEPSEN_BIN" differential --etcd "$@" --quorate "$QUORATE_BIN" \
     --seeds "$seeds" --jobs "${JOBS:-$(nproc)}"
 }
 
 compare "$ETCD_BIN" --ops "${2:-1000}"
 [ "${V2_OPS:-}" != 0 ] || exit 0
 if [ -z "${ETCD_V2_BIN:-}" ]; then
-  needs_go 3.5
+  need go
   ETCD_V2_BIN=$(ci/lib/etcd.sh 3.5 etcd)/etcd
 fi
 compare "$ETCD_V2_BIN" --v2 --ops "${V2_OPS:-300}"

@@ -8,11 +8,10 @@
 #   CHECK_PERF=1: also run `etcdctl check perf`, which takes a minute
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
 record=
 [ "${1:-}" = --record ] && record=$2
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
 
 # --- choose the etcdctl versions -------------------------------------------------------------------------------------
 # Capture the whole output first. A reader that exits after the first line would kill etcdctl with SIGPIPE.
@@ -22,18 +21,18 @@ if [ -z "${ETCDCTL:-}" ]; then
   if [ "${QUORATE_CI:-}" = 1 ] || [ "${CI:-}" = true ]; then may_fetch=1; fi
 
   old=$(command -v etcdctl || true)
-  is 3.4 "$old" || old=$target/etcd-3.4/etcdctl
+  is 3.4 "$old" || old=$etcds/3.4/etcdctl
   if [ -n "$may_fetch" ] && ! is 3.4 "$old"; then
     old=$(ci/lib/etcd.sh 3.4 etcdctl)/etcdctl
   fi
-  new=${QUORATE_ETCD:-$target/etcd-3.5}/etcdctl
+  new=${QUORATE_ETCD:-$etcds/3.5}/etcdctl
   if [ -n "$may_fetch" ] && ! is 3.5 "$new"; then
     new=$(ci/lib/etcd.sh 3.5 etcdctl)/etcdctl
   fi
   result=0
   for etcdctl in "3.4 $old" "3.5 $new"; do
     if is "${etcdctl%% *}" "${etcdctl#* }"; then
-      ETCDCTL=${etcdctl#* } "$0" "$@" || result=1
+      ETCDCTL=${etcdctl#* } ci/etcd/etcdctl.sh "$@" || result=1
     else
       echo "skipped: etcdctl ${etcdctl%% *} is not installed"
       [ "${QUORATE_CI:-}" != 1 ] || result=1
@@ -49,8 +48,8 @@ recorded=ci/etcd/etcdctl-$version.expected
 if [ -n "$record" ]; then
   server=$record
 else
-  [ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-  server=${QUORATE_BIN:-$target/release/quorate}
+  need quorate
+  server=$QUORATE_BIN
 fi
 . ci/lib/members.sh
 three_members "$server" smoke "${ETCDCTL_PORT:-}" --log-level info

@@ -6,36 +6,21 @@
 #   CTL: a program to use instead of both etcdctl and etcdutl
 #   SUITES_OUT: the directory for the logs
 #   JOBS: the number of tests that run in parallel (default: 2). The tests spend most of their time waiting.
-# The script needs root, because each test runs in its own network and PID namespaces so that fixed ports cannot collide.
+# Each test runs in its own network and PID namespaces, so that fixed ports cannot collide.
 # It fails if a test fails that is not listed in ci/etcd/suites.txt.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
 lists=$PWD/ci/etcd/suites.txt
-build=$target/etcd-3.7 out=${SUITES_OUT:-$target/suites}
-export GOFLAGS=-mod=readonly CGO_ENABLED=0
-{ [ "$(id -u)" = 0 ] && command -v go >/dev/null; } || skip "Go, and root for namespaces"
-
-if [ -z "${QUORATE_BIN:-}" ]; then
-  cargo build --release --locked --bin quorate
-  QUORATE_BIN=$target/release/quorate
-fi
-mkdir -p "$build"
-tools=$(ci/lib/etcd.sh 3.7 etcdctl etcdutl)
-(
-  cd ci/etcd/3.7
-  go test -c -o "$build/e2e.test" go.etcd.io/etcd/tests/v3/e2e
-  go test -c -tags e2e -o "$build/common.test" go.etcd.io/etcd/tests/v3/common
-)
-tests=$(cd ci/etcd/3.7 && go list -m -f '{{.Dir}}' go.etcd.io/etcd/tests/v3)
+build=$target/etcd-suites out=${SUITES_OUT:-$target/suites}
+need namespaces etcd-suites etcd-3.7 quorate
+tests=$(from_go ci/etcd/3.7 list -m -f '{{.Dir}}' go.etcd.io/etcd/tests/v3)
 
 rm -rf "$out" && mkdir -p "$out/bin"
 ln -s "$(realpath "$QUORATE_BIN")" "$out/bin/etcd"
-ln -s "$(realpath "${CTL:-$tools/etcdctl}")" "$out/bin/etcdctl"
-ln -s "$(realpath "${CTL:-$tools/etcdutl}")" "$out/bin/etcdutl"
+ln -s "$(realpath "${CTL:-$etcds/3.7/etcdctl}")" "$out/bin/etcdctl"
+ln -s "$(realpath "${CTL:-$etcds/3.7/etcdutl}")" "$out/bin/etcdutl"
 # Prints the test names from the sections of ci/etcd/suites.txt that have this title.
 names() { awk -v section="[$1]" '/^\[/ { is_in = index($0, section) == 1 } is_in && /^Test/' "$lists"; }
 
@@ -47,7 +32,7 @@ one() {
   cp -r "$tests" "$room/tests" && chmod -R u+w "$room" && mkdir "$room/tmp"
   # Some tests look up the host's own address, so they need an address and a route.
   (cd "$room/tests/$suite" && TMPDIR=$room/tmp ETCD_VERIFY=all timeout 180 \
-    unshare --net --pid --fork --kill-child --mount-proc bash -c \
+    "${isolated[@]}" bash -c \
     'ip link set lo up; ip addr add 10.99.0.1/32 dev lo; ip route add default dev lo src 10.99.0.1; exec "$@"' - \
     "$build/$suite.test" -test.run="^$test\$" -test.v -test.timeout=150s -bin-dir="$out/bin") >"$log" 2>&1 </dev/null || true
   rm -rf "$room"
@@ -59,7 +44,7 @@ export out build tests
 
 for suite in ${1:-common e2e}; do
   "$build/$suite.test" -test.list "${2:-.}" | grep '^Test' | grep -vxFf <(names "left out") | sed "s/^/$suite /"
-done | xargs -P "${JOBS:-2}" -L 1 bash -c 'one "$@"' -
+done | xargs -P "${JOBS:-2}" -L 1 bash -c "$(declare -p isolated)"'; one "$@"' -
 
 failed=$(sed -n 's/^FAIL //p' "$out/results" | grep -vwFf <(names "may fail") || true)
 echo "$(grep -c ^PASS "$out/results" || true) passed, $(grep -c ^FAIL "$out/results" || true) failed; logs: $out"

@@ -1,10 +1,13 @@
 #!/bin/sh
-# Fuzzes all targets, or the named one: ci/faults/fuzz.sh [seconds per target (default 60)] [target]
+# Fuzzes all targets, or the named one: ci/faults/fuzz.sh [--debug] [seconds per target (default 60)] [target]
+# --debug builds unoptimised targets, which compile faster but try fewer inputs.
 #
 # The script needs a C++ compiler, but not cargo-fuzz or nightly Rust. It uses no sanitizer, because our code is safe
 # Rust. If an input fails, the script keeps it and prints the command that reproduces the failure.
 set -eu
 cd "$(dirname "$(realpath "$0")")/../../fuzz"
+profile=release directory=release
+if [ "${1:-}" = --debug ]; then profile=dev directory=debug && shift; fi
 seconds=${1:-60}
 targets=${2:-"wal records peer command member snapshot etcd etcd_peer certificate"}
 host=$(rustc -vV | sed -n 's/^host: //p')
@@ -12,8 +15,8 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"
-cargo build --release --target "$host" --bins
-built=${CARGO_TARGET_DIR:-target}/$host/release
+cargo build --profile "$profile" --target "$host" --bins
+built=${CARGO_TARGET_DIR:-target}/$host/$directory
 for target in $targets; do
     # New inputs go to a scratch corpus. Copy the useful ones to corpus/ manually.
     mkdir -p "artifacts/$target" "scratch/$target"

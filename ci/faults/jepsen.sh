@@ -8,24 +8,22 @@
 #   ci/faults/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD
 # After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
 # 20 s, which is enough on a busy machine.
-# FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and QUORATE_BIN and JEPSEN_BIN name prebuilt programs.
+# FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and FAULTS the number of power cuts or kills.
+# QUORATE_BIN and JEPSEN_BIN name prebuilt programs.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-case $target in /*) ;; *) target=$PWD/$target ;; esac
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-[ -n "${JEPSEN_BIN:-}" ] || cargo build --release --locked --bin quorate-jepsen
-if [ "${QUORATE_CI:-}" = 1 ] && ! { command -v faketime && command -v ip && command -v nft; } >/dev/null; then
-  apt-get update -qq && apt-get install -y -qq faketime iproute2 nftables
-fi
+need quorate quorate-jepsen
+# Without these tools, the test leaves out the faults that use them.
+[ "${QUORATE_CI:-}" != 1 ] || need faketime ip nft
 
 # run NAME [FLAGS]: tests one cluster, with its own directory and seed.
-seed=${JEPSEN_SEED:-1} server=${QUORATE_BIN:-$target/release/quorate}
+seed=${JEPSEN_SEED:-1} server=$QUORATE_BIN
 run() {
   local dir=$target/jepsen-$1
   rm -rf "$dir"
-  "${JEPSEN_BIN:-$target/release/quorate-jepsen}" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
+  "$JEPSEN_BIN" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
 }
 
 # start NAME [FLAGS]: tests one cluster in the background. Clusters mostly wait for elections, so they can share a few cores.
@@ -57,17 +55,17 @@ case ${1:-} in
     finish
     ;;
   power-cuts)
-    cuts=(--time 4h --pause 300ms --clients 10 --rate 300)
-    start cuts-1 --nodes 1 --nemesis power-cut-all --faults 1000 "${cuts[@]}" "${@:2}"
-    start cuts-3-one --nemesis power-cut --faults 500 "${cuts[@]}" "${@:2}"
-    start cuts-3-all --nemesis power-cut-all --faults 500 "${cuts[@]}" "${@:2}"
+    faults=${FAULTS:-1000} cuts=(--time 4h --pause 300ms --clients 10 --rate 300)
+    start cuts-1 --nodes 1 --nemesis power-cut-all --faults "$faults" "${cuts[@]}" "${@:2}"
+    start cuts-3-one --nemesis power-cut --faults $((faults / 2)) "${cuts[@]}" "${@:2}"
+    start cuts-3-all --nemesis power-cut-all --faults $((faults / 2)) "${cuts[@]}" "${@:2}"
     finish
     ;;
   kill9)
     # The clusters run one at a time, because competing for the CPU would slow down their elections.
     for nodes in 3 5; do
-      run "kill9-$nodes" --nodes "$nodes" --nemesis kill9 --faults 50 --time "${MINUTES:-30}m" --pause 500ms --rate 500 \
-        --recovery-max 20s "${@:2}"
+      run "kill9-$nodes" --nodes "$nodes" --nemesis kill9 --faults "${FAULTS:-50}" --time "${MINUTES:-30}m" \
+        --pause 500ms --rate 500 --recovery-max 20s "${@:2}"
     done
     ;;
   routes)

@@ -6,13 +6,12 @@
 # After a failure, the data and logs are kept, and the output shows their location.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-cargo build --release --locked --bin quorate-load
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
+need quorate-load quorate
 dir=$(mktemp -d "$target/kill9.XXXXXX")
 load() {
-  "$target/release/quorate-load" kill9 --dir "$dir/$1" --quorate "${QUORATE_BIN:-$target/release/quorate}" \
+  "$QUORATE_LOAD_BIN" kill9 --dir "$dir/$1" --quorate "$QUORATE_BIN" \
     --rounds "${KILL9_ROUNDS:-50}" --seed "${KILL9_SEED:-1}" "${@:2}"
 }
 load kill --members "${KILL9_MEMBERS:-1,3,5}"

@@ -7,6 +7,7 @@
 # ci/etcd/3.x/go.mod names. QUORATE_ETCD_VERSIONS names a directory that already has subdirectories 3.4 to 3.7.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
 fail() {
   echo "ci/lib/etcd.sh: $*" >&2
@@ -28,8 +29,7 @@ if [ -n "${QUORATE_ETCD_VERSIONS:-}" ]; then
   echo "$QUORATE_ETCD_VERSIONS/$version"
   exit
 fi
-place=${CARGO_TARGET_DIR:-target}/etcd-$version
-case $place in /*) ;; *) place=$PWD/$place ;; esac
+place=$etcds/$version
 mkdir -p "$place"
 
 # unpack PROGRAM PACKAGE. The package is not installed, because that needs root and would start a service.
@@ -38,7 +38,7 @@ unpack() {
   [ ! -x "$place/$1" ] || return 0
   command -v apt-get >/dev/null || fail "etcd 3.4 comes from Debian's packages, and there is no apt-get"
   rm -rf "$debs" && mkdir "$debs"
-  (cd "$debs" && { apt-get download "$2" || { apt-get update && apt-get download "$2"; }; })
+  (cd "$debs" && { apt-get download "$2" || { apt_get update && apt-get download "$2"; }; })
   found=$(dpkg-deb --field "$debs"/*.deb Version)
   [[ $found == 3.4.* ]] || fail "this system's $2 is version $found; Debian 12 and Ubuntu 24.04 have 3.4"
   dpkg-deb -x "$debs"/*.deb "$debs"
@@ -46,10 +46,10 @@ unpack() {
   rm -r "$debs"
 }
 
-# build PROGRAM PACKAGE. All Go builds in ci/ use these flags, so that they share Go's build cache.
+# build PROGRAM PACKAGE
 build() {
   command -v go >/dev/null || fail "etcd $version is built with Go, which is not installed"
-  CGO_ENABLED=0 go build -C "ci/etcd/$version" -mod=readonly -o "$place/$1" "$2"
+  from_go "ci/etcd/$version" build -o "$place/$1" "$2"
 }
 
 for program in "${programs[@]}"; do

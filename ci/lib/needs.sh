@@ -1,36 +1,189 @@
-# shellcheck shell=bash
-# Functions for the scripts that need programs from outside this repository. Source it from the repository's root.
+# shellcheck shell=bash disable=SC2034 # The calling scripts use the variables.
+# Builds the programs and installs the tools for all scripts and jobs. Source this file from the repository's root, and
+# call `need`. Everything except Debian's packages goes into Cargo's target directory.
+#   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
+#   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
+#   QUORATE_BUILD      release (the default), dev, or quick: a release server, and the other programs of the test build
+#   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
-# Put this before a command to give it its own network and processes. All of them are killed when the command exits.
-# shellcheck disable=SC2034 # The calling script uses this variable.
-isolated=(unshare --map-root-user --net --mount --pid --fork --kill-child --mount-proc)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# Has a subdirectory for each version of etcd that `need` has provided.
+etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$target/etcd}")
+test_profile=ci
+mkdir -p "$target"
+# On Debian, only root has programs such as nft in its PATH.
+PATH=$PATH:/usr/sbin:/sbin
+export PYTHONPATH=$PWD/ci/lib PYTHONDONTWRITEBYTECODE=1
 
-# skip REQUIREMENT: exits the script because the requirement is missing. With QUORATE_CI=1, that is a failure.
-skip() {
-  echo "skipped: this needs $1"
-  [ "${QUORATE_CI:-}" != 1 ]
-  exit
+# Put this before a command to give it its own network, mounts and processes, which all end when the command exits.
+isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+[ "$EUID" = 0 ] || isolated+=(--map-root-user)
+
+# need NAME...: provides each program, tool or permission. Our programs are named by variables, and tools are in PATH.
+need() {
+  local name
+  for name; do
+    case $name in
+      quorate) program QUORATE_BIN quorate ;;
+      quoratectl) program QUORATECTL_BIN quoratectl ;;
+      quorate-jepsen) program JEPSEN_BIN quorate-jepsen ;;
+      quorate-load) program QUORATE_LOAD_BIN quorate-load ;;
+      quorate-sim) program SIM_BIN quorate-sim ;;
+      quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
+      go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
+      go-load) from_go jepsen/clients/go build -o "$target/clients/go-load" ./load ;;
+      rust-smoke)
+        from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt
+        PROTOC=$(command -v protoc) cargo build --quiet --locked --target-dir "$target/clients/rust" \
+          --manifest-path jepsen/clients/rust/Cargo.toml
+        ;;
+
+      etcd-3.[4-7]) ci/lib/etcd.sh "${name#etcd-}" >/dev/null ;;
+      etcd-suites)
+        from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/e2e.test" go.etcd.io/etcd/tests/v3/e2e
+        from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/common.test" -tags e2e go.etcd.io/etcd/tests/v3/common
+        ;;
+      kubernetes) kubernetes "${KUBERNETES_VERSION:-1.34.3}" ;;
+      newest-kube-apiserver)
+        from_go ci/apps/kubernetes build -o "$target/kubernetes/" k8s.io/kubernetes/cmd/kube-apiserver
+        PATH=$target/kubernetes:$PATH
+        ;;
+      helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
+      docker-compose) from_conda docker-compose==5.5.1 ;;
+      actionlint) from_conda actionlint==1.7.12 ;;
+      coredns==* | postgresql==* | traefik==* | vault==*) from_conda "$name" ;;
+      patroni==*) from_pypi patroni --constraint ci/apps/scenarios/constraints.txt "patroni[etcd3,psycopg3]==${name#*==}" ;;
+      python-etcd)
+        # Its tests call assertEquals, which Python 3.12 has removed.
+        from_conda python=3.11
+        from_pypi clients/python-etcd -r ci/apps/python-etcd/requirements.txt
+        ;;
+      python-etcd3) from_pypi clients/venv-python -r jepsen/clients/python/requirements.txt ;;
+      python-linters) from_pypi lint/venv -r ci/lint/requirements.txt ;;
+      pyyaml) from_pypi pyyaml pyyaml==6.0.3 ;;
+      node-etcd3) from_npm clients/node jepsen/clients/node ;;
+      console-tools) from_npm console ci/console ;;
+
+      chromium | curl | faketime | fish | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      dig) from_debian dig bind9-dnsutils ;;
+      ip) from_debian ip iproute2 ;;
+      man) from_debian man man-db ;;
+      nft) from_debian nft nftables ;;
+      rpmbuild) from_debian rpmbuild rpm ;;
+      systemd-analyze) from_debian systemd-analyze systemd ;;
+      go | micromamba) type -P "$name" >/dev/null || skip "$name" ;;
+
+      namespaces) need ip; "${isolated[@]}" true || skip "permission to create namespaces" ;;
+      root) [ "$EUID" = 0 ] || skip root ;;
+      idle) ;; # ci/run waits for its background jobs first.
+      *) echo "ci/lib/needs.sh does not know how to provide '$name'" >&2; exit 2 ;;
+    esac
+  done
 }
 
-# provide DIRECTORY PACKAGE...: installs packages from conda-forge in target/DIRECTORY unless it has them, and adds their
-# programs to PATH.
-provide() {
-  local prefix
-  prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/$1")
-  if [ ! -d "$prefix/bin" ]; then
-    command -v micromamba >/dev/null || skip micromamba
-    micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "${@:2}"
+# skip REQUIREMENT: exits the script because the requirement is missing. With QUORATE_CI=1, that is a failure. A script
+# that must never be skipped sets on_missing to its exit code.
+skip() {
+  echo "skipped: this needs $1"
+  [ "${QUORATE_CI:-}" != 1 ] || exit "${on_missing:-1}"
+  exit "${on_missing:-0}"
+}
+
+# program VARIABLE PROGRAM [FEATURE]: exports the absolute path of one of our programs, and builds it if necessary.
+program() {
+  local path=${!1:-} file=$2${3:+-$3} directory
+  if [ -n "${QUORATE_PROGRAMS:-}" ] && [ ! -d "$QUORATE_PROGRAMS" ]; then
+    echo "QUORATE_PROGRAMS must name a directory, but it is '$QUORATE_PROGRAMS'" >&2
+    exit 2
+  fi
+  for directory in "${QUORATE_PROGRAMS:-}" "${QUORATE_BUILT:-}"; do
+    if [[ -z $path && -n $directory && -x $directory/$file ]]; then path=$directory/$file; fi
+  done
+  if [ -z "$path" ]; then
+    path=$(build_program "${@:2}") || return
+    # ci/run keeps the programs of a run in this directory, so that later jobs do not wait for Cargo's lock.
+    if [ -n "${QUORATE_BUILT:-}" ]; then
+      install -D "$path" "$QUORATE_BUILT/$$" && mv "$QUORATE_BUILT/$$" "$QUORATE_BUILT/$file"
+      path=$QUORATE_BUILT/$file
+    fi
+  fi
+  [ -f "$path" ] || path=$(type -P "$path") || { echo "$1 must name a program, but it is '${!1}'" >&2; return 2; }
+  export "$1=$(realpath --no-symlinks "$path")"
+}
+
+# build_program PROGRAM [FEATURE]: builds one of our programs, and prints its path.
+build_program() {
+  local profile=${QUORATE_BUILD:-release} selection=(--bin "$1")
+  case $profile/$1 in
+    quick/quorate) profile=release ;;
+    # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
+    quick/*) profile=$test_profile selection=(--workspace --bins --tests) ;;
+  esac
+  [ $# -eq 1 ] || selection=(--package "$1" --features "$2")
+  cargo build --locked --profile "$profile" "${selection[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
+}
+
+# kubernetes VERSION: adds the programs of Kubernetes to PATH, from the directory QUORATE_KUBERNETES if that is set.
+kubernetes() {
+  if [ -n "${QUORATE_KUBERNETES:-}" ]; then
+    PATH=$(realpath "$QUORATE_KUBERNETES"):$PATH
+  else
+    from_conda "kubernetes-server=$1" "kubernetes-client=$1"
+  fi
+}
+
+# from_debian PROGRAM PACKAGE: installs the package if the program is missing.
+from_debian() {
+  ! type -P "$1" >/dev/null || return 0
+  { [ "${QUORATE_CI:-}" = 1 ] && apt_get update && apt_get install --yes --no-install-recommends "$2"; } ||
+    skip "$1, from the package $2"
+}
+
+# apt_get ARGUMENT...: runs apt-get as root, for one job at a time. Nothing else in ci/ uses sudo.
+apt_get() {
+  local sudo=()
+  [ "$EUID" = 0 ] || sudo=(sudo)
+  flock --close "$target" "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=600 "$@" >&2
+}
+
+# from_conda PACKAGE...: installs packages from conda-forge, and adds their programs to PATH.
+from_conda() {
+  local prefix=$target/conda/${1%%=*}-${1##*=}
+  if [ ! -e "$prefix/.installed" ]; then
+    need micromamba
+    rm -rf "$prefix"
+    micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$@" >&2
+    touch "$prefix/.installed"
   fi
   PATH=$prefix/bin:$PATH
 }
 
-# Adds the programs of Kubernetes to PATH: those in the directory QUORATE_KUBERNETES, or else KUBERNETES_VERSION from
-# conda-forge.
-provide_kubernetes() {
-  local version=${KUBERNETES_VERSION:-1.34.3}
-  if [ -n "${QUORATE_KUBERNETES:-}" ]; then
-    PATH=$(realpath "$QUORATE_KUBERNETES"):$PATH
-  else
-    provide "kubernetes-$version" "kubernetes-server=$version" "kubernetes-client=$version"
+# from_pypi DIRECTORY PIP-ARGUMENT...: installs packages in a virtual environment, and adds its programs to PATH.
+from_pypi() {
+  if ! "$target/$1/bin/python" -c 'import pip' 2>/dev/null; then
+    python3 -m venv --clear "$target/$1" || skip "Python's venv module, from the package python3-venv"
   fi
+  "$target/$1/bin/python" -m pip install --quiet --disable-pip-version-check "${@:2}" >&2
+  PATH=$target/$1/bin:$PATH
+}
+
+# from_npm DIRECTORY SOURCE: installs the packages that SOURCE has locked, and adds their programs to PATH. It also copies
+# the scripts of SOURCE, because Node.js looks for packages next to the importing file.
+from_npm() {
+  local copy=$target/$1
+  need npm
+  mkdir -p "$copy"
+  rm -f "$copy"/*.js
+  cp "$2"/*.js "$2"/package*.json "$copy"
+  if ! cmp -s "$2/package-lock.json" "$copy/node_modules/.installed"; then
+    (cd "$copy" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) >&2
+    cp "$2/package-lock.json" "$copy/node_modules/.installed"
+  fi
+  PATH=$copy/node_modules/.bin:$PATH
+}
+
+# from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.
+from_go() {
+  need go
+  CGO_ENABLED=0 go "$2" -C "$1" -mod=readonly "${@:3}"
 }

@@ -2,7 +2,9 @@
 # Checks formatting, lints, documentation and the dependency rules. To run the tests, use `cargo test --workspace`.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
+on_missing=1
 step() { printf '\n== %s\n' "$*"; }
 
 # These variables would override the compiler flags in .cargo/config.toml.
@@ -28,10 +30,10 @@ step "scripts"
 ci/lint/scripts.sh
 ci/console/run.sh lint
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
-CGO_ENABLED=0 go vet -C node/tls/testdata/reference .
+from_go node/tls/testdata/reference vet .
 [ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
 # `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.
-CGO_ENABLED=0 go build -C jepsen/clients/go -mod=readonly -o /dev/null ./load
+need go-load
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.

@@ -5,6 +5,7 @@
 # To format a Python script, run: target/lint/venv/bin/ruff format --config ci/lint/ruff.toml FILE
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
 # These scripts are older than this check. Remove a script from the list when you rewrite it, and do not add any.
 exempt=(
@@ -31,19 +32,14 @@ if [ ${#shell[@]} -eq 0 ]; then
   exit 1
 fi
 
-if [ "${QUORATE_CI:-}" = 1 ] && ! command -v shellcheck >/dev/null; then
-  apt-get update -qq && apt-get install -y -qq shellcheck
-fi
-tools=${CARGO_TARGET_DIR:-target}/lint
-run() { "$tools/venv/bin/python" -m "$@"; }
-run pip --version >/dev/null 2>&1 || python3 -m venv --clear "$tools/venv"
-run pip install --quiet --disable-pip-version-check -r ci/lint/requirements.txt
+on_missing=1
+need shellcheck python-linters
 
 # Run all linters even if one fails, so that a single run shows every finding.
 status=0
 shellcheck --external-sources "${shell[@]}" || status=1
-run ruff check --no-cache --config ci/lint/ruff.toml "${python[@]}" || status=1
-run ruff format --no-cache --config ci/lint/ruff.toml --diff "${python[@]}" || status=1
-run mypy --strict --scripts-are-modules --cache-dir "$tools/mypy" "${python[@]}" || status=1
+python -m ruff check --no-cache --config ci/lint/ruff.toml "${python[@]}" || status=1
+python -m ruff format --no-cache --config ci/lint/ruff.toml --diff "${python[@]}" || status=1
+python -m mypy --strict --scripts-are-modules --cache-dir "$target/lint/mypy" "${python[@]}" || status=1
 echo "checked ${#shell[@]} shell scripts and ${#python[@]} Python scripts"
 exit "$status"

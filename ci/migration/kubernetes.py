@@ -1,4 +1,4 @@
-"""Moves the store of a running kube-apiserver from etcd to Quorate. See ci/migration/kubernetes.sh.
+"""Migrates the store of a running kube-apiserver from etcd to Quorate. See ci/migration/kubernetes.sh.
 
 The arguments are a directory with certificates, the etcd program and the Quorate program. Run this only in private
 network and PID namespaces, because it uses fixed ports and leaves its servers running.
@@ -227,7 +227,7 @@ def main() -> None:
     clients.wait_progress()
 
     after = settled_lists()
-    assert after == before, f"a watch of the API server has listed again: {before} before the move, {after} after it"
+    assert after == before, f"a watch of the API server has listed again: {before} before, {after} after"
     clients.stop_and_check()
     print("ok: no watch has listed again; unchanged:", ", ".join(f"{n:.0f} {name}" for name, n in after.items()))
     check_that_lists_are_noticed(members, clients, after)

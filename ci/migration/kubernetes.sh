@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Replaces three etcd members by Quorate, one at a time, under a real kube-apiserver. The API server must keep accepting
 # writes and lose none, a client's watch must stay open without a gap, and no watch of the API server may list again.
-#   ci/migration/kubernetes.sh [VERSION...]   the versions of etcd to move from; the default is 3.5 3.6 3.7
+#   ci/migration/kubernetes.sh [VERSION...]   the versions of etcd to migrate from; the default is 3.5 3.6 3.7
 # Variables:
 #   QUORATE_BIN             the server to test; otherwise a release build
 #   QUORATE_KUBERNETES      a directory with kube-apiserver; otherwise micromamba installs it
@@ -12,10 +12,7 @@ set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-[ "$(id -u)" = 0 ] || skip "root, for namespaces"
-provide_kubernetes
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-server=$(realpath -e "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release/quorate}")
+need namespaces kubernetes openssl quorate
 [ $# -gt 0 ] || set -- 3.5 3.6 3.7
 
 tmp=$(mktemp -d)
@@ -25,6 +22,6 @@ for version; do
   etcd=$(realpath "$(ci/lib/etcd.sh "$version" etcd)/etcd")
   directory=$(mktemp -d -p "$tmp")
   node/deploy/certs.sh "$directory"
-  timeout --foreground --signal KILL 900 unshare --net --pid --fork --kill-child --mount-proc \
-    env PYTHONPATH=ci/lib python3 -B -u ci/migration/kubernetes.py "$directory" "$etcd" "$server"
+  timeout --foreground --signal KILL 900 "${isolated[@]}" \
+    python3 -u ci/migration/kubernetes.py "$directory" "$etcd" "$QUORATE_BIN"
 done

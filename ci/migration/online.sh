@@ -1,17 +1,15 @@
 #!/usr/bin/env bash
-# Moves running etcd clusters to Quorate under client load and faults, and checks every response.
-#   ci/migration/online.sh [A..B] [VERSION...]        one move per seed and version; the default is seeds 0..30 on 3.5, 3.6 and 3.7
+# Migrates running etcd clusters to Quorate under client load and faults, and checks every response.
+#   ci/migration/online.sh [A..B] [VERSION...]        one migration per seed and version; the default is seeds 0..30 on 3.5, 3.6 and 3.7
 #   ci/migration/online.sh pause [VERSION] [FLAGS]    measures the pause in writes; FLAGS go to `quorate-jepsen pause`
 # Every third seed has five members, and every seventh has authentication. Any 30 consecutive seeds go back from every
-# step. JOBS moves run in parallel, by default two per core. QUORATE_BIN and JEPSEN_BIN name prebuilt programs.
-# The output of each move is kept in target/move, or in MOVE_DIR. A failed move also keeps its history, logs and data.
+# step. JOBS migrations run in parallel, by default two per core. QUORATE_BIN and JEPSEN_BIN name prebuilt programs.
+# The output of each migration is kept in target/move, or in MOVE_DIR. A failed one also keeps its history, logs and data.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
-target=${CARGO_TARGET_DIR:-target}
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --locked --bin quorate
-[ -n "${JEPSEN_BIN:-}" ] || cargo build --release --locked --bin quorate-jepsen
-server=${QUORATE_BIN:-$target/release/quorate} jepsen=${JEPSEN_BIN:-$target/release/quorate-jepsen}
+need quorate quorate-jepsen
 out=${MOVE_DIR:-$target/move}
 mkdir -p "$out"
 
@@ -21,7 +19,7 @@ if [ "${1:-}" = pause ]; then
   if [[ ${1:-} == 3.* ]]; then version=$1 && shift; fi
   etcd=$(ci/lib/etcd.sh "$version" etcd)/etcd
   rm -rf "$out/pause-$version"
-  exec "$jepsen" pause --from "$etcd" --server "$server" --dir "$out/pause-$version" "$@"
+  exec "$JEPSEN_BIN" pause --from "$etcd" --server "$QUORATE_BIN" --dir "$out/pause-$version" "$@"
 fi
 
 if ! [[ ${1:-0..30} =~ ^([0-9]+)\.\.([0-9]+)$ ]] || ((BASH_REMATCH[1] >= BASH_REMATCH[2])); then
@@ -31,17 +29,14 @@ fi
 mapfile -t seeds < <(seq "${BASH_REMATCH[1]}" $((BASH_REMATCH[2] - 1)))
 versions=("${@:2}")
 [ ${#versions[@]} -gt 0 ] || versions=(3.5 3.6 3.7)
-declare -A etcds
-for version in "${versions[@]}"; do
-  etcds[$version]=$(ci/lib/etcd.sh "$version" etcd etcdutl)/etcd
-done
+need "${versions[@]/#/etcd-}"
 
-# move VERSION SEED: runs one move, and prints one line about it.
-move() {
+# migrate VERSION SEED: runs one migration, and prints one line about it.
+migrate() {
   local dir=$out/$1-$2 flags=(--nodes $(($2 % 3 == 2 ? 5 : 3))) began=$SECONDS result=ok
   (($2 % 7 != 3)) || flags+=(--auth)
   rm -rf "$dir"
-  if "$jepsen" run --from "${etcds[$1]}" --server "$server" --seed "$2" --dir "$dir" --clients 10 --rate 100 \
+  if "$JEPSEN_BIN" run --from "$etcds/$1/etcd" --server "$QUORATE_BIN" --seed "$2" --dir "$dir" --clients 10 --rate 100 \
     --pause 500ms "${flags[@]}" >"$dir.log" 2>&1; then
     rm -rf "$dir"
   else
@@ -50,7 +45,7 @@ move() {
   echo "$result: etcd $1, seed $2, $((SECONDS - began)) s: $(sed -n 's/^plan: //p' "$dir.log")"
 }
 
-# summary VERSION: prints the totals, steps, faults and findings of one version. Fails if a move has failed.
+# summary VERSION: prints the totals, steps, faults and findings of one version. Fails if a migration has failed.
 summary() {
   local logs=() failed=() seed
   for seed in "${seeds[@]}"; do
@@ -78,7 +73,7 @@ summary() {
 for seed in "${seeds[@]}"; do
   for version in "${versions[@]}"; do
     while [ "$(jobs -pr | wc -l)" -ge "${JOBS:-$((2 * $(nproc)))}" ]; do wait -n || true; done
-    move "$version" "$seed" &
+    migrate "$version" "$seed" &
   done
 done
 wait

@@ -9,16 +9,15 @@
 # the ledger cannot be written, and 3 if the simulator does not build.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
 
 # These variables would override the compiler flags in .cargo/config.toml.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 # Counting marks is almost free: a seed takes a third of a second, and hits only a few thousand marks.
-[ -n "${SIM_BIN:-}" ] || cargo build --release --locked -p quorate-sim --features marks || exit 3
-target=${CARGO_TARGET_DIR:-target}
-sim=${SIM_BIN:-$target/release/quorate-sim}
-"$sim" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
-"$sim" liveness --seeds 0..64 --jobs "${JOBS:-$(nproc)}"
+need quorate-sim-marks || exit 3
+"$SIM_BIN" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
+"$SIM_BIN" liveness --seeds 0..64 --jobs "${JOBS:-$(nproc)}"
 
 defaults=(--ledger "$target/sim" --jobs "${JOBS:-$(nproc)}")
 
@@ -30,4 +29,4 @@ if commit=$(git rev-parse --short=16 HEAD 2>/dev/null); then
 fi
 
 # If a flag is given twice, the last value wins.
-exec "$sim" campaign "${defaults[@]}" "$@"
+exec "$SIM_BIN" campaign "${defaults[@]}" "$@"

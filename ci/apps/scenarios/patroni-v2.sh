@@ -1,10 +1,10 @@
 # shellcheck shell=bash
 # Patroni's `etcd` section uses the v2 API. The members begin as etcd 3.5, and the server under test takes over their
-# data. Neither the takeover nor losing a member may disturb PostgreSQL or change Patroni's keys. Losing the primary
+# data. Neither the migration nor losing a member may disturb PostgreSQL or change Patroni's keys. Losing the primary
 # must lead to a failover when its lock expires. At the end, Patroni moves to its `etcd3` section.
 server=$1
 . ci/apps/scenarios/patroni-common.sh
-# With frequent snapshots, the takeover finds the keys in a snapshot and in the log, as in a long-running cluster.
+# With frequent snapshots, the migration finds the keys in a snapshot and in the log, as in a long-running cluster.
 . ci/apps/scenarios/common.sh etcd "$2" "$3" --enable-v2 --snapshot-count 20
 
 keys=v2/keys/service/demo
@@ -66,7 +66,7 @@ END
 
 sed -i 's/^etcd3:/etcd:/' patroni.yml
 start_nodes sh supervise
-# Patroni demotes the primary if the store is down for longer than retry_timeout, so the takeover must fit into it.
+# Patroni demotes the primary if the store is down for longer than retry_timeout, so the migration must fit into it.
 check "Patroni cannot store its timeouts" http --request PATCH http://127.0.0.11:8008/config \
   --data '{"ttl": 62, "retry_timeout": 30}'
 change_setting 7
@@ -84,10 +84,10 @@ kill "${pids[@]}"
 for member in 1 2 3; do await "etcd does not stop" has_exited "${pids[member]}"; done
 member_command[0]=$server
 for member in 1 2 3; do start_member $member; done
-await "the members do not become healthy after the takeover" healthy
+await "the members do not become healthy after the migration" healthy
 outage=$((SECONDS - began))
-check_undisturbed "after the takeover"
-echo "ok: the takeover took $outage s, and kept Patroni's keys, its lock and its primary"
+check_undisturbed "after the migration"
+echo "ok: the migration took $outage s, and kept Patroni's keys, its lock and its primary"
 
 kill_each_leader check_renewal
 restart_member 3
