@@ -113,14 +113,14 @@ program() {
 
 # build_program PROGRAM [FEATURE]: builds one of our programs, and prints its path.
 build_program() {
-  local profile=${QUORATE_BUILD:-release} selection=(--bin "$1")
+  local profile=${QUORATE_BUILD:-release} targets=(--bin "$1")
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/*) profile=$test_profile selection=(--workspace --bins --tests) ;;
+    quick/*) profile=$test_profile targets=(--workspace --bins --tests) ;;
   esac
-  [ $# -eq 1 ] || selection=(--package "$1" --features "$2")
-  cargo build --locked --profile "$profile" "${selection[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
+  [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
+  cargo build --locked --profile "$profile" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
 }
 
 # kubernetes VERSION: adds the programs of Kubernetes to PATH, from the directory QUORATE_KUBERNETES if that is set.

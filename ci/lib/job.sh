@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Provides the needs of one job of ci/jobs.toml, and then runs its command. ci/run calls this script.
+#   ci/lib/job.sh SECONDS SIZE COMMAND [NEED...]
+set -euo pipefail
+. ci/lib/needs.sh
+
+# These variables would override the compiler flags in .cargo/config.toml.
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+
+# seeds COUNT: prints a range of COUNT seeds. Each day has a new range.
+seeds() { echo "$((day * $1))..$(((day + 1) * $1))"; }
+
+# tests FILTER [CARGO-FLAG...]: runs the tests whose name contains FILTER, including ignored ones. It fails if there are
+# none. It selects the whole workspace, so that all jobs share one build.
+tests() {
+  [ $# -gt 1 ] || set -- "$1" --tests
+  cargo test --workspace --locked --profile "$test_profile" "${@:2}" -- --include-ignored "$1" |
+    awk '{ print; fflush() } /^test result:/ { ran += $4 + $6 } END { if (!ran) print "no test ran"; exit !ran }'
+}
+
+need "${@:4}"
+export -f seeds tests
+export target etcds test_profile size=$2 day=$QUORATE_DAY
+exec ci/lib/limit.py "$1" bash -euo pipefail -c "$3"

@@ -1,0 +1,135 @@
+#!/usr/bin/env python3
+"""Tests ci/run with small tables of real commands."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import table
+from polling import wait
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+# Leaves an orphan in its own session that ignores SIGTERM, and saves its process ID.
+ORPHAN = """(setsid sh -c 'trap "" TERM; echo $$ >$OUT/id; mv $OUT/id $OUT/pid; exec sleep 300' >/dev/null 2>&1 &)
+until [ -e $OUT/pid ]; do sleep 0.1; done
+"""
+
+
+def row(name: str, command: str, extra: str = "", tier: str = "merge", minutes: float = 2) -> str:
+    return f'[{name}]\ntier = "{tier}"\nminutes = {minutes}\ncommand = {json.dumps(command)}\n{extra}\n'
+
+
+class Runner(unittest.TestCase):
+    def setUp(self) -> None:
+        self.out = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.env = {"PATH": f"{self.out}:{os.environ['PATH']}"}
+        self.env |= dict.fromkeys(("OUT", "TMPDIR", "CARGO_TARGET_DIR"), str(self.out))
+
+    def start(self, rows: str, *arguments: str) -> subprocess.Popen[str]:
+        (self.out / "jobs.toml").write_text(rows)
+        command = ["env", "--default-signal", str(REPOSITORY / "ci/run"), "--table=jobs.toml", *arguments]
+        return subprocess.Popen(
+            command, cwd=self.out, env=self.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+
+    def expect(self, code: int, rows: str, *arguments: str) -> str:
+        process = self.start(rows, *arguments)
+        output = process.communicate(timeout=180)[0]
+        self.assertEqual(process.returncode, code, output)
+        return output
+
+    def write_program(self, name: str, script: str) -> None:
+        (self.out / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.out / name).chmod(0o755)
+
+    def orphan_has_ended(self) -> bool:
+        return not Path("/proc", (self.out / "pid").read_text().strip()).exists()
+
+    def test_a_tier_continues_after_a_failure(self) -> None:
+        rows = row("a", "(exit 7) | cat; true") + row("b", "true") + row("c", "true", tier="nightly")
+        self.assertRegex(self.expect(1, rows, "merge"), r"\na +FAILED with exit code 7 .*\nb +passed .*\n$")
+
+    def test_sizes_and_seeds(self) -> None:
+        rows = row("a", 'seeds "$size"', "size = { full = 100, reduced = 2 }")
+        for flags, seeds in (([], "300..400"), (["--reduced"], "6..8"), (["--size=5"], "15..20")):
+            self.assertIn(f"\n{seeds}\n", self.expect(0, rows, "a", "--day=3", *flags))
+
+    def test_the_time_limit_kills_every_process(self) -> None:
+        self.assertIn("FAILED: timed out", self.expect(1, row("a", ORPHAN + "sleep 300", minutes=0.1), "a"))
+        self.assertTrue(self.orphan_has_ended())
+
+    def test_a_passed_job_leaves_no_process(self) -> None:
+        self.expect(0, row("a", ORPHAN), "a")
+        self.assertTrue(self.orphan_has_ended())
+
+    def test_stopping_the_runner_stops_its_jobs(self) -> None:
+        rows = row("a", ORPHAN + "sleep 300", "background = true") + row("b", "sleep 300") + row("c", "echo late")
+        for number in (signal.SIGINT, signal.SIGKILL):
+            process = self.start(rows, "merge")
+            wait("the job has started", (self.out / "pid").exists)
+            process.send_signal(number)
+            self.assertNotIn("late", process.communicate(timeout=60)[0])
+            self.assertNotEqual(process.returncode, 0)
+            wait("the orphan has ended", self.orphan_has_ended)
+            (self.out / "pid").unlink()
+
+    def test_a_background_job_overlaps_others_until_one_needs_an_idle_machine(self) -> None:
+        slow = "until [ -e $OUT/b ]; do sleep 0.1; done; sleep 1; nice; touch $OUT/a; false"
+        rows = row("a", slow, "background = true") + row("b", "touch $OUT/b")
+        output = self.expect(1, rows + row("c", "test -e $OUT/a", 'needs = ["idle"]'), "merge")
+        self.assertRegex(output, r"(?s)\n19\n.*\na +FAILED with exit code 1.*\nb +passed.*\nc +passed")
+
+    def test_a_skipped_test_fails(self) -> None:
+        self.assertIn("this needs luck", self.expect(1, row("a", ". ci/lib/needs.sh; skip luck"), "a"))
+
+    def test_a_filter_must_match_a_test(self) -> None:
+        for count, code in ((0, 1), (1, 0)):
+            self.write_program("cargo", f"echo 'test result: ok. {count} passed; 0 failed; 0 ignored'")
+            self.expect(code, row("a", "tests renamed::"), "a")
+
+    def test_jobs_that_are_left_out_are_named(self) -> None:
+        rows = row("a", "false", 'needs = ["root"]') + row("b", "true")
+        self.assertRegex(self.expect(0, rows, "merge", "--without=root"), r"\na +left out, because it needs root")
+        matrix = json.loads(self.expect(0, rows, "--json"))
+        self.assertEqual(matrix, [{"name": "a", "root": True}, {"name": "b", "root": False}])
+
+    def test_a_program_is_built_once_unless_it_is_prebuilt(self) -> None:
+        rows = "".join(row(name, "$QUORATE_BIN", 'needs = ["quorate"]') for name in "ab")
+        self.write_program("cargo", "echo building; install -D /bin/true $OUT/release/quorate")
+        self.assertEqual(self.expect(0, rows, "merge").count("building"), 1)
+        # The program of the earlier build must not hide this failure.
+        self.write_program("cargo", "exit 101")
+        self.expect(1, rows, "a")
+        self.write_program("quorate", "echo prebuilt")
+        self.env["QUORATE_PROGRAMS"] = str(self.out)
+        self.assertIn("prebuilt", self.expect(0, rows, "a"))
+
+    def test_mistakes_are_explained(self) -> None:
+        for rows, argument, message in (
+            (row("a", "true"), "b", "no job or tier is named b"),
+            (row("a", "true"), "nightly", "no job is selected"),
+            (row("a", "true", tier="weekly"), "a", "job a: tier must be"),
+            (row("a", "true", "need = []"), "a", "'need'"),
+            (row("a", "true", "size = { full = 1 }"), "a", "size must have"),
+            (row("a", "true") * 2, "a", "line 6"),
+        ):
+            self.assertIn(message, self.expect(2, rows, argument))
+        self.assertIn("how to provide 'luck'", self.expect(1, row("a", "true", 'needs = ["luck"]'), "a"))
+
+    def test_the_real_table_and_the_released_names_lead_to_scripts(self) -> None:
+        for job in table.load(REPOSITORY / "ci/jobs.toml"):
+            subprocess.run(["bash", "-n", "-c", job.command], check=True)
+            self.assertEqual(bool(job.size), "$size" in job.command, job.name)
+            for path in re.findall(r"\bci/[\w/.-]+", job.command):
+                self.assertTrue((REPOSITORY / path).exists(), path)
+        for link in (REPOSITORY / "ci").iterdir():
+            self.assertTrue(link.exists(), link)
+
+
+if __name__ == "__main__":
+    unittest.main()
