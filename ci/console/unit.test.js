@@ -68,6 +68,7 @@ test('the leader is the one of the highest term, and only while it responds', ()
   };
   const split = summarize([target('1', '1', '9', '9007199254740992'), target('2', '2', '10', '9007199254740993')]);
   assert.deepEqual([split.leader.name, ...split.members.map((it) => it.lag)], ['m2', 1n, 0n]);
+  assert.deepEqual([split.health.label, split.health.detail], ['Degraded', '1 of 2 members serving']);
   const orphaned = summarize([target('1'), target('2', '1', '2', '5'), target('3', '1', '2', '5')]);
   assert.deepEqual([orphaned.leader, orphaned.health.label], [undefined, 'No leader']);
 });

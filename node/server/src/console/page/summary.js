@@ -79,7 +79,7 @@ function role({ id, process, isStarting, probe: { status, error } }, targets) {
  */
 function health(members, leader, alarms) {
   const count = (/** @type {Role[]} */ ...roles) => members.filter((it) => roles.includes(it.role)).length;
-  const serving = members.filter((it) => it.status?.leader && !it.process?.partitioned).length;
+  const serving = members.filter((it) => it.status?.leader === leader?.id && !it.process?.partitioned).length;
   const detail = `${serving} of ${plural(members.length, 'member')} serving`;
   if (!members.some((it) => it.status)) {
     if (count('unobserved')) return { tone: 'plain', label: 'Unknown', detail: 'Log in to see the status' };
