@@ -185,5 +185,5 @@ from_npm() {
 # from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.
 from_go() {
   need go
-  CGO_ENABLED=0 go "$2" -C "$1" -mod=readonly "${@:3}"
+  CGO_ENABLED=0 go "$2" -C "$1" -mod=readonly -buildvcs=false "${@:3}"
 }
