@@ -1,37 +1,22 @@
 #!/usr/bin/env bash
 # Tests the files in node/deploy/ by running members with their command lines, variables, certificates and probes.
 #   ci/deploy/manifests.sh             tests the systemd unit, the compose file, the static pod and the StatefulSet
-#   ci/deploy/manifests.sh --release   uses the programs from a release archive. The release is built twice, and both builds must
-#                            be identical. The programs must also pass ci/deploy/nss.sh, and the packages ci/deploy/packages.sh
+#   ci/deploy/manifests.sh --release   runs ci/deploy/release.sh, which ends with this test
 #   QUORATE_BIN: the server, with quoratectl in the same directory (default: both are built). It must be a release build,
 #   because the test measures its memory use.
-# The test uses the files' addresses and host names in a private network namespace. --release needs root.
+# The test uses the files' addresses and host names in a private network namespace.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
+[ "${1:-}" != --release ] || exec ci/deploy/release.sh
 on_missing=1
 need namespaces openssl pyyaml
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 
-if [ "${1:-}" = --release ]; then
-  need root rpmbuild
-  export QUORATE_PACKAGES="deb rpm"
-  node/deploy/release.sh "$tmp/one"
-  node/deploy/release.sh "$tmp/two"
-  cmp "$tmp"/one/SHA256SUMS "$tmp"/two/SHA256SUMS
-  (cd "$tmp/one" && sha256sum --check --quiet SHA256SUMS)
-  tar --extract --file "$tmp"/one/*.tar.gz --strip-components 1 --directory "$tmp"
-  server=$tmp/quorate
-  # The server must be statically linked, because its container image has no libraries.
-  ! ldd "$server" 2>/dev/null | grep '=>' || { echo "the released server is not statically linked"; exit 1; }
-  ci/deploy/nss.sh "$tmp"
-  ci/deploy/packages.sh "$tmp/one"
-else
-  [ -n "${QUORATE_BIN:-}" ] || need quorate quoratectl
-  server=$QUORATE_BIN
-fi
+[ -n "${QUORATE_BIN:-}" ] || need quorate quoratectl
+server=$QUORATE_BIN
 
 if command -v systemd-analyze >/dev/null; then
   sed "s|/usr/local/bin/quorate|$(realpath "$server")|" node/deploy/quorate.service >"$tmp/quorate.service"
