@@ -1,13 +1,14 @@
 //! The library behind `quoratectl`, a command-line client for Quorate and etcd. It is compatible with etcdctl's
 //! commands, flags, environment variables, output and exit codes.
 //!
-//! Start with [`commands::run`], which runs a command line, and [`commands::COMMANDS`], which lists the commands.
+//! Start with [`commands::run`], which runs a command line, and `commands/table.rs`, which defines the commands.
 //! Commands call the cluster through a [`client::Client`] and format the responses with a [`print::Printer`].
 
 pub mod cause;
 mod child;
 pub mod client;
 pub mod commands;
+mod compat;
 pub mod connection;
 pub mod doctor;
 pub mod download;

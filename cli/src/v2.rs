@@ -26,15 +26,13 @@ use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::Word;
 use client::Client;
+use commands::{Action, Context, Handler};
 use dispatch::Route;
 use error::Error;
 use syntax::{Line, Parsed};
 
 /// The variable that selects the API version.
 const API_VARIABLE: &str = "ETCDCTL_API";
-
-const NO_BACKUP: &str = "backup is not supported, because it copies etcd's data directory format. Use `snapshot save \
-                         FILE` instead: snapshots of a Quorate cluster include the v2 data.";
 
 /// Runs the command line `raw` if it is a v2 command, and returns the exit code. Returns `None` if the caller must run
 /// it as a v3 command.
@@ -48,7 +46,7 @@ pub(crate) async fn run(program: &Program, raw: &[Word], vars: &mut BTreeMap<Str
         Parsed::Version => help::version(program),
         Parsed::Misuse(misuse) => help::refuse(program, &misuse),
         Parsed::Line(line) => match prepare(program, &line, vars, works_in_v3).await {
-            Ok(Some(mut client)) => execute(program, &line, &mut client).await,
+            Ok(Some((handler, mut client))) => handler(Context { program, line: &line, client: &mut client }).await,
             Ok(None) if works_in_v3 => {
                 eprintln!(
                     "Warning: {API_VARIABLE}=2 is ignored, because the server runs without --enable-v2. Using API v3."
@@ -76,14 +74,16 @@ async fn prepare(
     line: &Line,
     vars: &BTreeMap<String, String>,
     works_in_v3: bool,
-) -> Result<Option<Client>> {
+) -> Result<Option<(Handler, Client)>> {
     line.command.check_arguments(line.words.len())?;
-    if line.command.name == "backup" {
-        return Err(Failure::error(NO_BACKUP));
-    }
+    let (handler, syncs) = match line.command.action {
+        Action::Synced(handler) => (handler, !line.flags.bool("no-sync")),
+        Action::Direct(handler) => (handler, false),
+        Action::Unsupported(why) => return Err(Failure::error(why)),
+    };
     let mut client = Client::new(settings::read(program.tool, &line.flags, vars, works_in_v3)?);
-    if line.flags.bool("no-sync") || line.command.name == "cluster-health" {
-        return Ok(Some(client));
+    if !syncs {
+        return Ok(Some((handler, client)));
     }
     let synced = if works_in_v3 { client.sync_within_command_timeout().await } else { client.sync().await };
     match synced {
@@ -93,39 +93,6 @@ async fn prepare(
         Err(error @ Error::NoEndpoints) => Err(error.failure()),
         Err(error) if error.is_connection_error() => Err(Failure { code: 2, ..error.failure() }),
         // As in etcdctl, the command is still tried on the given endpoints.
-        Ok(()) | Err(_) => Ok(Some(client)),
-    }
-}
-
-async fn execute(program: &Program, line: &Line, client: &mut Client) -> Result<()> {
-    match line.command.name {
-        "auth disable" => auth::disable(client).await,
-        "auth enable" => auth::enable(client).await,
-        "cluster-health" => health::cluster_health(line, client).await,
-        "exec-watch" => watch::exec_watch(line, client).await,
-        "get" => keys::get(line, client).await,
-        "ls" => keys::ls(line, client).await,
-        "member add" => members::add(line, client).await,
-        "member list" => members::list(client).await,
-        "member remove" => members::remove(program, line, client).await,
-        "member update" => members::update(line, client).await,
-        "mk" | "set" | "update" => keys::write(line, client).await,
-        "mkdir" | "setdir" | "updatedir" => keys::write_directory(line, client).await,
-        "rm" | "rmdir" => keys::remove(line, client).await,
-        "role add" => auth::add_role(line, client).await,
-        "role get" => auth::get_role(line, client).await,
-        "role grant" => auth::change_permissions(line, client, "grant").await,
-        "role list" => auth::list_roles(client).await,
-        "role remove" => auth::remove_role(line, client).await,
-        "role revoke" => auth::change_permissions(line, client, "revoke").await,
-        "user add" => auth::add_user(line, client).await,
-        "user get" => auth::get_user(line, client).await,
-        "user grant" => auth::change_roles(line, client, "grant").await,
-        "user list" => auth::list_users(client).await,
-        "user passwd" => auth::change_password(line, client).await,
-        "user remove" => auth::remove_user(line, client).await,
-        "user revoke" => auth::change_roles(line, client, "revoke").await,
-        "watch" => watch::watch(line, client).await,
-        name => unreachable!("command {name:?} has no code"),
+        Ok(()) | Err(_) => Ok(Some((handler, client))),
     }
 }

@@ -12,6 +12,7 @@ use quorate_api::etcdserverpb::{
 };
 
 use crate::client::Client;
+use crate::commands::definition::{ALL_FORMATS, Argument};
 use crate::commands::find::{Found, find};
 use crate::commands::{Context, Program, Tool, environment, global, help, kv};
 use crate::escape;
@@ -121,7 +122,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
                 let Ok(args) = Args::parse(flags, &rest) else { return Values::Of(Vec::new()) };
                 return Values::Of(ask(program.tool, args, vars, leases).await);
             }
-            Some(flag) if flag.name == "write-out" => return Values::plain(formats(&found)),
+            Some(flag) if flag.name == "write-out" => return formats(&found),
             Some(flag) => return values_of(flag),
             None => {}
         }
@@ -134,86 +135,41 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
     let command = match found {
         Found::Nothing => return Values::Of(first_words(program)),
         Found::Group(group) => {
-            let second = |name: &'static str| name.strip_prefix(group)?.strip_prefix(' ');
-            let commands = program.commands().filter_map(|it| Some((second(it.name)?.to_owned(), it.about.to_owned())));
+            let commands = program.subcommands(group.name).map(|(name, it)| (name.to_owned(), it.about.to_owned()));
             return Values::Of(commands.collect());
         }
         Found::Command(command) => command,
     };
     let Ok(args) = Args::parse(flags, &rest) else { return Values::Of(Vec::new()) };
-    let (number, first) = (args.positional().len(), args.positional().first().cloned().unwrap_or_default());
-    let tool = program.tool;
-    match (command.name, number, args.split_at_dash().1) {
-        ("lock" | "watch", _, Some(_))
-        | ("snapshot save" | "snapshot status" | "snapshot restore" | "hashkv", 0, _) => Values::File,
-        ("cert create", 0, _) | ("cert inspect" | "cert renew", ..) => Values::File,
-        ("completion", 0, _) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
-        ("migrate", 0, _) if tool == Tool::Quoratectl => Values::plain(["status"]),
-        ("help", 0, _) => Values::Of(first_words(program)),
-        ("role grant-permission", 1, _) => Values::plain(["read", "readwrite", "write"]),
-        ("get" | "del" | "watch", 0 | 1, _)
-        | ("put", 0, _)
-        | ("role grant-permission", 2 | 3, _)
-        | ("role revoke-permission", 1 | 2, _) => Values::Of(ask(tool, args, vars, |it| keys(it, last)).await),
-        ("member promote" | "member remove" | "member update" | "move-leader", 0, _) => {
-            Values::Of(ask(tool, args, vars, members).await)
-        }
-        ("lease keep-alive" | "lease revoke" | "lease timetolive", 0, _) => {
-            Values::Of(ask(tool, args, vars, leases).await)
-        }
-        ("user delete" | "user get" | "user grant-role" | "user passwd" | "user revoke-role", 0, _) => {
-            Values::Of(ask(tool, args, vars, users).await)
-        }
-        ("user revoke-role", 1, _) => Values::Of(ask(tool, args, vars, |it| roles_of(it, first)).await),
-        ("role delete" | "role get" | "role grant-permission" | "role revoke-permission", 0, _)
-        | ("user grant-role", 1, _) => Values::Of(ask(tool, args, vars, roles).await),
-        _ => Values::Of(Vec::new()),
+    let argument = match command.arguments.last() {
+        Some(Argument::Exec) if args.split_at_dash().1.is_some() => return Values::File,
+        last => command.arguments.get(args.positional().len()).or(last.filter(|it| **it == Argument::Files)),
+    };
+    let (tool, first) = (program.tool, args.positional().first().cloned().unwrap_or_default());
+    match argument {
+        Some(Argument::Key) => Values::Of(ask(tool, args, vars, |it| keys(it, last)).await),
+        Some(Argument::Lease) => Values::Of(ask(tool, args, vars, leases).await),
+        Some(Argument::Member) => Values::Of(ask(tool, args, vars, members).await),
+        Some(Argument::User) => Values::Of(ask(tool, args, vars, users).await),
+        Some(Argument::Role) => Values::Of(ask(tool, args, vars, roles).await),
+        Some(Argument::GrantedRole) => Values::Of(ask(tool, args, vars, |it| roles_of(it, first)).await),
+        Some(Argument::File | Argument::Files) => Values::File,
+        Some(Argument::Shell) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
+        Some(Argument::Subcommand) => Values::plain(program.subcommands(command.name).map(|(name, _)| name)),
+        Some(Argument::Topic) => Values::Of(first_words(program)),
+        Some(Argument::OneOf(words)) => Values::plain(words.iter().copied()),
+        Some(Argument::Exec) | None => Values::Of(Vec::new()),
     }
 }
 
-/// The formats in which a command can show its result.
-fn formats(found: &Found) -> Vec<&'static str> {
-    let Found::Command(command) = found else { return vec!["fields", "json", "protobuf", "simple", "table"] };
-    let has_table = matches!(
-        command.name,
-        "cert inspect"
-            | "doctor"
-            | "endpoint hashkv"
-            | "endpoint health"
-            | "endpoint status"
-            | "hashkv"
-            | "member list"
-            | "migrate status"
-            | "snapshot status"
-    );
-    let has_protobuf = !has_table || command.name == "member list";
-    let has_fields = !matches!(
-        command.name,
-        "auth status"
-            | "cert inspect"
-            | "doctor"
-            | "downgrade cancel"
-            | "downgrade enable"
-            | "downgrade validate"
-            | "member add"
-            | "member promote"
-            | "member remove"
-            | "member update"
-            | "migrate status"
-            | "move-leader"
-            | "user get"
-            | "user list"
-    );
-    let all =
-        [("fields", has_fields), ("json", true), ("protobuf", has_protobuf), ("simple", true), ("table", has_table)];
-    all.into_iter().filter(|(_, has)| *has).map(|(format, _)| format).collect()
+/// The values of `--write-out` that `found` supports.
+fn formats(found: &Found) -> Values {
+    let formats = if let Found::Command(command) = found { command.formats } else { ALL_FORMATS };
+    Values::plain(formats.iter().map(|format| format.name()))
 }
 
 fn first_words(program: &Program) -> Vec<(String, String)> {
-    program
-        .first_words()
-        .map(|word| (word.to_owned(), help::about_first(program, word).unwrap_or_default().to_owned()))
-        .collect()
+    program.heads().map(|head| (head.first_word().to_owned(), help::about_first(head).to_owned())).collect()
 }
 
 fn is_named(flag: &Flag, typed: &str) -> bool {

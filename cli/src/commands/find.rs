@@ -3,7 +3,9 @@
 
 use strsim::levenshtein;
 
-use crate::commands::{Command, Program, help};
+use crate::commands::definition::Group;
+use crate::commands::table::{self, TABLE};
+use crate::commands::{Command, Program, Tool, help};
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind, Word};
 use crate::go;
@@ -14,7 +16,7 @@ pub(crate) enum Found {
     /// A runnable command.
     Command(&'static Command),
     /// A command group without a subcommand, such as `lease`.
-    Group(&'static str),
+    Group(&'static Group),
     /// No command, only flags.
     Nothing,
 }
@@ -24,53 +26,55 @@ impl Found {
     pub(crate) fn flags(&self) -> &'static [Flag] {
         match self {
             Self::Command(command) => command.flags,
-            Self::Group(group) => help::group_flags(group),
+            Self::Group(group) => group.flags,
             Self::Nothing => &[],
         }
     }
 }
 
+/// A word that is neither a command nor a unique abbreviation.
+pub(crate) struct UnknownCommand(String);
+
 /// Finds the command in `raw`, and returns the other words. Prints a usage error if the command is unknown.
 pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
-    lookup(program, raw).map_err(|typed| {
+    lookup(program, raw).map_err(|UnknownCommand(typed)| {
         let more = format!("Run '{} --help' for usage.", program.name);
         program.refuse(&unknown(program, &typed), &more)
     })
 }
 
-/// Finds the command in `raw`, and returns the other words. The error is the word that is not a command.
-pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), String> {
+/// Finds the command in `raw`, and returns the other words.
+pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), UnknownCommand> {
     let flags: Vec<&Flag> = program.global_flags().iter().collect();
     // As in cobra, `--help` is known to take no value only before the first word.
     let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
     // `s` is short for `snapshot` in etcd's tools, so our own commands must not make it ambiguous.
-    let older = unique(&typed, program.first_words().filter(|word| !["status", "survivor"].contains(word)));
-    let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else { return Err(typed) };
+    let is_etcds = |word: &&str| TABLE.iter().any(|it| it.first_word() == *word && it.tools != [Tool::Quoratectl]);
+    let older = unique(&typed, program.first_words().filter(is_etcds));
+    let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else {
+        return Err(UnknownCommand(typed));
+    };
     let own = program.commands().find(|command| command.name == first);
     // `migrate` is also a command, which ignores its arguments. So its flags take precedence over a subcommand.
     let is_own = |word: &Word| word.starts_with(b"--data-dir");
-    let second = |command: &'static Command| command.name.strip_prefix(first)?.strip_prefix(' ');
     if (own.is_none() || !raw.iter().any(is_own))
         && let Some(&at) = positions(&flags, &raw).first()
-        && let Some(name) = unique(&String::from_utf8_lossy(&raw[at]), program.commands().filter_map(second))
-        && let Some(command) = program.commands().find(|command| second(command) == Some(name))
+        && let Some(name) = unique(&String::from_utf8_lossy(&raw[at]), program.subcommands(first).map(|it| it.0))
+        && let Some((_, command)) = program.subcommands(first).find(|(second, _)| *second == name)
     {
         raw.remove(at);
         return Ok((Found::Command(command), raw));
     }
-    Ok((own.map_or(Found::Group(first), Found::Command), raw))
+    let found = own.map(Found::Command).or_else(|| table::group(first).map(Found::Group));
+    Ok((found.ok_or(UnknownCommand(typed))?, raw))
 }
 
 /// Refuses arguments that are not UTF-8 where `command` needs text, such as a user's name or a path. Replacing the bytes
 /// would name another user or file.
 pub(super) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Result<()> {
-    let count = match command.name {
-        "del" | "elect" | "get" | "lock" | "put" | "watch" => 0,
-        "role grant-permission" | "role revoke-permission" => 1,
-        _ => arguments.len(),
-    };
+    let count = command.bytes_from.unwrap_or(arguments.len());
     match arguments.iter().take(count).find(|word| str::from_utf8(word).is_err()) {
         Some(word) => Err(Failure::bad_args(format!("an argument is not UTF-8: {}", go::quote(word)))),
         None => Ok(()),
@@ -141,6 +145,8 @@ mod tests {
         assert_eq!(ctl("comple bash").unwrap().0, "completion");
         assert_eq!(ctl("endpoint s").unwrap().0, "endpoint status");
         assert_eq!(ctl("s status f").unwrap().0, "snapshot status");
+        assert_eq!(ctl("do cancel").unwrap().0, "downgrade cancel");
+        assert_eq!(ctl("u list").unwrap().0, "user list");
         assert_eq!(ctl("st").unwrap().0, "status");
         assert_eq!(ctl("--help get").unwrap().0, "get");
         assert!(ctl("--help member add").is_none(), "the help of a group");

@@ -1,8 +1,8 @@
 //! Renders help from the command and flag tables, and implements `help`, `options` and `version`.
 
+use crate::commands::definition::{Group, Section};
 use crate::commands::find::Found;
-use crate::commands::program::{FIRST_WORDS, Section};
-use crate::commands::{Command, Context, GLOBAL_FLAGS, Program, Tool};
+use crate::commands::{Command, Context, GLOBAL_FLAGS, Program, Tool, table};
 use crate::failure::Result;
 use crate::flags::{Flag, help_lines};
 use crate::print::write_stdout;
@@ -32,8 +32,8 @@ pub(super) fn all(program: &Program) -> String {
         _ => Section::ALL.map(|section| (section.title(), Some(section))).to_vec(),
     };
     for (title, section) in sections {
-        let words = FIRST_WORDS.iter().filter(|(_, of, _)| section.is_none_or(|section| *of == section));
-        let lines: String = words.filter_map(|(word, ..)| Some(line(word, about_first(program, word)?))).collect();
+        let heads = program.heads().filter(|head| section.is_none_or(|section| head.section == section));
+        let lines: String = heads.map(|head| line(head.first_word(), about_first(head))).collect();
         if !lines.is_empty() {
             text += &format!("\n{title}:\n{lines}");
         }
@@ -45,15 +45,9 @@ pub(super) fn all(program: &Program) -> String {
     text + &format!("\nFlags:\n{}{}", help_lines(own), more(program, "[command]"))
 }
 
-/// The description of the top-level command or group `word`, if `program` has it.
-pub(super) fn about_first(program: &Program, word: &str) -> Option<&'static str> {
-    let first = program.commands().find(|command| command.name.split(' ').next() == Some(word))?;
-    Some(if first.name == word { first.about } else { about_group(word) })
-}
-
-/// The description of a command group.
-fn about_group(word: &str) -> &'static str {
-    FIRST_WORDS.iter().find(|(first, ..)| *first == word).map_or("", |(.., about)| about)
+/// The description of the group that `command` belongs to, or else of the command itself.
+pub(super) fn about_first(command: &Command) -> &'static str {
+    table::group(command.first_word()).map_or(command.about, |group| group.about)
 }
 
 fn line(name: &str, about: &str) -> String {
@@ -71,13 +65,13 @@ fn more(program: &Program, command: &str) -> String {
 }
 
 /// The help for a command group, such as `lease`.
-pub(super) fn group(program: &Program, group: &str) -> String {
-    let about = about_group(group);
+pub(super) fn group(program: &Program, group: &Group) -> String {
+    let Group { name: group, about, flags } = group;
     let mut text = format!("{about}\n\nUsage:\n  {} {group} [command]\n\nAvailable Commands:\n", program.name);
     text += &subcommands(program, group);
     text + &format!(
         "\nFlags:\n{}{}{}",
-        help_lines(group_flags(group).iter().chain([&FLAG])),
+        help_lines(flags.iter().chain([&FLAG])),
         global_lines(program),
         more(program, &format!("{group} [command]"))
     )
@@ -85,16 +79,7 @@ pub(super) fn group(program: &Program, group: &str) -> String {
 
 /// The list of the commands whose names start with the word `first`, or nothing if there are none.
 fn subcommands(program: &Program, first: &str) -> String {
-    let second = |command: &'static Command| command.name.strip_prefix(first)?.strip_prefix(' ');
-    program.commands().filter_map(|command| Some(line(second(command)?, command.about))).collect()
-}
-
-/// The flags that all commands in `group` accept.
-pub(super) fn group_flags(group: &str) -> &'static [Flag] {
-    match group {
-        "endpoint" => super::endpoint::CLUSTER_FLAGS,
-        _ => &[],
-    }
+    program.subcommands(first).map(|(second, command)| line(second, command.about)).collect()
 }
 
 /// A command's help.
@@ -136,11 +121,12 @@ fn global_lines(program: &Program) -> String {
 pub(super) fn of(context: &Context) -> Result<()> {
     let program = &context.program;
     let name = context.args.positional().join(" ");
-    let text = match program.commands().find(|command| command.name == name) {
-        Some(found) => command(program, found),
-        None if name.is_empty() => all(program),
-        None if program.first_words().any(|word| word == name) => group(program, &name),
-        None => {
+    let named_group = program.first_words().find(|word| *word == name).and_then(table::group);
+    let text = match (program.commands().find(|command| command.name == name), named_group) {
+        (Some(found), _) => command(program, found),
+        (None, Some(found)) => group(program, found),
+        (None, None) if name.is_empty() => all(program),
+        (None, None) => {
             eprint!("Unknown help topic [`{name}`]\n{}", all(program));
             return Ok(());
         }

@@ -8,7 +8,7 @@ use quorate_etcd::snapshot::{EtcdFile, STORAGE_VERSION_MAX, STORAGE_VERSION_MIN,
 use quorate_storage::offline::{self, OfflineError, Reading, Stopped};
 use quorate_storage::snapshot_file::DiskFile;
 
-use crate::commands::endpoint::CLUSTER;
+use crate::commands::endpoint::{self, CLUSTER};
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
@@ -79,6 +79,11 @@ fn exists(path: &Path) -> Result<()> {
         Ok(_) => Ok(()),
         Err(error) => Err(Failure::error(format!("stat {}: {}", path.display(), go::system_error(&error)))),
     }
+}
+
+/// `defrag` of etcdctl and quoratectl, which works offline if `--data-dir` is given.
+pub(super) async fn defrag_anywhere(context: &Context) -> Result<()> {
+    if context.args.is_given("data-dir") { defrag(context) } else { endpoint::defrag(context).await }
 }
 
 /// `defrag --data-dir`.

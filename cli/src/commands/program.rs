@@ -1,7 +1,8 @@
 //! Selects etcdctl, etcdutl or quoratectl behaviour from the name that the binary was started under.
 
 use crate::commands::find::Found;
-use crate::commands::{COMMANDS, Command, GLOBAL_FLAGS, help};
+use crate::commands::table::TABLE;
+use crate::commands::{Command, GLOBAL_FLAGS, help};
 use crate::failure::Failure;
 use crate::flags::Flag;
 
@@ -24,75 +25,6 @@ pub struct Program {
     /// The tool whose commands are available.
     pub tool: Tool,
 }
-
-/// A heading in the list of commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Section {
-    /// Reading and writing.
-    Keys,
-    /// Members and their files.
-    Cluster,
-    /// Locks and elections.
-    Concurrency,
-    /// Users and roles.
-    Authentication,
-    /// Everything else.
-    Utility,
-}
-
-impl Section {
-    /// All sections, in the order of the help text.
-    pub const ALL: [Section; 5] =
-        [Section::Keys, Section::Cluster, Section::Concurrency, Section::Authentication, Section::Utility];
-
-    /// The heading.
-    #[must_use]
-    pub fn title(self) -> &'static str {
-        match self {
-            Section::Keys => "Key-value commands",
-            Section::Cluster => "Cluster maintenance commands",
-            Section::Concurrency => "Concurrency commands",
-            Section::Authentication => "Authentication commands",
-            Section::Utility => "Utility commands",
-        }
-    }
-}
-
-/// The top-level commands and command groups in etcdctl's order, with a description for each group.
-pub(super) const FIRST_WORDS: &[(&str, Section, &str)] = &[
-    ("get", Section::Keys, ""),
-    ("put", Section::Keys, ""),
-    ("del", Section::Keys, ""),
-    ("txn", Section::Keys, ""),
-    ("compaction", Section::Keys, ""),
-    ("alarm", Section::Cluster, "Lists and clears alarms"),
-    ("defrag", Section::Cluster, ""),
-    ("endpoint", Section::Cluster, "Queries each endpoint individually"),
-    ("move-leader", Section::Cluster, ""),
-    ("watch", Section::Keys, ""),
-    ("version", Section::Utility, ""),
-    ("lease", Section::Keys, "Grants, renews and revokes leases"),
-    ("member", Section::Cluster, "Manages cluster membership"),
-    ("snapshot", Section::Cluster, "Saves, inspects and restores snapshots"),
-    ("survivor", Section::Cluster, "Chooses the member to keep after a lost quorum"),
-    ("hashkv", Section::Cluster, ""),
-    ("migrate", Section::Cluster, ""),
-    ("make-mirror", Section::Utility, ""),
-    ("lock", Section::Concurrency, ""),
-    ("elect", Section::Concurrency, ""),
-    ("auth", Section::Authentication, "Enables and disables authentication"),
-    ("user", Section::Authentication, "Manages users"),
-    ("role", Section::Authentication, "Manages roles"),
-    ("cert", Section::Authentication, "Creates, renews and inspects TLS certificates"),
-    ("status", Section::Cluster, ""),
-    ("doctor", Section::Cluster, ""),
-    ("check", Section::Utility, "Runs load tests against the cluster"),
-    ("completion", Section::Utility, ""),
-    ("downgrade", Section::Cluster, "Manages cluster downgrades"),
-    ("kubernetes", Section::Cluster, "Runs a cluster for the Helm chart"),
-    ("options", Section::Utility, ""),
-    ("help", Section::Utility, ""),
-];
 
 impl Program {
     /// The program that was started under `name`.
@@ -122,18 +54,33 @@ impl Program {
         self.refuse(error, help.find("Usage:").map_or("", |at| &help[at..]))
     }
 
-    /// The commands that this program offers.
+    /// This program's rows of the table.
+    fn rows(&self) -> Vec<&'static Command> {
+        TABLE.iter().filter(|command| command.tools.contains(&self.tool)).collect()
+    }
+
+    /// The commands that this program offers, sorted by name.
     pub fn commands(&self) -> impl Iterator<Item = &'static Command> + use<> {
-        let tool = self.tool;
-        COMMANDS.iter().filter(move |command| command.tools.contains(&tool))
+        let mut commands = self.rows();
+        commands.sort_by_key(|command| command.name);
+        commands.into_iter()
+    }
+
+    /// The top-level commands, and the first command of each group.
+    pub(super) fn heads(&self) -> impl Iterator<Item = &'static Command> + use<> {
+        let mut commands = self.rows();
+        commands.dedup_by_key(|command| command.first_word());
+        commands.into_iter()
     }
 
     /// The names of this program's top-level commands and command groups.
     pub fn first_words(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let program = self.clone();
-        let begins = |command: &Command, word: &str| command.name.split(' ').next() == Some(word);
-        let words = FIRST_WORDS.iter().map(|(word, ..)| *word);
-        words.filter(move |word| program.commands().any(|command| begins(command, word)))
+        self.heads().map(Command::first_word)
+    }
+
+    /// The commands that have a second word after `first`, each with that word.
+    pub(super) fn subcommands(&self, first: &str) -> impl Iterator<Item = (&'static str, &'static Command)> {
+        self.commands().filter_map(move |command| Some((command.name.strip_prefix(first)?.strip_prefix(' ')?, command)))
     }
 
     /// The flags that this program accepts only without a command. etcd's tools reject `--version`, and scripts use that

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use crate::commands::find::Found;
-use crate::commands::program::FIRST_WORDS;
 use crate::commands::{Command, GLOBAL_FLAGS, Program, Section, help};
 use crate::flags::{Flag, help_lines};
 
@@ -17,8 +16,8 @@ fn page() -> String {
         "# quoratectl commands\n\n\
          This page lists the commands and flags of `quoratectl`. For scripts, limits and shell completion, see\n\
          [quoratectl](quoratectl.md).\n\n\
-         The page is generated from the same tables as `--help`. To change it, edit `cli/src/commands.rs` or the flags in\n\
-         `cli/src/commands/`, and run `{REGENERATE}`.\n\n\
+         The page is generated from the same tables as `--help`. To change it, edit `cli/src/commands/table.rs` or the\n\
+         flags in `cli/src/commands/`, and run `{REGENERATE}`.\n\n\
          ## Global flags\n\n\
          These flags apply to all commands. You can also set each one with an environment variable, such as\n\
          `ETCDCTL_DIAL_TIMEOUT` for `--dial-timeout`. Setting both a flag and its variable is an error.\n\n\
@@ -27,8 +26,8 @@ fn page() -> String {
     );
     for section in Section::ALL {
         page += &format!("\n## {}\n", section.title());
-        for (word, ..) in FIRST_WORDS.iter().filter(|(_, of, _)| *of == section) {
-            page.extend(program.commands().filter(|command| command.name.split(' ').next() == Some(word)).map(entry));
+        for head in program.heads().filter(|head| head.section == section) {
+            page.extend(program.commands().filter(|command| command.first_word() == head.first_word()).map(entry));
         }
     }
     page

@@ -7,7 +7,8 @@ use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
-use crate::commands::{COMMANDS, Command, Context, Program, find, help, kv};
+use crate::commands::table::TABLE;
+use crate::commands::{Command, Context, Program, find, help, kv};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
@@ -167,7 +168,7 @@ fn operation(line: &[u8]) -> Result<RequestOp> {
     let command = find::unique(&script::shown(&typed), ["del", "get", "put"].into_iter()).ok_or_else(invalid)?;
     let args = |flags: &'static [Flag]| {
         Args::parse(flags, &words).map_err(|_| {
-            let command = COMMANDS.iter().find(|other| other.name == command);
+            let command = TABLE.iter().find(|other| other.name == command);
             let usage = |it: &Command| help::usage(&Program::named(""), &format!("{} {}", it.name, it.usage), it.flags);
             eprintln!("{}", command.map(usage).unwrap_or_default());
             invalid()

@@ -1,7 +1,15 @@
-//! The table of v2 commands and flags, which defines the parsing and the help.
+//! The table of v2 commands and flags, which defines the parsing, the handlers and the help.
 
 use std::ops::RangeInclusive;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+
+use self::Action::{Direct, Synced, Unsupported};
+use super::client::Client;
+use super::syntax::Line;
+use super::{auth, health, keys, members, watch};
+use crate::commands::Program;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 
@@ -14,6 +22,27 @@ pub(super) struct Command {
     /// A one-line description.
     pub(super) about: &'static str,
     pub(super) flags: &'static [Flag],
+    pub(super) action: Action,
+}
+
+/// How a command runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    /// The handler uses the client URLs that the members advertise, unless `--no-sync` is given.
+    Synced(Handler),
+    /// The handler uses the given endpoints.
+    Direct(Handler),
+    /// The command fails with this message.
+    Unsupported(&'static str),
+}
+
+pub(super) type Handler = fn(Context<'_>) -> BoxFuture<'_, Result<()>>;
+
+/// The inputs of a running command.
+pub(super) struct Context<'a> {
+    pub(super) program: &'a Program,
+    pub(super) line: &'a Line,
+    pub(super) client: &'a mut Client,
 }
 
 /// The positional arguments of a command.
@@ -30,6 +59,14 @@ pub(super) struct Arguments {
 }
 
 impl Command {
+    const fn about(self, about: &'static str) -> Self {
+        Self { about, ..self }
+    }
+
+    const fn flags(self, flags: &'static [Flag]) -> Self {
+        Self { flags, ..self }
+    }
+
     /// Checks the number of arguments as etcdctl does.
     pub(super) fn check_arguments(&self, given: usize) -> Result<()> {
         let Arguments { count, ignores_more, error, .. } = &self.arguments;
@@ -41,8 +78,8 @@ impl Command {
     }
 }
 
-const fn command(name: &'static str, arguments: Arguments, about: &'static str, flags: &'static [Flag]) -> Command {
-    Command { name, arguments, about, flags }
+const fn command(name: &'static str, arguments: Arguments, action: Action) -> Command {
+    Command { name, arguments, about: "", flags: &[], action }
 }
 
 const fn lenient(usage: &'static str, count: RangeInclusive<usize>, error: &'static str) -> Arguments {
@@ -124,44 +161,90 @@ const SET: &[Flag] = &[
 ];
 const WATCH: &[Flag] = &[AFTER_INDEX, Flag::bool("forever", "keep watching until interrupted").or('f'), RECURSIVE];
 
+const NO_BACKUP: &str = "backup is not supported, because it copies etcd's data directory format. Use `snapshot save \
+                         FILE` instead: snapshots of a Quorate cluster include the v2 data.";
+
 /// The first words of the commands that have two.
 pub(super) const GROUPS: [&str; 4] = ["auth", "member", "role", "user"];
 
 /// All commands, sorted by name.
 pub(super) static COMMANDS: &[Command] = &[
-    command("auth disable", NONE, "Disables v2 authentication", &[]),
-    command("auth enable", NONE, "Enables v2 authentication", &[]),
-    command("backup", IGNORED, "Not supported: use \"snapshot save\"", BACKUP),
-    command("cluster-health", IGNORED, "Checks the health of each member", HEALTH),
-    command("exec-watch", KEY_COMMAND, "Runs a command for each change of a key", &[AFTER_INDEX, RECURSIVE]),
-    command("get", KEY, "Reads a key", &[QUORUM, SORT]),
-    command("ls", lenient("[key]", 0..=1, ""), "Lists a directory", LS),
-    command("member add", NEW_MEMBER, "Adds a member", &[]),
-    command("member list", NONE, "Lists all members", &[]),
-    command("member remove", exactly("<memberID>", 1, "Provide a single member ID"), "Removes a member", &[]),
-    command("member update", MEMBER_URLS, "Changes a member's peer URLs", &[]),
-    command("mk", KEY_VALUE, "Creates a key, reading the value from stdin if it is omitted", MK),
-    command("mkdir", KEY, "Creates a directory", &[TTL]),
-    command("rm", KEY, "Removes a key or a directory", RM),
-    command("rmdir", KEY, "Removes an empty directory or a key", &[]),
-    command("role add", ROLE, "Adds a role", &[]),
-    command("role get", ROLE, "Shows a role's permissions", &[]),
-    command("role grant", ROLE, "Grants a role access to a path", PERMISSION),
-    command("role list", NONE, "Lists all roles", &[]),
-    command("role remove", ROLE, "Removes a role", &[]),
-    command("role revoke", ROLE, "Revokes a role's access to a path", PERMISSION),
-    command("set", KEY_VALUE, "Writes a key, reading the value from stdin if it is omitted", SET),
-    command("setdir", KEY, "Creates a directory, replacing a key of the same name", &[TTL]),
-    command("update", KEY_VALUE, "Changes an existing key, reading the value from stdin if it is omitted", &[TTL]),
-    command("updatedir", KEY, "Changes the time to live of an existing directory", &[TTL]),
-    command("user add", Arguments { usage: "<user>[:password]", ..USER }, "Adds a user", &[]),
-    command("user get", USER, "Shows a user's roles", &[]),
-    command("user grant", USER, "Grants roles to a user", &[ROLES]),
-    command("user list", NONE, "Lists all users", &[]),
-    command("user passwd", USER, "Changes a user's password", &[]),
-    command("user remove", USER, "Removes a user", &[]),
-    command("user revoke", USER, "Revokes roles from a user", &[ROLES]),
-    command("watch", KEY, "Waits for a change of a key", WATCH),
+    command("auth disable", NONE, Synced(|c| auth::disable(c.client).boxed())).about("Disables v2 authentication"),
+    command("auth enable", NONE, Synced(|c| auth::enable(c.client).boxed())).about("Enables v2 authentication"),
+    command("backup", IGNORED, Unsupported(NO_BACKUP)).about("Not supported: use \"snapshot save\"").flags(BACKUP),
+    command("cluster-health", IGNORED, Direct(|c| health::cluster_health(c.line, c.client).boxed()))
+        .about("Checks the health of each member")
+        .flags(HEALTH),
+    command("exec-watch", KEY_COMMAND, Synced(|c| watch::exec_watch(c.line, c.client).boxed()))
+        .about("Runs a command for each change of a key")
+        .flags(&[AFTER_INDEX, RECURSIVE]),
+    command("get", KEY, Synced(|c| keys::get(c.line, c.client).boxed())).about("Reads a key").flags(&[QUORUM, SORT]),
+    command("ls", lenient("[key]", 0..=1, ""), Synced(|c| keys::ls(c.line, c.client).boxed()))
+        .about("Lists a directory")
+        .flags(LS),
+    command("member add", NEW_MEMBER, Synced(|c| members::add(c.line, c.client).boxed())).about("Adds a member"),
+    command("member list", NONE, Synced(|c| members::list(c.client).boxed())).about("Lists all members"),
+    command(
+        "member remove",
+        exactly("<memberID>", 1, "Provide a single member ID"),
+        Synced(|c| members::remove(c.program, c.line, c.client).boxed()),
+    )
+    .about("Removes a member"),
+    command("member update", MEMBER_URLS, Synced(|c| members::update(c.line, c.client).boxed()))
+        .about("Changes a member's peer URLs"),
+    command("mk", KEY_VALUE, Synced(|c| keys::write(c.line, c.client).boxed()))
+        .about("Creates a key, reading the value from stdin if it is omitted")
+        .flags(MK),
+    command("mkdir", KEY, Synced(|c| keys::write_directory(c.line, c.client).boxed()))
+        .about("Creates a directory")
+        .flags(&[TTL]),
+    command("rm", KEY, Synced(|c| keys::remove(c.line, c.client).boxed()))
+        .about("Removes a key or a directory")
+        .flags(RM),
+    command("rmdir", KEY, Synced(|c| keys::remove(c.line, c.client).boxed()))
+        .about("Removes an empty directory or a key"),
+    command("role add", ROLE, Synced(|c| auth::add_role(c.line, c.client).boxed())).about("Adds a role"),
+    command("role get", ROLE, Synced(|c| auth::get_role(c.line, c.client).boxed())).about("Shows a role's permissions"),
+    command("role grant", ROLE, Synced(|c| auth::change_permissions(c.line, c.client, "grant").boxed()))
+        .about("Grants a role access to a path")
+        .flags(PERMISSION),
+    command("role list", NONE, Synced(|c| auth::list_roles(c.client).boxed())).about("Lists all roles"),
+    command("role remove", ROLE, Synced(|c| auth::remove_role(c.line, c.client).boxed())).about("Removes a role"),
+    command("role revoke", ROLE, Synced(|c| auth::change_permissions(c.line, c.client, "revoke").boxed()))
+        .about("Revokes a role's access to a path")
+        .flags(PERMISSION),
+    command("set", KEY_VALUE, Synced(|c| keys::write(c.line, c.client).boxed()))
+        .about("Writes a key, reading the value from stdin if it is omitted")
+        .flags(SET),
+    command("setdir", KEY, Synced(|c| keys::write_directory(c.line, c.client).boxed()))
+        .about("Creates a directory, replacing a key of the same name")
+        .flags(&[TTL]),
+    command("update", KEY_VALUE, Synced(|c| keys::write(c.line, c.client).boxed()))
+        .about("Changes an existing key, reading the value from stdin if it is omitted")
+        .flags(&[TTL]),
+    command("updatedir", KEY, Synced(|c| keys::write_directory(c.line, c.client).boxed()))
+        .about("Changes the time to live of an existing directory")
+        .flags(&[TTL]),
+    command(
+        "user add",
+        Arguments { usage: "<user>[:password]", ..USER },
+        Synced(|c| auth::add_user(c.line, c.client).boxed()),
+    )
+    .about("Adds a user"),
+    command("user get", USER, Synced(|c| auth::get_user(c.line, c.client).boxed())).about("Shows a user's roles"),
+    command("user grant", USER, Synced(|c| auth::change_roles(c.line, c.client, "grant").boxed()))
+        .about("Grants roles to a user")
+        .flags(&[ROLES]),
+    command("user list", NONE, Synced(|c| auth::list_users(c.client).boxed())).about("Lists all users"),
+    command("user passwd", USER, Synced(|c| auth::change_password(c.line, c.client).boxed()))
+        .about("Changes a user's password"),
+    command("user remove", USER, Synced(|c| auth::remove_user(c.line, c.client).boxed())).about("Removes a user"),
+    command("user revoke", USER, Synced(|c| auth::change_roles(c.line, c.client, "revoke").boxed()))
+        .about("Revokes roles from a user")
+        .flags(&[ROLES]),
+    command("watch", KEY, Synced(|c| watch::watch(c.line, c.client).boxed()))
+        .about("Waits for a change of a key")
+        .flags(WATCH),
 ];
 
 /// Returns the command with this name.

@@ -1,0 +1,159 @@
+//! The types that the rows of the command table consist of.
+
+use futures_util::future::BoxFuture;
+
+use crate::commands::{Context, Tool};
+use crate::failure::Result;
+use crate::flags::Flag;
+use crate::print::Format::{self, Fields, Json, Protobuf, Simple, Table};
+
+pub(super) const ALL_FORMATS: &[Format] = &[Fields, Json, Protobuf, Simple, Table];
+
+type Handler = fn(&Context) -> BoxFuture<'_, Result<()>>;
+
+/// The definition of a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Command {
+    /// The name, such as `get` or `lease grant`.
+    pub name: &'static str,
+    /// The arguments, as the usage line shows them.
+    pub usage: &'static str,
+    /// A one-line description.
+    pub about: &'static str,
+    /// The command's flags, not including the global flags.
+    pub flags: &'static [Flag],
+    /// An example command line, without the program's name.
+    pub example: &'static str,
+    /// The programs that offer this command.
+    pub(super) tools: &'static [Tool],
+    pub(super) section: Section,
+    pub(super) handler: Handler,
+    /// The kinds of the positional arguments, for completion.
+    pub(super) arguments: &'static [Argument],
+    /// The position from which arguments may be any bytes. All other arguments must be UTF-8.
+    pub(super) bytes_from: Option<usize>,
+    /// The values that completion offers for `--write-out`.
+    pub(super) formats: &'static [Format],
+}
+
+/// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
+/// The methods of [`Command`] override these defaults.
+pub(super) const fn command(section: Section, name: &'static str, handler: Handler) -> Command {
+    Command {
+        name,
+        usage: "",
+        about: "",
+        flags: &[],
+        example: name,
+        tools: &[Tool::Etcdctl, Tool::Quoratectl],
+        section,
+        handler,
+        arguments: &[],
+        bytes_from: None,
+        formats: &[Fields, Json, Protobuf, Simple],
+    }
+}
+
+impl Command {
+    pub(super) const fn about(self, about: &'static str) -> Self {
+        Self { about, ..self }
+    }
+
+    pub(super) const fn usage(self, usage: &'static str) -> Self {
+        Self { usage, ..self }
+    }
+
+    pub(super) const fn example(self, example: &'static str) -> Self {
+        Self { example, ..self }
+    }
+
+    pub(super) const fn flags(self, flags: &'static [Flag]) -> Self {
+        Self { flags, ..self }
+    }
+
+    pub(super) const fn completes(self, arguments: &'static [Argument]) -> Self {
+        Self { arguments, ..self }
+    }
+
+    pub(super) const fn formats(self, formats: &'static [Format]) -> Self {
+        Self { formats, ..self }
+    }
+
+    pub(super) const fn of(self, tools: &'static [Tool]) -> Self {
+        Self { tools, ..self }
+    }
+
+    pub(super) const fn bytes_from(self, position: usize) -> Self {
+        Self { bytes_from: Some(position), ..self }
+    }
+
+    /// Returns `lease` for `lease grant`, and `get` for `get`.
+    pub(super) fn first_word(&self) -> &'static str {
+        self.name.split_once(' ').map_or(self.name, |(first, _)| first)
+    }
+}
+
+/// The kind of a positional argument, which determines the candidates that completion offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Argument {
+    Key,
+    Lease,
+    Member,
+    User,
+    Role,
+    /// A role of the user in the first argument.
+    GrantedRole,
+    File,
+    /// Any number of files. It must be the last argument.
+    Files,
+    /// A program and its arguments, after `--`. It must be the last argument.
+    Exec,
+    Shell,
+    /// The second word of a command whose first word is this command.
+    Subcommand,
+    /// The first word of any command.
+    Topic,
+    OneOf(&'static [&'static str]),
+}
+
+/// The shared first word of several commands, such as `lease`.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(super) name: &'static str,
+    pub(super) about: &'static str,
+    /// The flags that all commands of the group accept. Like global flags, they have environment variables.
+    pub(super) flags: &'static [Flag],
+}
+
+/// A heading in the list of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section {
+    /// Reading and writing.
+    Keys,
+    /// Members and their files.
+    Cluster,
+    /// Locks and elections.
+    Concurrency,
+    /// Users and roles.
+    Authentication,
+    /// Everything else.
+    Utility,
+}
+
+impl Section {
+    /// All sections, in the order of the help text.
+    pub const ALL: [Section; 5] =
+        [Section::Keys, Section::Cluster, Section::Concurrency, Section::Authentication, Section::Utility];
+
+    /// The heading.
+    #[must_use]
+    pub fn title(self) -> &'static str {
+        match self {
+            Section::Keys => "Key-value commands",
+            Section::Cluster => "Cluster maintenance commands",
+            Section::Concurrency => "Concurrency commands",
+            Section::Authentication => "Authentication commands",
+            Section::Utility => "Utility commands",
+        }
+    }
+}

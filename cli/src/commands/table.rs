@@ -1,0 +1,451 @@
+//! The table of commands. A row defines a command's parsing, handler, `--help`, shell completion and entry in
+//! `docs/reference/quoratectl-commands.md`.
+
+use std::future::ready;
+
+use futures_util::FutureExt as _;
+use quorate_api::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
+
+use super::definition::Argument::*;
+use super::definition::Section::*;
+use super::definition::{ALL_FORMATS, Group, command};
+use super::*;
+use crate::print::Format::*;
+
+const ALL: &[Tool] = &[Tool::Etcdctl, Tool::Etcdutl, Tool::Quoratectl];
+const OFFLINE: &[Tool] = &[Tool::Etcdutl, Tool::Quoratectl];
+const OWN: &[Tool] = &[Tool::Quoratectl];
+
+/// The commands of all three programs. Help and suggestions list their first words in this order, which is etcdctl's.
+pub(crate) static TABLE: &[Command] = &[
+    command(Keys, "get", |c| kv::get(c).boxed())
+        .about("Reads a key or a range of keys")
+        .usage("[options] <key> [range_end]")
+        .example("get --prefix app/")
+        .flags(kv::GET_FLAGS)
+        .completes(&[Key, Key])
+        .bytes_from(0),
+    command(Keys, "put", |c| kv::put(c).boxed())
+        .about("Writes a key, reading the value from stdin if it is omitted")
+        .usage("[options] <key> <value>")
+        .example("put app/color green")
+        .flags(kv::PUT_FLAGS)
+        .completes(&[Key])
+        .bytes_from(0),
+    command(Keys, "del", |c| kv::del(c).boxed())
+        .about("Deletes a key or a range of keys")
+        .usage("[options] <key> [range_end]")
+        .example("del --prefix app/")
+        .flags(kv::DEL_FLAGS)
+        .completes(&[Key, Key])
+        .bytes_from(0),
+    command(Keys, "txn", |c| txn::txn(c).boxed())
+        .about("Runs a transaction read from stdin")
+        .usage("[options]")
+        .example("txn --interactive")
+        .flags(txn::FLAGS),
+    command(Keys, "compaction", |c| maintenance::compaction(c).boxed())
+        .about("Discards the history before a revision")
+        .usage("[options] <revision>")
+        .example("compaction 1000")
+        .flags(maintenance::COMPACTION_FLAGS),
+    command(Cluster, "alarm disarm", |c| maintenance::disarm(c).boxed()).about("Clears all alarms"),
+    command(Cluster, "alarm list", |c| maintenance::alarms(c).boxed()).about("Lists active alarms"),
+    command(Cluster, "defrag", |c| offline::defrag_anywhere(c).boxed())
+        .about("Defragments members to release unused disk space")
+        .example("defrag --cluster")
+        .flags(offline::DEFRAG_ANYWHERE_FLAGS),
+    command(Cluster, "defrag", |c| ready(offline::defrag(c)).boxed())
+        .about("Defragments a stopped member's data directory")
+        .example("defrag --data-dir m1.etcd")
+        .flags(offline::DEFRAG_FLAGS)
+        .of(&[Tool::Etcdutl]),
+    command(Cluster, "endpoint hashkv", |c| endpoint::hash(c).boxed())
+        .about("Shows a hash of each endpoint's key-value history")
+        .example("endpoint hashkv --cluster")
+        .flags(endpoint::HASH_FLAGS)
+        .formats(&[Fields, Json, Simple, Table]),
+    command(Cluster, "endpoint health", |c| endpoint::health(c).boxed())
+        .about("Checks the health of each endpoint")
+        .example("endpoint health --cluster")
+        .flags(endpoint::CLUSTER_FLAGS)
+        .formats(&[Fields, Json, Simple, Table]),
+    command(Cluster, "endpoint metrics", |c| endpoint::metrics(c).boxed())
+        .about("Shows each endpoint's Prometheus metrics")
+        .flags(endpoint::CLUSTER_FLAGS),
+    command(Cluster, "endpoint status", |c| endpoint::status(c).boxed())
+        .about("Shows the status of each endpoint")
+        .example("endpoint status --cluster -w table")
+        .flags(endpoint::CLUSTER_FLAGS)
+        .formats(&[Fields, Json, Simple, Table]),
+    command(Cluster, "move-leader", |c| maintenance::move_leader(c).boxed())
+        .about("Transfers leadership to another member")
+        .usage("<transferee-member-id>")
+        .example("move-leader 8211f1d0f64f3269")
+        .completes(&[Member])
+        .formats(&[Json, Protobuf, Simple]),
+    command(Keys, "watch", |c| watch::watch(c).boxed())
+        .about("Watches a key or a range of keys for changes")
+        .usage("[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]")
+        .example("watch --prefix app/")
+        .flags(watch::FLAGS)
+        .completes(&[Key, Key, Exec])
+        .bytes_from(0),
+    command(Utility, "version", |c| ready(help::version(&c.program)).boxed())
+        .about("Shows version information")
+        .of(ALL),
+    command(Keys, "lease grant", |c| lease::grant(c).boxed())
+        .about("Creates a lease")
+        .usage("<ttl>")
+        .example("lease grant 60"),
+    command(Keys, "lease keep-alive", |c| lease::keep_alive(c).boxed())
+        .about("Renews a lease until interrupted")
+        .usage("[options] <leaseID>")
+        .example("lease keep-alive 32695410dcc0ca06")
+        .flags(lease::KEEP_ALIVE_FLAGS)
+        .completes(&[Lease]),
+    command(Keys, "lease list", |c| lease::list(c).boxed()).about("Lists all leases"),
+    command(Keys, "lease revoke", |c| lease::revoke(c).boxed())
+        .about("Revokes a lease and deletes its keys")
+        .usage("<leaseID>")
+        .example("lease revoke 32695410dcc0ca06")
+        .completes(&[Lease]),
+    command(Keys, "lease timetolive", |c| lease::time_to_live(c).boxed())
+        .about("Shows the remaining time to live (TTL) of a lease")
+        .usage("<leaseID> [options]")
+        .example("lease timetolive 32695410dcc0ca06 --keys")
+        .flags(lease::TIME_TO_LIVE_FLAGS)
+        .completes(&[Lease]),
+    command(Cluster, "member add", |c| member::add(c).boxed())
+        .about("Adds a member")
+        .usage("<memberName> [options]")
+        .example("member add m4 --peer-urls=http://10.0.0.4:2380")
+        .flags(member::ADD_FLAGS)
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "member list", |c| member::list(c).boxed())
+        .about("Lists all members")
+        .example("member list -w table")
+        .flags(member::LIST_FLAGS)
+        .formats(ALL_FORMATS),
+    command(Cluster, "member promote", |c| member::promote(c).boxed())
+        .about("Promotes a learner to a voting member")
+        .usage("<memberID>")
+        .example("member promote 8211f1d0f64f3269")
+        .completes(&[Member])
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "member remove", |c| member::remove(c).boxed())
+        .about("Removes a member")
+        .usage("<memberID>")
+        .example("member remove 8211f1d0f64f3269")
+        .completes(&[Member])
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "member update", |c| member::update(c).boxed())
+        .about("Changes a member's peer URLs")
+        .usage("<memberID> [options]")
+        .example("member update 8211f1d0f64f3269 --peer-urls=http://10.0.0.4:2380")
+        .flags(member::UPDATE_FLAGS)
+        .completes(&[Member])
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "snapshot export", |c| ready(export::export(c)).boxed())
+        .about("Writes a snapshot file from a stopped member's data")
+        .usage("<data directory> <filename> [options]")
+        .example("snapshot export m1.etcd backup.db")
+        .flags(export::FLAGS)
+        .of(OWN),
+    command(Cluster, "snapshot restore", |c| ready(snapshot::restore(c)).boxed())
+        .about("Creates a member's data directory from a snapshot or from etcd's data")
+        .usage("[options] <filename>")
+        .example("snapshot restore backup.db --data-dir m1.etcd")
+        .flags(snapshot::RESTORE_FLAGS)
+        .completes(&[File])
+        .of(ALL),
+    command(Cluster, "snapshot save", |c| backup::save(c).boxed())
+        .about("Saves a snapshot of an endpoint's data, once or on a schedule")
+        .usage("<filename> | <directory> --every <interval>")
+        .example("snapshot save backup.db")
+        .flags(backup::FLAGS)
+        .completes(&[File]),
+    command(Cluster, "snapshot status", |c| ready(snapshot::status(c)).boxed())
+        .about("Shows the hash, revision, key count and size of a snapshot file")
+        .usage("<filename>")
+        .example("snapshot status backup.db -w table")
+        .flags(snapshot::STATUS_FLAGS)
+        .completes(&[File])
+        .formats(&[Fields, Json, Simple, Table])
+        .of(ALL),
+    command(Cluster, "survivor compare", |c| ready(survivor::compare(c)).boxed())
+        .about("Names the stopped member that has the latest data")
+        .usage("<report or data directory>...")
+        .example("survivor compare m1.json m2.json")
+        .flags(survivor::COMPARE_FLAGS)
+        .of(OWN),
+    command(Cluster, "survivor report", |c| ready(survivor::report(c)).boxed())
+        .about("Summarizes a stopped member's data for survivor compare")
+        .usage("<data directory> [options]")
+        .example("survivor report m1.etcd")
+        .flags(survivor::REPORT_FLAGS)
+        .of(OWN),
+    command(Cluster, "hashkv", |c| ready(offline::hash(c)).boxed())
+        .about("Shows a hash of the key-value history in a snapshot file")
+        .usage("<filename>")
+        .example("hashkv backup.db")
+        .flags(offline::HASH_FLAGS)
+        .completes(&[File])
+        .formats(&[Fields, Json, Simple, Table])
+        .of(OFFLINE),
+    command(Cluster, "migrate", |c| ready(offline::migrate(c)).boxed())
+        .about("Migrates an etcd data directory to another storage version")
+        .example("migrate --data-dir m1.etcd --target-version 3.6")
+        .flags(offline::MIGRATE_FLAGS)
+        .completes(&[Subcommand])
+        .of(OFFLINE),
+    command(Cluster, "migrate status", |c| migrate::status(c).boxed())
+        .about("Shows the progress of a migration from etcd, its next step and the way back")
+        .usage("[options]")
+        .flags(migrate::FLAGS)
+        .formats(&[Json, Simple, Table])
+        .of(OWN),
+    command(Utility, "make-mirror", |c| mirror::mirror(c).boxed())
+        .about("Mirrors keys to another cluster until interrupted")
+        .usage("[options] <destination>")
+        .example("make-mirror --prefix app/ 10.1.0.1:2379")
+        .flags(mirror::FLAGS),
+    command(Concurrency, "lock", |c| lock::lock(c).boxed())
+        .about("Acquires a lock and holds it until interrupted, or while a command runs")
+        .usage("<lockname> [exec-command arg1 arg2 ...]")
+        .example("lock backup -- ./backup.sh")
+        .flags(lock::LOCK_FLAGS)
+        .completes(&[Exec])
+        .bytes_from(0),
+    command(Concurrency, "elect", |c| lock::elect(c).boxed())
+        .about("Campaigns in a leader election, or observes one")
+        .usage("<election-name> [proposal]")
+        .example("elect scheduler host-1")
+        .flags(lock::ELECT_FLAGS)
+        .bytes_from(0),
+    command(Authentication, "auth disable", |c| auth::disable(c).boxed())
+        .about("Disables authentication")
+        .example("--user root auth disable"),
+    command(Authentication, "auth enable", |c| auth::enable(c).boxed()).about("Enables authentication"),
+    command(Authentication, "auth status", |c| auth::status(c).boxed())
+        .about("Shows whether authentication is enabled")
+        .formats(&[Json, Protobuf, Simple]),
+    command(Authentication, "user add", |c| user::add(c).boxed())
+        .about("Adds a user")
+        .usage("<user name or user:password> [options]")
+        .example("user add ann")
+        .flags(user::ADD_FLAGS),
+    command(Authentication, "user delete", |c| user::delete(c).boxed())
+        .about("Deletes a user")
+        .usage("<user name>")
+        .example("user delete ann")
+        .completes(&[User]),
+    command(Authentication, "user get", |c| user::get(c).boxed())
+        .about("Shows a user's roles")
+        .usage("<user name> [options]")
+        .example("user get ann --detail")
+        .flags(user::GET_FLAGS)
+        .completes(&[User])
+        .formats(&[Json, Protobuf, Simple]),
+    command(Authentication, "user grant-role", |c| user::grant_role(c).boxed())
+        .about("Grants a role to a user")
+        .usage("<user name> <role name>")
+        .example("user grant-role ann reader")
+        .completes(&[User, Role]),
+    command(Authentication, "user list", |c| user::list(c).boxed())
+        .about("Lists all users")
+        .formats(&[Json, Protobuf, Simple]),
+    command(Authentication, "user passwd", |c| user::passwd(c).boxed())
+        .about("Changes a user's password")
+        .usage("<user name> [options]")
+        .example("user passwd ann")
+        .flags(user::PASSWD_FLAGS)
+        .completes(&[User]),
+    command(Authentication, "user revoke-role", |c| user::revoke_role(c).boxed())
+        .about("Revokes a role from a user")
+        .usage("<user name> <role name>")
+        .example("user revoke-role ann reader")
+        .completes(&[User, GrantedRole]),
+    command(Authentication, "role add", |c| role::add(c).boxed())
+        .about("Adds a role")
+        .usage("<role name>")
+        .example("role add reader"),
+    command(Authentication, "role delete", |c| role::delete(c).boxed())
+        .about("Deletes a role")
+        .usage("<role name>")
+        .example("role delete reader")
+        .completes(&[Role]),
+    command(Authentication, "role get", |c| role::get(c).boxed())
+        .about("Shows a role's permissions")
+        .usage("<role name>")
+        .example("role get reader")
+        .completes(&[Role]),
+    command(Authentication, "role grant-permission", |c| role::grant_permission(c).boxed())
+        .about("Grants a role access to a key or a range of keys")
+        .usage("[options] <role name> <permission type> <key> [endkey]")
+        .example("role grant-permission --prefix reader read app/")
+        .flags(role::RANGE_FLAGS)
+        .completes(&[Role, OneOf(&["read", "readwrite", "write"]), Key, Key])
+        .bytes_from(1),
+    command(Authentication, "role list", |c| role::list(c).boxed()).about("Lists all roles"),
+    command(Authentication, "role revoke-permission", |c| role::revoke_permission(c).boxed())
+        .about("Revokes a permission from a role")
+        .usage("<role name> <key> [endkey]")
+        .example("role revoke-permission --prefix reader app/")
+        .flags(role::RANGE_FLAGS)
+        .completes(&[Role, Key, Key])
+        .bytes_from(1),
+    command(Authentication, "cert create", |c| ready(cert::create::run(c)).boxed())
+        .about("Creates certificates for members and clients, and their certificate authorities (CAs)")
+        .usage("<directory> [<member name>=<host>,...]... [options]")
+        .example("cert create pki m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --client root")
+        .flags(cert::create::FLAGS)
+        .completes(&[File])
+        .of(OWN),
+    command(Authentication, "cert inspect", |c| ready(cert::inspect::run(c)).boxed())
+        .about("Shows certificates, and checks their expiry, issuers and keys")
+        .usage("<file or directory>...")
+        .example("cert inspect pki -w table")
+        .completes(&[Files])
+        .formats(&[Json, Simple, Table])
+        .of(OWN),
+    command(Authentication, "cert renew", |c| ready(cert::renew::run(c)).boxed())
+        .about("Renews certificates in place, and keeps their keys")
+        .usage("<directory with the CA> [file or directory]... [options]")
+        .example("cert renew pki")
+        .flags(cert::renew::FLAGS)
+        .completes(&[Files])
+        .of(OWN),
+    command(Cluster, "status", |c| status::status(c).boxed())
+        .about("Shows the cluster's state and its members")
+        .of(OWN),
+    command(Cluster, "doctor", |c| doctor::doctor(c).boxed())
+        .about("Checks the cluster for problems and suggests fixes")
+        .usage("[options]")
+        .example("doctor --backups /var/backups/etcd")
+        .flags(doctor::FLAGS)
+        .formats(&[Json, Simple, Table])
+        .of(OWN),
+    command(Utility, "check datascale", |c| check::datascale(c).boxed())
+        .about("Measures a server's memory usage for a given number of keys")
+        .usage("[options]")
+        .example("check datascale --load m")
+        .flags(check::DATASCALE_FLAGS),
+    command(Utility, "check perf", |c| check::perf(c).boxed())
+        .about("Checks the cluster's write throughput and latency for 60 seconds")
+        .usage("[options]")
+        .example("check perf --load m")
+        .flags(check::PERF_FLAGS),
+    command(Utility, "completion", |c| ready(completion::completion(c)).boxed())
+        .about("Prints a shell completion script")
+        .usage("[bash|zsh|fish|powershell]")
+        .example("completion bash")
+        .completes(&[Shell])
+        .of(ALL),
+    command(Cluster, "downgrade cancel", |c| maintenance::downgrade(c, Cancel).boxed())
+        .about("Cancels a cluster downgrade")
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "downgrade enable", |c| maintenance::downgrade(c, Enable).boxed())
+        .about("Starts a cluster downgrade")
+        .usage("<TARGET_VERSION>")
+        .example("downgrade enable 3.6")
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "downgrade validate", |c| maintenance::downgrade(c, Validate).boxed())
+        .about("Checks whether the cluster can be downgraded")
+        .usage("<TARGET_VERSION>")
+        .example("downgrade validate 3.6")
+        .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "kubernetes download", |c| ready(kubernetes::download(c)).boxed())
+        .about("Verifies a snapshot file and writes it to stdout, to copy it out of a pod")
+        .usage("<filename>")
+        .example("kubernetes download /backups/backup.db")
+        .of(OWN),
+    command(Cluster, "kubernetes restore", |c| ready(kubernetes::restore(c)).boxed())
+        .about("Restores a snapshot (- for stdin) as the Helm chart's first member")
+        .usage("<statefulset> <filename> [options]")
+        .example("kubernetes restore quorate backup.db --domain quorate-members.default.svc")
+        .flags(kubernetes::RESTORE_FLAGS)
+        .of(OWN),
+    command(Cluster, "kubernetes scale", |c| kubernetes::scale(c).boxed())
+        .about("Adds or removes the members and pods of the Helm chart's StatefulSet")
+        .usage("<statefulset> [options]")
+        .example("kubernetes scale quorate --domain quorate-members.default.svc --replicas 5")
+        .flags(kubernetes::SCALE_FLAGS)
+        .of(OWN),
+    command(Cluster, "kubernetes start", |c| kubernetes::start(c).boxed())
+        .about("Starts the member in a pod of the Helm chart's StatefulSet")
+        .usage("<pod> [options] -- <server> [server flags]")
+        .example("kubernetes start quorate-0 --domain quorate-members.default.svc -- quorate")
+        .flags(kubernetes::START_FLAGS)
+        .of(OWN),
+    command(Utility, "options", |_| ready(help::options()).boxed()).about("Lists the global flags"),
+    command(Utility, "help", |c| ready(help::of(c)).boxed())
+        .about("Shows help for a command")
+        .usage("[command]")
+        .example("help get")
+        .completes(&[Topic])
+        .of(ALL),
+];
+
+/// The first words that are not commands themselves.
+const GROUPS: &[Group] = &[
+    Group { name: "alarm", about: "Lists and clears alarms", flags: &[] },
+    Group { name: "auth", about: "Enables and disables authentication", flags: &[] },
+    Group { name: "cert", about: "Creates, renews and inspects TLS certificates", flags: &[] },
+    Group { name: "check", about: "Runs load tests against the cluster", flags: &[] },
+    Group { name: "downgrade", about: "Manages cluster downgrades", flags: &[] },
+    Group { name: "endpoint", about: "Queries each endpoint individually", flags: endpoint::CLUSTER_FLAGS },
+    Group { name: "kubernetes", about: "Runs a cluster for the Helm chart", flags: &[] },
+    Group { name: "lease", about: "Grants, renews and revokes leases", flags: &[] },
+    Group { name: "member", about: "Manages cluster membership", flags: &[] },
+    Group { name: "role", about: "Manages roles", flags: &[] },
+    Group { name: "snapshot", about: "Saves, inspects and restores snapshots", flags: &[] },
+    Group { name: "survivor", about: "Chooses the member to keep after a lost quorum", flags: &[] },
+    Group { name: "user", about: "Manages users", flags: &[] },
+];
+
+/// Returns the group with this name.
+pub(super) fn group(name: &str) -> Option<&'static Group> {
+    GROUPS.iter().find(|group| group.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_the_rows_of_a_group_are_adjacent() {
+        for program in ["etcdctl", "etcdutl", "quoratectl"].map(Program::named) {
+            let (mut names, mut words) = (BTreeSet::new(), BTreeSet::new());
+            program.commands().for_each(|command| assert!(names.insert(command.name), "{}", command.name));
+            program.first_words().for_each(|word| assert!(words.insert(word), "{word}"));
+        }
+    }
+
+    #[test]
+    fn every_command_is_described_and_its_example_runs_it() {
+        let program = Program::named("quoratectl");
+        for command in TABLE {
+            assert!(!command.about.is_empty(), "{} has no description", command.name);
+            assert!(
+                program
+                    .heads()
+                    .any(|head| head.first_word() == command.first_word() && head.section == command.section)
+            );
+            let words = command.example.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+            let (Found::Command(found), rest) = find(&program, words).unwrap() else { panic!("{}", command.example) };
+            assert_eq!(found.name, command.name);
+            Args::parse(command.flags.iter().chain(GLOBAL_FLAGS), &rest).unwrap();
+        }
+        for head in program.heads() {
+            assert_eq!(
+                group(head.first_word()).is_some(),
+                head.name.contains(' '),
+                "GROUPS is wrong for {}",
+                head.name
+            );
+        }
+    }
+}
