@@ -1,6 +1,7 @@
 //! Parses a command line, runs its command and reports a failure. The commands are defined in `commands/table.rs`.
 
 mod advice;
+mod api_version;
 mod auth;
 mod backup;
 mod cert;
@@ -12,7 +13,6 @@ mod endpoint;
 mod examine;
 mod export;
 mod find;
-mod global;
 mod help;
 mod kubernetes;
 mod kv;
@@ -38,25 +38,20 @@ mod watch;
 use std::collections::BTreeMap;
 
 pub use crate::compat::COMMANDS;
+pub use crate::global::{GLOBAL_FLAGS, environment};
+pub use crate::program::{Program, Tool};
 pub use definition::{Command, Section};
-pub use global::{GLOBAL_FLAGS, environment};
-pub use program::{Program, Tool};
-
-pub(crate) use find::{Found, lookup};
-pub(crate) use global::{config, variable_of};
-pub(crate) use help::FLAG as HELP_FLAG;
-pub(crate) use kv::read_value;
-pub(crate) use member::parse_peer_urls;
 
 use tokio::runtime::Handle;
 
 use crate::client::{Client, Config};
-use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::terminal::{self, Colour};
-use find::find;
+use crate::{escape, global, v2};
+use api_version::Route;
+use find::{Found, find};
 
 /// The inputs of a running command.
 #[derive(Debug)]
@@ -166,7 +161,10 @@ pub async fn run(name: &str, args: Vec<Word>, mut vars: BTreeMap<String, String>
     if program.tool == Tool::Quoratectl {
         terminal::enable();
     }
-    if let Some(code) = crate::v2::run(&program, &args, &mut vars).await {
+    if v2::is_requested(&program, &vars)
+        && let Route::V2 { parsed, works_in_v3 } = api_version::route(&program, &args, &vars)
+        && let Some(code) = v2::run(&program, parsed, works_in_v3, &mut vars).await
+    {
         return code;
     }
     let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
@@ -196,7 +194,7 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     let (found, rest) = find(&program, raw.clone())
         .map_err(|failure| Failed { failure, advice: advice::of_unknown_command(&program, &raw) })?;
     let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags() };
-    let flags = || own.iter().chain(program.global_flags()).chain([&help::FLAG]);
+    let flags = || own.iter().chain(program.global_flags()).chain([&global::HELP_FLAG]);
     let mut args = Args::parse(flags(), &rest).map_err(|error| Failed {
         failure: program.misuse(&error, &found),
         advice: advice::of_flag(flags(), &error),

@@ -1,16 +1,31 @@
-//! Reads the scripts of `txn` and `watch -i` line by line, within a size limit.
+//! Reads values and the scripts of `txn` and `watch -i` from stdin, within a size limit.
 
 use std::io::{BufRead, BufReader, IsTerminal as _, Read as _, Stdin};
 
 use crate::failure::{Failure, Result};
 use crate::flags::Word;
 use crate::go;
+use crate::terminal::is_read_on;
 
 /// The size limit of a script, or of a value on stdin, unless `--max-request-bytes` allows a larger request.
 pub(crate) const INPUT_MAX: usize = 16 << 20;
 
 /// An error message shows at most this many bytes of a line.
 pub(crate) const SHOWN_MAX: usize = 1000;
+
+/// Reads a value of at most `limit` bytes from stdin.
+pub(crate) fn read_value(limit: u64) -> Result<Vec<u8>> {
+    if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
+        eprintln!("Type the value, then press Ctrl-D on an empty line to finish.");
+    }
+    let mut value = Vec::new();
+    let read = std::io::stdin().take(limit + 1).read_to_end(&mut value);
+    read.map_err(|error| Failure::bad_args(format!("cannot read the value: {}", go::system_error(&error))))?;
+    if value.len() as u64 > limit {
+        return Err(Failure::error(format!("the value is longer than the limit of {limit} bytes")));
+    }
+    Ok(value)
+}
 
 /// A script that is being read.
 pub(crate) struct Script<R> {

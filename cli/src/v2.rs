@@ -1,12 +1,11 @@
 //! etcdctl's commands for API version 2, which `ETCDCTL_API=2` selects. (etcd: etcdctl/ctlv2)
 //!
-//! [`dispatch`] decides whether a command line belongs to this module. Unlike the v3 commands, these commands put
-//! the complete text for stderr into their [`Failure`], because etcdctl prefixes only some errors with `Error:`.
+//! Unlike the v3 commands, these commands put the complete text for stderr into their [`Failure`], because etcdctl
+//! prefixes only some errors with `Error:`.
 
 mod auth;
 mod client;
 mod commands;
-mod dispatch;
 mod error;
 mod health;
 mod help;
@@ -21,26 +20,33 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-use crate::commands::{Program, Tool};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
-use crate::flags::Word;
+use crate::program::{Program, Tool};
 use client::Client;
 use commands::{Action, Context, Handler};
-use dispatch::Route;
 use error::Error;
-use syntax::{Line, Parsed};
+use syntax::Line;
+
+pub(crate) use commands::GROUPS;
+pub(crate) use syntax::{Misuse, Parsed, parse};
 
 /// The variable that selects the API version.
 const API_VARIABLE: &str = "ETCDCTL_API";
 
-/// Runs the command line `raw` if it is a v2 command, and returns the exit code. Returns `None` if the caller must run
-/// it as a v3 command.
-pub(crate) async fn run(program: &Program, raw: &[Word], vars: &mut BTreeMap<String, String>) -> Option<u8> {
-    if program.tool == Tool::Etcdutl || vars.get(API_VARIABLE).is_none_or(|version| version != "2") {
-        return None;
-    }
-    let Route::V2 { parsed, works_in_v3 } = dispatch::route(program, raw, vars) else { return None };
+/// Whether the environment asks for API version 2.
+pub(crate) fn is_requested(program: &Program, vars: &BTreeMap<String, String>) -> bool {
+    program.tool != Tool::Etcdutl && vars.get(API_VARIABLE).is_some_and(|version| version == "2")
+}
+
+/// Runs a v2 command line, and returns the exit code. Returns `None` if the line `works_in_v3` and the server does not
+/// serve v2. The caller must then run it as a v3 command.
+pub(crate) async fn run(
+    program: &Program,
+    parsed: Parsed,
+    works_in_v3: bool,
+    vars: &mut BTreeMap<String, String>,
+) -> Option<u8> {
     let result = match parsed {
         Parsed::Help(topic) => help::show(program, topic),
         Parsed::Version => help::version(program),

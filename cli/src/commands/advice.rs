@@ -9,9 +9,10 @@ use tokio::time::timeout;
 
 use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
-use crate::commands::{Context, Program, global};
+use crate::commands::{Context, Program};
 use crate::doctor::free_space;
 use crate::flags::{Flag, Word};
+use crate::global;
 use crate::terminal::{self, is_read_on};
 
 /// The timeout for contacting the cluster to improve a hint.

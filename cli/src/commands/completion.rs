@@ -14,10 +14,11 @@ use quorate_api::etcdserverpb::{
 use crate::client::Client;
 use crate::commands::definition::{ALL_FORMATS, Argument};
 use crate::commands::find::{Found, find};
-use crate::commands::{Context, Program, Tool, environment, global, help, kv};
+use crate::commands::{Context, Program, Tool, environment, help, kv};
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
+use crate::global;
 use crate::print::write_stdout;
 
 /// Each shell's name, startup file and script. A comment in the script shows how to load it.
@@ -103,7 +104,7 @@ pub(super) async fn complete(
 
 async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<String, String>) -> Values {
     let Ok((found, mut rest)) = find(program, before.to_vec()) else { return Values::Of(Vec::new()) };
-    let flags: Vec<&Flag> = found.flags().iter().chain(program.global_flags()).chain([&help::FLAG]).collect();
+    let flags: Vec<&Flag> = found.flags().iter().chain(program.global_flags()).chain([&global::HELP_FLAG]).collect();
     if !before.iter().any(|word| word == b"--") {
         let mut flag = None;
         if let Some((name, _)) = last.split_once('=').filter(|_| last.starts_with('-')) {

@@ -118,7 +118,7 @@ pub(super) enum Argument {
 
 /// The shared first word of several commands, such as `lease`.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(super) struct Group {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
     /// The flags that all commands of the group accept. Like global flags, they have environment variables.

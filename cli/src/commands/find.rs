@@ -5,14 +5,14 @@ use strsim::levenshtein;
 
 use crate::commands::definition::Group;
 use crate::commands::table::{self, TABLE};
-use crate::commands::{Command, Program, Tool, help};
+use crate::commands::{Command, Program, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind, Word};
-use crate::go;
+use crate::{global, go};
 
 /// The command that a command line names.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(super) enum Found {
     /// A runnable command.
     Command(&'static Command),
     /// A command group without a subcommand, such as `lease`.
@@ -23,7 +23,7 @@ pub(crate) enum Found {
 
 impl Found {
     /// The accepted flags, not including the global flags.
-    pub(crate) fn flags(&self) -> &'static [Flag] {
+    pub(super) fn flags(&self) -> &'static [Flag] {
         match self {
             Self::Command(command) => command.flags,
             Self::Group(group) => group.flags,
@@ -33,7 +33,7 @@ impl Found {
 }
 
 /// A word that is neither a command nor a unique abbreviation.
-pub(crate) struct UnknownCommand(String);
+pub(super) struct UnknownCommand(String);
 
 /// Finds the command in `raw`, and returns the other words. Prints a usage error if the command is unknown.
 pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
@@ -44,10 +44,10 @@ pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word
 }
 
 /// Finds the command in `raw`, and returns the other words.
-pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), UnknownCommand> {
+pub(super) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), UnknownCommand> {
     let flags: Vec<&Flag> = program.global_flags().iter().collect();
     // As in cobra, `--help` is known to take no value only before the first word.
-    let first = positions(&[&flags[..], &[&help::FLAG]].concat(), &raw).first().copied();
+    let first = positions(&[&flags[..], &[&global::HELP_FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
     // `s` is short for `snapshot` in etcd's tools, so our own commands must not make it ambiguous.

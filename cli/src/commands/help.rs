@@ -5,10 +5,8 @@ use crate::commands::find::Found;
 use crate::commands::{Command, Context, GLOBAL_FLAGS, Program, Tool, table};
 use crate::failure::Result;
 use crate::flags::{Flag, help_lines};
+use crate::global::HELP_FLAG;
 use crate::print::write_stdout;
-
-/// `--help`, which every command accepts.
-pub(crate) const FLAG: Flag = Flag::bool("help", "show this help").or('h');
 
 /// The help for a command, a command group or the program.
 pub(super) fn text(program: &Program, found: &Found) -> String {
@@ -39,8 +37,8 @@ pub(super) fn all(program: &Program) -> String {
         }
     }
     let own: Vec<&Flag> = match program.tool {
-        Tool::Etcdutl => program.global_flags().iter().chain([&FLAG]).collect(),
-        _ => program.own_flags().iter().chain([&FLAG]).collect(),
+        Tool::Etcdutl => program.global_flags().iter().chain([&HELP_FLAG]).collect(),
+        _ => program.own_flags().iter().chain([&HELP_FLAG]).collect(),
     };
     text + &format!("\nFlags:\n{}{}", help_lines(own), more(program, "[command]"))
 }
@@ -71,7 +69,7 @@ pub(super) fn group(program: &Program, group: &Group) -> String {
     text += &subcommands(program, group);
     text + &format!(
         "\nFlags:\n{}{}{}",
-        help_lines(flags.iter().chain([&FLAG])),
+        help_lines(flags.iter().chain([&HELP_FLAG])),
         global_lines(program),
         more(program, &format!("{group} [command]"))
     )
@@ -104,7 +102,7 @@ pub(super) fn command(program: &Program, command: &Command) -> String {
 
 /// The usage line and flags of a command.
 pub(super) fn usage(program: &Program, command: &str, flags: &[Flag]) -> String {
-    let own = flags.iter().filter(|flag| !program.global_flags().contains(flag)).chain([&FLAG]);
+    let own = flags.iter().filter(|flag| !program.global_flags().contains(flag)).chain([&HELP_FLAG]);
     let own = help_lines(own);
     format!("Usage:\n  {} {command} [flags]\n\nFlags:\n{own}{}", program.name, global_lines(program))
 }

@@ -1,6 +1,5 @@
 //! `put`, `get` and `del`. `txn` also uses the request builders in this module.
 
-use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use crate::flags::{Args, Flag};
 use crate::go;
 use crate::key_range::prefix_end;
 use crate::print::{Format, Printer};
-use crate::script::INPUT_MAX;
+use crate::script::{INPUT_MAX, read_value};
 use crate::terminal::is_read_on;
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
@@ -55,20 +54,6 @@ pub(super) async fn put(context: &Context) -> Result<()> {
     warn_of_extra_arguments(&context.args);
     let response = context.client()?.put(request).await?;
     context.printer.show(&response)
-}
-
-/// Reads a value of at most `limit` bytes from stdin.
-pub(crate) fn read_value(limit: u64) -> Result<Vec<u8>> {
-    if is_read_on(&std::io::stdin()) && is_read_on(&std::io::stderr()) {
-        eprintln!("Type the value, then press Ctrl-D on an empty line to finish.");
-    }
-    let mut value = Vec::new();
-    let read = std::io::stdin().take(limit + 1).read_to_end(&mut value);
-    read.map_err(|error| Failure::bad_args(format!("cannot read the value: {}", go::system_error(&error))))?;
-    if value.len() as u64 > limit {
-        return Err(Failure::error(format!("the value is longer than the limit of {limit} bytes")));
-    }
-    Ok(value)
 }
 
 /// Warns on a terminal that `put` and `get` ignore arguments after the second, as etcdctl does.

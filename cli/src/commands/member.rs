@@ -3,12 +3,12 @@
 use quorate_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
-use quorate_member::url::Url;
 
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
+use crate::peer_urls::parse_peer_urls;
 use crate::print::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
 
 const PEER_URLS: Flag = Flag {
@@ -83,15 +83,6 @@ fn peer_urls(context: &Context) -> Result<Vec<String>> {
         return Err(Failure::bad_args("member peer urls not provided"));
     }
     parse_peer_urls(given)
-}
-
-/// Splits a comma-separated list of peer URLs, and checks each URL.
-pub(crate) fn parse_peer_urls(given: &str) -> Result<Vec<String>> {
-    let urls: Vec<String> = given.split(',').map(str::to_owned).collect();
-    for url in &urls {
-        url.trim().parse::<Url>().map_err(Failure::error)?;
-    }
-    Ok(urls)
 }
 
 fn member_id(context: &Context) -> Result<u64> {

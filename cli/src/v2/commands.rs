@@ -9,9 +9,9 @@ use self::Action::{Direct, Synced, Unsupported};
 use super::client::Client;
 use super::syntax::Line;
 use super::{auth, health, keys, members, watch};
-use crate::commands::Program;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::program::Program;
 
 /// The definition of a command.
 #[derive(Debug)]
@@ -165,7 +165,7 @@ const NO_BACKUP: &str = "backup is not supported, because it copies etcd's data 
                          FILE` instead: snapshots of a Quorate cluster include the v2 data.";
 
 /// The first words of the commands that have two.
-pub(super) const GROUPS: [&str; 4] = ["auth", "member", "role", "user"];
+pub(crate) const GROUPS: [&str; 4] = ["auth", "member", "role", "user"];
 
 /// All commands, sorted by name.
 pub(super) static COMMANDS: &[Command] = &[

@@ -2,10 +2,11 @@
 
 use super::commands::{self, COMMANDS, GLOBAL_FLAGS};
 use super::syntax::{Misuse, Problem};
-use crate::commands::{HELP_FLAG, Program, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::help_lines;
+use crate::global::HELP_FLAG;
 use crate::print::write_stdout;
+use crate::program::{Program, Tool};
 
 /// Prints the help for a command or a group, or for the program if `topic` is empty.
 pub(super) fn show(program: &Program, topic: &str) -> Result<()> {

@@ -8,9 +8,8 @@ use super::error::Error;
 use super::http::{Reply, Request};
 use super::print::{Event, items, number, say, text};
 use super::syntax::Line;
-use crate::commands::read_value;
 use crate::failure::{Failure, Result};
-use crate::script::INPUT_MAX;
+use crate::script::{INPUT_MAX, read_value};
 
 /// `get`.
 pub(super) async fn get(line: &Line, client: &mut Client) -> Result<()> {

@@ -8,10 +8,11 @@ use super::error::Error;
 use super::http::Request;
 use super::print::{items, say, text};
 use super::syntax::Line;
-use crate::commands::{Program, parse_peer_urls};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::go;
+use crate::peer_urls::parse_peer_urls;
+use crate::program::Program;
 
 const PATH: &str = "/v2/members";
 

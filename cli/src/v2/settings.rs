@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::client::Config;
-use crate::commands::{GLOBAL_FLAGS, Tool, config, variable_of};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
+use crate::global::{GLOBAL_FLAGS, config, variable_of};
+use crate::program::Tool;
 use crate::{go, prompt};
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";

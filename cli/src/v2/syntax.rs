@@ -6,14 +6,14 @@
 use std::slice::Iter;
 
 use super::commands::{self, Command, GLOBAL_FLAGS, GROUPS};
-use crate::commands::HELP_FLAG;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind, Word};
+use crate::global::HELP_FLAG;
 use crate::go;
 
 /// The meaning of a command line. A topic is the name of a command or a group, or empty for the whole program.
 #[derive(Debug)]
-pub(super) enum Parsed {
+pub(crate) enum Parsed {
     Line(Box<Line>),
     /// A request for the help on this topic.
     Help(&'static str),
@@ -23,7 +23,7 @@ pub(super) enum Parsed {
 
 /// A command with its flags and arguments.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(crate) struct Line {
     pub(super) command: &'static Command,
     /// The global flags and the command's flags.
     pub(super) flags: Args,
@@ -35,9 +35,9 @@ pub(super) struct Line {
 
 /// A command line that cannot be parsed.
 #[derive(Debug)]
-pub(super) struct Misuse {
+pub(crate) struct Misuse {
     /// The topic that was recognized before the error.
-    pub(super) topic: &'static str,
+    pub(crate) topic: &'static str,
     pub(super) problem: Problem,
 }
 
@@ -53,7 +53,7 @@ pub(super) enum Problem {
 impl Line {
     /// Whether the line follows the command's usage. etcdctl also runs some other lines, because it ignores further
     /// arguments and treats an unknown flag after the first argument as an argument.
-    pub(super) fn follows_usage(&self) -> bool {
+    pub(crate) fn follows_usage(&self) -> bool {
         let before_dash = &self.words[..self.dash.unwrap_or(self.words.len())];
         self.command.arguments.count.contains(&self.words.len()) && !before_dash.iter().any(|word| is_flag(word))
     }
@@ -66,7 +66,7 @@ impl Line {
 }
 
 /// Parses the words that follow the program's name.
-pub(super) fn parse(raw: &[Word]) -> Parsed {
+pub(crate) fn parse(raw: &[Word]) -> Parsed {
     let mut topic = "";
     parse_words(raw.iter(), &mut topic).unwrap_or_else(|problem| Parsed::Misuse(Misuse { topic, problem }))
 }

@@ -2,7 +2,7 @@
 
 use crate::commands::Context;
 use crate::commands::GLOBAL_FLAGS;
-use crate::commands::global::variable_of;
+use crate::global::variable_of;
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Facts, Member};
 

@@ -9,10 +9,10 @@ use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 
 use crate::client::Config;
-use crate::commands::Tool;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
+use crate::program::Tool;
 use crate::prompt;
 
 /// The flags that every command accepts.
@@ -39,6 +39,9 @@ pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("user", "", "name[:password] for authentication (prompts for the password if none is given)"),
     Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w'),
 ];
+
+/// `--help`, which every command accepts.
+pub(crate) const HELP_FLAG: Flag = Flag::bool("help", "show this help").or('h');
 
 /// Variables that individual commands read, and that have no corresponding flag.
 const OTHER_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];

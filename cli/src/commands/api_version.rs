@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use super::commands::GROUPS;
-use super::syntax::{self, Misuse, Parsed};
-use crate::commands::{Found, HELP_FLAG, Program, lookup};
+use crate::commands::Program;
+use crate::commands::find::{Found, lookup};
 use crate::flags::{Args, Word};
+use crate::global::HELP_FLAG;
+use crate::v2::{self, GROUPS, Misuse, Parsed};
 
 /// The API version that a command line uses.
 #[derive(Debug)]
@@ -36,7 +37,7 @@ pub(super) fn route(program: &Program, raw: &[Word], vars: &BTreeMap<String, Str
             Found::Group(_) | Found::Nothing => true,
         })
     });
-    let parsed = syntax::parse(raw);
+    let parsed = v2::parse(raw);
     let is_v3 = match &parsed {
         Parsed::Help(_) | Parsed::Version => false,
         Parsed::Line(line) => works_in_v3 && !line.follows_usage(),
