@@ -97,13 +97,13 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), ConnectError> {
 /// the gRPC handshake.
 async fn is_alive(config: &Config, endpoint: &str) -> bool {
     let limit = config.dial_timeout.min(Duration::from_millis(500));
-    timeout(limit, web::fetch(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
+    timeout(limit, web::get(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
 }
 
 /// Returns the diagnosis for a member of a new cluster that is waiting for other members, and `None` for any other
 /// server. The member names them in the reason why `/health` fails.
 pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<Cause> {
-    let page = web::fetch_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE);
+    let page = web::get_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE);
     let page = timeout(config.dial_timeout, page).await.ok()?.ok()?;
     let (_, names) = page.text.split_once("waiting for initial members to start: ")?;
     Some(Problem::AwaitingMembers(names.trim_end().strip_suffix("\"}")?.to_owned()).into())

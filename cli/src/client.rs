@@ -23,7 +23,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::dialler::Dialler;
 use crate::connection::{AddressError, Channel};
-use crate::failure::{NOT_AUTHENTICATED, rpc_error};
+use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
 use crate::json::Object;
 
 /// The maximum number of times that a call is retried after a new login.
@@ -66,6 +66,17 @@ impl Config {
         let (url, socket) = address(endpoint, self.is_secure)?;
         let connector = self.connector.clone();
         Ok((url, if let Some(path) = socket { connector.to_socket(path) } else { connector }))
+    }
+}
+
+/// The list of endpoints is empty.
+#[derive(Debug, thiserror::Error)]
+#[error("etcdclient: no available endpoints")]
+pub(crate) struct NoEndpoints;
+
+impl From<NoEndpoints> for Failure {
+    fn from(error: NoEndpoints) -> Self {
+        Self::bad_connection(error.to_string())
     }
 }
 
@@ -124,15 +135,9 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client, which connects on its first call.
-    ///
-    /// # Errors
-    /// The list of endpoints is empty. An invalid endpoint is not an error here; it is treated as unreachable.
-    pub fn new(config: Config) -> Result<Client, String> {
-        if config.endpoints.is_empty() {
-            return Err("etcdclient: no available endpoints".to_owned());
-        }
-        Ok(Self::with(config, true))
+    /// Creates a client, which connects on its first call. An invalid endpoint is treated as unreachable.
+    pub(crate) fn create(config: Config) -> Result<Client, NoEndpoints> {
+        if config.endpoints.is_empty() { Err(NoEndpoints) } else { Ok(Self::with(config, true)) }
     }
 
     fn with(config: Config, warns: bool) -> Client {
@@ -142,11 +147,8 @@ impl Client {
     }
 
     /// Creates a client with the same settings that uses only `endpoint`.
-    ///
-    /// # Errors
-    /// Never fails, because the new client has an endpoint.
-    pub fn only(&self, endpoint: &str) -> Result<Client, String> {
-        Ok(Self::with(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() }, self.warns))
+    pub(crate) fn at(&self, endpoint: &str) -> Client {
+        Self::with(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() }, self.warns)
     }
 
     /// Creates a client that uses this client's current token instead of logging in, which a learner refuses.

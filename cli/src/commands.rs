@@ -127,7 +127,7 @@ impl Context {
 
 /// Creates a client without connecting. On a terminal it does not log failed calls, because hints replace those logs.
 fn client_of(config: Config) -> Result<Client> {
-    let client = Client::new(config).map_err(Failure::bad_connection)?;
+    let client = Client::create(config)?;
     let is_logged = !terminal::is_read_on(&std::io::stderr()) || crate::logging::debug_enabled();
     Ok(if is_logged { client } else { client.silent() })
 }

@@ -43,14 +43,6 @@ pub struct Pings {
 
 impl Channel {
     /// Connects, and waits for the SETTINGS frame that an HTTP/2 server must send first.
-    ///
-    /// # Errors
-    /// grpc-go's message for the failure.
-    pub async fn open(connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, String> {
-        Self::connect(connector, url, pings).await.map_err(|error| error.to_string())
-    }
-
-    /// Implements [`open`](Self::open) with a typed error.
     pub(crate) async fn connect(mut connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, ConnectError> {
         let socket = connector.call(url.clone()).await.map_err(|error| {
             let address = url.authority().map_or("", http::uri::Authority::as_str).to_owned();

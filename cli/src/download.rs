@@ -20,6 +20,8 @@ use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::progress::Progress;
 
+pub use crate::compat::{Care, download, stream, verify};
+
 /// A locked temporary file, which is deleted on drop.
 #[derive(Debug)]
 struct Part {
@@ -62,15 +64,6 @@ pub fn part_of(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a user is watching the download.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Care {
-    /// A user is watching, so the download waits for a connection indefinitely. It then fails after a minute without data.
-    Attended,
-    /// The download fails after a minute without data, and the file is verified before it is renamed.
-    Unattended,
-}
-
 /// The slowest acceptable download: each `bytes` must arrive within `window`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pace {
@@ -103,28 +96,13 @@ pub fn is_stream(path: &Path) -> bool {
 }
 
 /// Writes a snapshot to `path`, for which [`is_stream`] is true. Returns the server's storage version, which may be empty.
-///
-/// # Errors
-/// A message for the user if the snapshot is incomplete or cannot be written.
-pub async fn stream(client: &Client, path: &Path) -> Result<String, String> {
-    let written = match OpenOptions::new().write(true).open(path) {
-        Ok(mut file) => receive(client, &mut file, None).await,
-        Err(error) => Err(DownloadError::Open(path.to_owned(), error)),
-    };
-    written.map_err(|error| error.to_string())
+pub(crate) async fn save_to_stream(client: &Client, path: &Path) -> Result<String, DownloadError> {
+    let file = OpenOptions::new().write(true).open(path);
+    receive(client, &mut file.map_err(|error| DownloadError::Open(path.to_owned(), error))?, None).await
 }
 
 /// Writes a snapshot to the temporary file `part` and renames it to `path`, replacing any existing file. Returns the
-/// server's storage version, which may be empty.
-///
-/// # Errors
-/// A message for the user. A failure before the rename leaves `path` unchanged.
-pub async fn download(client: &Client, part: PathBuf, path: &Path, care: Care) -> Result<String, String> {
-    let requirements = (care == Care::Unattended).then_some(Requirements { pace: Pace::ANY, revision: None });
-    save_to_file(client, part, path, requirements).await.map_err(|error| error.to_string())
-}
-
-/// Implements [`download`] with a typed error.
+/// server's storage version, which may be empty. Without `requirements`, it waits for a connection indefinitely.
 pub(crate) async fn save_to_file(
     client: &Client,
     part: PathBuf,
@@ -158,14 +136,7 @@ pub(crate) async fn save_to_file(
 }
 
 /// Verifies the checksum of a snapshot file, and reads every key and value in it.
-///
-/// # Errors
-/// A message for the user that describes the damage.
-pub fn verify(path: &Path) -> Result<(), String> {
-    check_file(path).map(drop).map_err(|error| error.to_string())
-}
-
-fn check_file(path: &Path) -> Result<FileStatus, VerifyError> {
+pub(crate) fn check_file(path: &Path) -> Result<FileStatus, VerifyError> {
     let file = DiskFile::open_checked(path).map_err(|error| match error {
         // The expected and actual checksums would not help the user.
         FileError::Checksum { .. } => VerifyError::WrongChecksum,

@@ -4,6 +4,7 @@ pub(crate) mod plan;
 pub(crate) mod report;
 
 use quorate_etcd::peer::Version;
+use tonic::Status;
 
 use self::report::{Phase, Report};
 use crate::cause::Cause;
@@ -18,7 +19,7 @@ pub(crate) struct Facts {
     /// The cluster's version, if an etcd member has reported it.
     pub(crate) cluster_version: Option<Version>,
     /// Whether a downgrade is in progress, or why that could not be checked.
-    pub(crate) is_downgrading: Result<bool, String>,
+    pub(crate) is_downgrading: Result<bool, Status>,
     /// Whether an etcd member serves keys, users or roles of the v2 API.
     pub(crate) has_v2_data: bool,
     /// The names of the active alarms.
@@ -60,9 +61,22 @@ pub(crate) enum Hashes {
     /// The hashes up to one revision, by member ID. All members had compacted to the same revision.
     Compared { revision: i64, by_member: Vec<(u64, u32)> },
     /// There are no comparable hashes, for this reason.
-    Unknown(String),
+    Unknown(HashError),
     /// No hashes were requested, because they stall etcd and the next step is not safe anyway.
     Skipped,
+}
+
+/// Why the hashes of the voters could not be compared.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HashError {
+    #[error("no voter is ready")]
+    NoVoter,
+    #[error("the members are compacting their history; try again")]
+    Compacting,
+    #[error("that needs the root role; retry with --user root")]
+    PermissionDenied,
+    #[error("{member} failed with: {message}")]
+    Call { member: String, message: String },
 }
 
 impl Hashes {

@@ -16,6 +16,8 @@ use crate::client::Config;
 use crate::connection::AddressError;
 use crate::go;
 
+pub use crate::compat::fetch;
+
 /// The size limit of a page. A page of metrics has less than 1 MB.
 const PAGE_MAX: usize = 32 << 20;
 
@@ -36,28 +38,25 @@ impl Page {
 }
 
 /// Fetches the page at `path` from one endpoint.
-///
-/// # Errors
-/// A message for the user if the request fails or the status is not 200.
-pub async fn fetch(config: &Config, endpoint: &str, path: &str) -> Result<Page, String> {
-    fetch_with_status(config, endpoint, path, StatusCode::OK).await
+pub(crate) async fn get(config: &Config, endpoint: &str, path: &str) -> Result<Page, FetchError> {
+    get_with_status(config, endpoint, path, StatusCode::OK).await
 }
 
-/// Fetches a page as [`fetch`] does, but expects `status`. A health check explains its failure in a page with status 503.
-pub(crate) async fn fetch_with_status(
+/// Fetches a page as [`get`] does, but expects `status`. A health check explains its failure in a page with status 503.
+pub(crate) async fn get_with_status(
     config: &Config,
     endpoint: &str,
     path: &str,
     status: StatusCode,
-) -> Result<Page, String> {
+) -> Result<Page, FetchError> {
     let limit = config.command_timeout.unwrap_or(Duration::MAX);
     let page = tokio::time::timeout(limit, fetch_now(config, endpoint, path, status));
-    page.await.unwrap_or(Err(FetchError::TimedOut)).map_err(|error| error.to_string())
+    page.await.unwrap_or(Err(FetchError::TimedOut))
 }
 
 /// Why a page cannot be fetched. The strings are the page's path.
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+pub(crate) enum FetchError {
     #[error("context deadline exceeded")]
     TimedOut,
     #[error(transparent)]

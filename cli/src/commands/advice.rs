@@ -195,7 +195,7 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
 
 /// The cluster's latest revision, or `None` if the cluster does not respond.
 async fn latest_revision(context: &Context) -> Option<i64> {
-    let client = Client::new(config(context, true)?).ok()?.silent();
+    let client = Client::create(config(context, true)?).ok()?.silent();
     Some(client.status(StatusRequest {}).await.ok()?.header?.revision)
 }
 

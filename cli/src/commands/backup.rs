@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use self::schedule::Schedule;
 use crate::client::Client;
 use crate::commands::Context;
-use crate::download::{Care, download, is_stream, part_of, stream};
+use crate::download::{is_stream, part_of, save_to_file, save_to_stream};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::print::write_stdout;
@@ -61,16 +61,16 @@ async fn save_file(context: &Context) -> Result<()> {
     let is_stream = is_stream(path.as_ref());
     let saving = async {
         match is_stream {
-            true => stream(&client, path.as_ref()).await,
-            false => download(&client, part_of(path.as_ref()), path.as_ref(), Care::Attended).await,
+            true => save_to_stream(&client, path.as_ref()).await,
+            false => save_to_file(&client, part_of(path.as_ref()), path.as_ref(), None).await,
         }
     };
     let saved = tokio::select! {
         saved = tokio::time::timeout(limit, saving) => saved,
         signal = interrupted => return Err(end_by(signal)),
     };
-    let saved = saved.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-    let version = saved.map_err(Failure::interrupted)?;
+    let saved = saved.map_err(|_| Failure::interrupted("context deadline exceeded"))?;
+    let version = saved.map_err(|error| Failure::interrupted(error.to_string()))?;
     warn_unless_current(&client).await;
     let mut text = format!("Snapshot saved at {path}\n");
     if !version.is_empty() {
@@ -105,9 +105,9 @@ async fn current_header(client: &Client, limit: Duration) -> std::result::Result
             // A learner serves snapshots, but makes linearizable reads only for its health check.
             Err(status) if status.message().ends_with("rpc not supported for learner") => {
                 let config = client.config();
-                web::fetch(config, &config.endpoints[0], "/health?exclude=NOSPACE")
+                web::get(config, &config.endpoints[0], "/health?exclude=NOSPACE")
                     .await
-                    .map_err(Status::unavailable)?;
+                    .map_err(|error| Status::unavailable(error.to_string()))?;
                 client.status(StatusRequest {}).await.map(|response| response.header)
             }
             result => result.map(|response| response.header),

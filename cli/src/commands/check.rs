@@ -137,16 +137,14 @@ pub(super) async fn datascale(context: &Context) -> Result<()> {
 /// The memory of the first endpoint's process, according to its metrics.
 async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
     const METRIC: &str = "process_resident_memory_bytes";
-    let page = web::fetch(client.config(), &client.config().endpoints[0], "/metrics").await;
-    let found = page.and_then(|page| page.metric(METRIC).ok_or_else(|| format!("could not find: {METRIC}")));
-    match found {
-        Ok(bytes) => Ok(bytes),
-        Err(why) => {
-            let fail = format!("FAIL: Could not read {METRIC} {when} the put operations.");
-            write_stdout(format!("fetch error: {why}\n{fail}\n").as_bytes())?;
-            Err(Failure::silent(1))
-        }
-    }
+    let page = web::get(client.config(), &client.config().endpoints[0], "/metrics").await;
+    let why = match page.map(|page| page.metric(METRIC)) {
+        Ok(Some(bytes)) => return Ok(bytes),
+        Ok(None) => format!("could not find: {METRIC}"),
+        Err(error) => error.to_string(),
+    };
+    write_stdout(format!("fetch error: {why}\nFAIL: Could not read {METRIC} {when} the put operations.\n").as_bytes())?;
+    Err(Failure::silent(1))
 }
 
 /// Fails if `prefix` already has keys, because the cleanup deletes all keys with that prefix.
@@ -165,7 +163,7 @@ async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> S
 /// Deletes the test's keys, and compacts and defragments as the flags say.
 async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()> {
     let config = Config { command_timeout: Some(CLEANUP), ..client.config().clone() };
-    let client = Client::new(config).map_err(Failure::bad_connection)?;
+    let client = Client::create(config)?;
     let (key, range_end) = kv::prefix_range(prefix.as_bytes());
     let deleted = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
     let deleted = deleted.map_err(|status| {
@@ -181,7 +179,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()
     if context.args.bool("auto-defrag") {
         for endpoint in &client.config().endpoints {
             write_stdout(format!("Defragmenting {endpoint:?}\n").as_bytes())?;
-            client.only(endpoint).map_err(Failure::bad_connection)?.defragment(DefragmentRequest {}).await?;
+            client.at(endpoint).defragment(DefragmentRequest {}).await?;
             write_stdout(format!("Defragmented {endpoint:?}\n").as_bytes())?;
         }
     }
@@ -197,7 +195,7 @@ async fn run(client: &Client, prefix: &str, load: Load) -> Result<Report> {
     let (results, mut received) = mpsc::channel(1024);
     let start = Instant::now();
     for _ in 0..load.clients {
-        let client = Client::new(client.config().clone()).map_err(Failure::bad_connection)?;
+        let client = Client::create(client.config().clone())?;
         let (permits, begun, results) = (permits.clone(), begun.clone(), results.clone());
         let prefix = prefix.to_owned();
         tokio::spawn(async move {

@@ -207,7 +207,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
         if !user.is_empty() && !user.contains(':') && args.string("password").is_empty() {
             return None; // Completion must not prompt for the password.
         }
-        question(Client::new(global::config(tool, &args).ok()?).ok()?).await
+        question(Client::create(global::config(tool, &args).ok()?).ok()?).await
     };
     tokio::time::timeout(TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
 }

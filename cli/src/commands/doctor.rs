@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::commands::examine::{catch_up, examine_all, reports};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
-use crate::download::verify;
+use crate::download::check_file;
 use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
@@ -87,7 +87,7 @@ async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
     // Alarms cannot be listed without a leader, and a missing leader is the more urgent finding.
     let voter = cluster.answers().find(|answer| answer.status.leader != 0 && !answer.status.is_learner);
     let Some(answer) = voter else { return Ok(()) };
-    let one = client.only(&answer.endpoint).map_err(Failure::bad_connection)?.silent();
+    let one = client.at(&answer.endpoint).silent();
     match one.alarm(AlarmRequest::default()).await {
         Ok(response) => {
             cluster.alarms.extend(response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned())));
@@ -139,7 +139,7 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
         };
         return trouble(format!("the latest backup, {name}, is {age} old"), check_schedule);
     }
-    let why = verify(&path).err()?;
+    let why = check_file(&path).err()?;
     trouble(format!("the latest backup, {name}, is invalid: {why}"), "run snapshot save now to take a new backup")
 }
 

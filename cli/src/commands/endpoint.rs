@@ -28,7 +28,7 @@ pub(super) async fn health(context: &Context) -> Result<()> {
     let client = client_of(context.config()?)?;
     let mut checks = JoinSet::new();
     for endpoint in endpoints(context, &client).await? {
-        let one = client.only(&endpoint).map_err(Failure::bad_connection)?;
+        let one = client.at(&endpoint);
         checks.spawn(async move {
             let start = Instant::now();
             let error = unhealthy(&one).await;
@@ -90,7 +90,7 @@ pub(super) async fn metrics(context: &Context) -> Result<()> {
     let client = context.client()?;
     let (endpoints, mut failed) = (endpoints(context, &client).await?, false);
     for endpoint in &endpoints {
-        match web::fetch(client.config(), endpoint, "/metrics").await {
+        match web::get(client.config(), endpoint, "/metrics").await {
             Ok(page) => {
                 let heading = if endpoints.len() > 1 { format!("# endpoint {endpoint}\n") } else { String::new() };
                 let text = heading + &page.text;
@@ -118,7 +118,7 @@ where
     let client = context.client()?;
     let (mut found, mut failure) = (Vec::new(), None);
     for endpoint in endpoints(context, &client).await? {
-        match call(client.only(&endpoint).map_err(Failure::bad_connection)?).await {
+        match call(client.at(&endpoint)).await {
             Ok(answer) => found.push((endpoint, answer)),
             Err(status) => {
                 let why = status_text(&status);
@@ -136,7 +136,7 @@ pub(super) async fn defrag(context: &Context) -> Result<()> {
     let mut failed = false;
     for endpoint in endpoints(context, &client).await? {
         let start = Instant::now();
-        let result = client.only(&endpoint).map_err(Failure::bad_connection)?.defragment(DefragmentRequest {}).await;
+        let result = client.at(&endpoint).defragment(DefragmentRequest {}).await;
         let took = go::format_duration(start.elapsed());
         match result {
             Ok(_) => {

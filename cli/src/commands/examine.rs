@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::cause::{Cause, awaited_members, probe};
 use crate::client::Client;
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
 use crate::{expiry, web};
 
@@ -99,7 +99,7 @@ async fn examine_cluster(
     let mut cluster = Cluster { id, endpoints, ..Cluster::default() };
     let voter = answers.iter().map(|(_, answer)| answer).find(|answer| !answer.status.is_learner);
     let endpoint = voter.map_or(&cluster.endpoints[0], |answer| &answer.endpoint);
-    let one = client.only(endpoint).map_err(Failure::bad_connection)?.silent();
+    let one = client.at(endpoint).silent();
     let list = one.member_list(MemberListRequest { linearizable: false }).await?;
     let for_learners = Arc::new(one.with_current_token());
     let mut others = JoinSet::new();
@@ -166,7 +166,7 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
         },
         false => Cause::of_status(&status),
     };
-    let one = client.only(endpoint).map_err(|error| Cause::unknown(&error))?.silent();
+    let one = client.at(endpoint).silent();
     let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
     // The first call is not timed, because it opens the connection.
     answer.status = one.status(StatusRequest {}).await.map_err(refused)?;
@@ -183,14 +183,14 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
     }
     // If metrics are served on another port, the clock and disk checks are skipped.
     let asked = SystemTime::now();
-    if let Ok(page) = web::fetch(one.config(), endpoint, "/metrics").await {
+    if let Ok(page) = web::get(one.config(), endpoint, "/metrics").await {
         answer.clock = page.date.map(|date| (seconds_from(SystemTime::now(), date), seconds_from(asked, date) + 1.0));
         answer.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
         if answer.status.db_size_quota == 0 {
             answer.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
         }
     }
-    if let Ok(page) = web::fetch(one.config(), endpoint, "/version").await {
+    if let Ok(page) = web::get(one.config(), endpoint, "/version").await {
         let version = page.text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
         answer.quorate = version.map(str::to_owned);
     }
@@ -208,7 +208,7 @@ async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Cli
     if client.config().user.is_some()
         && cluster.answers().any(|answer| answer.status.is_learner)
         && let Some(voter) = cluster.answers().find(|answer| !answer.status.is_learner)
-        && let Ok(one) = client.only(&voter.endpoint)
+        && let one = client.at(&voter.endpoint)
         && one.connect().await.is_ok()
     {
         return Arc::new(one.with_current_token());
@@ -231,9 +231,7 @@ pub(super) async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
         behind.spawn(async move {
             while status.raft_applied_index < latest && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                if let Ok(one) = client.only(&endpoint)
-                    && let Ok(newer) = one.silent().status(StatusRequest {}).await
-                {
+                if let Ok(newer) = client.at(&endpoint).silent().status(StatusRequest {}).await {
                     status.raft_applied_index = newer.raft_applied_index;
                 }
             }

@@ -85,7 +85,7 @@ impl Pods {
     /// Creates a client for these pods, with the TLS files and the login from the global flags.
     fn client(&self, config: &Config, pods: impl IntoIterator<Item = Ordinal>) -> Client {
         let endpoints = pods.into_iter().map(|pod| self.client_url(pod)).collect();
-        Client::new(Config { endpoints, ..config.clone() }).expect("callers name at least one pod").silent()
+        Client::create(Config { endpoints, ..config.clone() }).expect("callers name at least one pod").silent()
     }
 
     /// Matches the members in `list` to pods by their peer URLs.

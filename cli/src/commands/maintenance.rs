@@ -73,7 +73,7 @@ pub(super) async fn move_leader(context: &Context) -> Result<()> {
     let endpoints = &client.config().endpoints;
     let (mut statuses, mut failure) = (JoinSet::new(), None);
     for endpoint in endpoints {
-        let one = client.only(endpoint).map_err(Failure::bad_connection)?;
+        let one = client.at(endpoint);
         statuses.spawn(async move { one.status(StatusRequest {}).await.map(|status| (status, one)) });
     }
     while let Some(found) = statuses.join_next().await {

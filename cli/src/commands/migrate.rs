@@ -20,7 +20,7 @@ use crate::client::{Client, Config};
 use crate::commands::examine::{Records, catch_up, examine_all, reports};
 use crate::commands::{Context, client_of};
 use crate::doctor::{self, Cluster, Examined};
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::migration::plan::{Plan, needs_hashes};
 use crate::migration::report::Report;
@@ -79,7 +79,7 @@ async fn http_endpoints(config: &Config, urls: Vec<String>) -> Result<BTreeMap<u
     let mut by_member = BTreeMap::new();
     for url in urls {
         config.target(&url).map_err(|error| Failure::bad_args(format!("--http-endpoints: {error}")))?;
-        let Ok(page) = web::fetch(config, &url, "/metrics").await else { continue };
+        let Ok(page) = web::get(config, &url, "/metrics").await else { continue };
         let id = page.text.split_once("\netcd_server_id{server_id=\"").and_then(|(_, rest)| rest.split('"').next());
         by_member.extend(id.and_then(|id| u64::from_str_radix(id, 16).ok()).map(|id| (id, url)));
     }
@@ -107,7 +107,7 @@ async fn members(
         let mut program = Program::Unknown;
         if let Some(answer) = answer {
             let url = http_endpoints.get(&member.id).unwrap_or(&answer.endpoint);
-            let page = web::fetch(client.config(), url, "/version").await.ok();
+            let page = web::get(client.config(), url, "/version").await.ok();
             let page: Option<Value> = page.and_then(|page| serde_json::from_str(&page.text).ok());
             program = page.as_ref().and_then(identify).unwrap_or(Program::Unknown);
             if let (Program::Etcd(_), Some(page)) = (&program, page) {
@@ -172,7 +172,7 @@ async fn has_v2_data(config: &Config, members: &[Member], http_endpoints: &BTree
     for member in members.iter().filter(|member| member.runs_etcd() && member.lag.is_ok()) {
         let url = http_endpoints.get(&member.id).unwrap_or(&member.endpoint);
         for (path, evidence) in PAGES {
-            let Ok(page) = web::fetch(config, url, path).await else { break };
+            let Ok(page) = web::get(config, url, path).await else { break };
             let json: Value = serde_json::from_str(&page.text).unwrap_or_default();
             if json.pointer(evidence).is_some_and(|found| found != false) {
                 return true;
@@ -184,7 +184,11 @@ async fn has_v2_data(config: &Config, members: &[Member], http_endpoints: &BTree
 
 /// Returns whether a downgrade is in progress. etcd 3.5 does not report that in its status. But it refuses to validate
 /// a second downgrade, and a validation changes nothing.
-async fn is_downgrading(client: &Client, cluster: &Cluster, members: &[Member]) -> std::result::Result<bool, String> {
+async fn is_downgrading(
+    client: &Client,
+    cluster: &Cluster,
+    members: &[Member],
+) -> std::result::Result<bool, tonic::Status> {
     if cluster.answers().any(|answer| answer.status.downgrade_info.as_ref().is_some_and(|info| info.enabled)) {
         return Ok(true);
     }
@@ -193,11 +197,11 @@ async fn is_downgrading(client: &Client, cluster: &Cluster, members: &[Member]) 
         return Ok(false);
     };
     let request = DowngradeRequest { action: DowngradeAction::Validate.into(), version: "3.4".to_owned() };
-    match client.only(&voter.endpoint)?.downgrade(request).await {
+    match client.at(&voter.endpoint).downgrade(request).await {
         Ok(_) => Ok(false),
         Err(status) if status.message().contains("downgrade job in progress") => Ok(true),
         // The cluster's version is below 3.5, which is an obstacle of its own.
         Err(status) if status.message().contains("invalid downgrade target version") => Ok(false),
-        Err(status) => Err(status_text(&status)),
+        Err(status) => Err(status),
     }
 }

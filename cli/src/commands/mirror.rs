@@ -54,7 +54,7 @@ const TXN_BYTES: usize = 1 << 20;
 pub(super) async fn mirror(context: &Context) -> Result<()> {
     let args = &context.args;
     let destination = context.only_argument("make-mirror takes one destination argument")?;
-    let destination = Client::new(destination_config(context, destination)?).map_err(Failure::bad_connection)?;
+    let destination = Client::create(destination_config(context, destination)?)?;
     let source = Arc::new(context.client()?.without_timeout());
     let (prefix, replacement) = (args.string("prefix"), args.string("dest-prefix"));
     let replacement = match (args.bool("no-dest-prefix"), replacement) {

@@ -8,6 +8,7 @@ use quorate_etcd::peer::{Obstacle, Survey};
 use super::report::{Comparison, DIVERGED, HALTED};
 use super::{Facts, Hashes, Member, Program};
 use crate::cause::Cause;
+use crate::failure::status_text;
 
 /// The decision for one state of a cluster.
 #[derive(Debug)]
@@ -165,7 +166,7 @@ fn survey(facts: &Facts) -> Survey {
     Survey {
         etcd_members: facts.members.iter().filter_map(etcd).collect(),
         cluster_version: facts.cluster_version,
-        is_downgrading: facts.is_downgrading == Ok(true),
+        is_downgrading: matches!(facts.is_downgrading, Ok(true)),
         voters: facts.voters().count(),
     }
 }
@@ -210,7 +211,7 @@ fn health_problems(facts: &Facts) -> Vec<Problem> {
             add("hashes-differ", format!("the hashes differ at revision {revision}: {advice}"));
         }
     }
-    if let (Err(why), false) = (&facts.is_downgrading, facts.has_switched()) {
+    if let (Err(why), false) = (facts.is_downgrading.as_ref().map_err(status_text), facts.has_switched()) {
         add("downgrade-unknown", format!("could not check for a downgrade: {why}"));
     }
     problems

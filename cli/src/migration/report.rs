@@ -64,7 +64,7 @@ pub(crate) enum Comparison {
 impl Report {
     /// Fetches the report of the member at `endpoint`. etcd has none.
     pub(crate) async fn fetch(config: &Config, endpoint: &str) -> Option<Self> {
-        Self::parse(&web::fetch(config, endpoint, "/migration").await.ok()?.text)
+        Self::parse(&web::get(config, endpoint, "/migration").await.ok()?.text)
     }
 
     /// Fetches the reports at `endpoints` concurrently, and returns them by member ID.

@@ -13,7 +13,7 @@ use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::retention::{self, Plan};
-use crate::download::verify;
+use crate::download::check_file;
 use crate::escape::report;
 use crate::go::system_error;
 use crate::logging::timestamp;
@@ -135,7 +135,7 @@ impl Directory {
         if let Some(known) = self.verified.get(path).filter(|known| known.stamp == stamp) {
             return known.is_valid;
         }
-        let verified = verify(path);
+        let verified = check_file(path);
         if let Err(why) = &verified {
             report!("{} {} is not a valid backup and is ignored: {why}.", timestamp(), path.display());
         }

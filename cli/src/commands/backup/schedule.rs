@@ -151,7 +151,7 @@ impl Schedule {
         // Each attempt has its own connection, so that a load balancer can choose another member.
         let endpoints = vec![endpoint.to_owned()];
         let config = Config { endpoints, command_timeout: self.download_timeout, ..self.config.clone() };
-        let client = Client::new(config).map_err(BackupError::NoEndpoint)?.silent();
+        let client = Client::create(config).expect("there is one endpoint").silent();
         // The backup will contain every write that was acknowledged before this time.
         let now = SystemTime::now();
         // A long --command-timeout is meant for the download, and must not delay the move to another endpoint.

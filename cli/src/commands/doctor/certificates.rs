@@ -103,7 +103,7 @@ pub(super) async fn findings(config: &Config, examined: &Examined, records: &Rec
 }
 
 async fn observe(config: &Config, member: String, endpoint: &str, peer_urls: &[String]) -> Observed {
-    let (page, chain) = tokio::join!(web::fetch(config, endpoint, "/metrics"), presented(config, endpoint));
+    let (page, chain) = tokio::join!(web::get(config, endpoint, "/metrics"), presented(config, endpoint));
     let mut samples: Vec<_> = page.iter().flat_map(|page| page.text.lines()).filter_map(Sample::parse).collect();
     // etcd lacks the metric, but its peer port presents a chain before it rejects the connection. The chain is not
     // verified, because peers may have their own CA and nothing is sent.

@@ -217,7 +217,7 @@ impl Scaler {
 async fn report(member: Member, client: Arc<Client>, peer_url: String) -> Option<Report> {
     let config = client.config();
     // This check needs no login, which a learner would refuse.
-    web::fetch(config, &config.endpoints[0], "/readyz?exclude=non_learner").await.ok()?;
+    web::get(config, &config.endpoints[0], "/readyz?exclude=non_learner").await.ok()?;
     // The client API does not show the Raft configuration.
     let ask_peer = async {
         let (url, connector) = config.target(&peer_url).ok()?;

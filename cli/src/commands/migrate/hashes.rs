@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::client::{Client, Config};
 use crate::failure::status_text;
-use crate::migration::{Hashes, Member};
+use crate::migration::{HashError, Hashes, Member};
 
 /// The number of attempts. A compaction that has not finished on all members can spoil an attempt.
 const ATTEMPTS: u32 = 4;
@@ -28,7 +28,7 @@ pub(super) async fn compare(client: &Client, members: &[Member], is_timeout_give
     let command_timeout = if is_timeout_given { config.command_timeout } else { Some(TIMEOUT) };
     let voters = members.iter().filter(|member| !member.is_learner && member.lag == Ok(0)).filter_map(|member| {
         let config = Config { endpoints: vec![member.endpoint.clone()], command_timeout, ..config.clone() };
-        Some((member, Arc::new(Client::new(config).ok()?.silent())))
+        Some((member, Arc::new(Client::create(config).ok()?.silent())))
     });
     let voters: Vec<Voter<'_>> = voters.collect();
     let began = Instant::now();
@@ -47,11 +47,11 @@ pub(super) async fn compare(client: &Client, members: &[Member], is_timeout_give
 /// Hashes up to the latest revision that all voters have, which is passed in the request if `names_revision` is set.
 /// That works while clients write. But if it is the compacted revision, etcd may answer with a hash that it computed
 /// before the compaction, so an idle cluster is also asked for its current hashes.
-async fn attempt(voters: &[Voter<'_>], names_revision: bool) -> Result<Hashes, String> {
+async fn attempt(voters: &[Voter<'_>], names_revision: bool) -> Result<Hashes, HashError> {
     let revision_of = |header: &Option<ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
     let statuses = ask_all(voters, |client| async move { client.status(StatusRequest {}).await }).await?;
     let revisions = statuses.iter().map(|status| revision_of(&status.header));
-    let revision = revisions.clone().min().ok_or("no voter is ready")?;
+    let revision = revisions.clone().min().ok_or(HashError::NoVoter)?;
     let names_revision = names_revision || revisions.max() != Some(revision);
     let request = HashKvRequest { revision: if names_revision { revision } else { 0 } };
     let hashes = ask_all(voters, |client| async move { client.hash_kv(request).await }).await?;
@@ -59,20 +59,20 @@ async fn attempt(voters: &[Voter<'_>], names_revision: bool) -> Result<Hashes, S
         hash.compact_revision == hashes[0].compact_revision && (names_revision || revision_of(&hash.header) == revision)
     };
     if !hashes.iter().all(is_comparable) {
-        return Err("the members are compacting their history; try again".to_owned());
+        return Err(HashError::Compacting);
     }
     let by_member = voters.iter().zip(&hashes).map(|((member, _), hash)| (member.id, hash.hash)).collect();
     Ok(Hashes::Compared { revision, by_member })
 }
 
 /// Calls one voter at a time, so that the others keep serving. Returns the responses in order, or the first error.
-async fn ask_all<T, F>(voters: &[Voter<'_>], call: impl Fn(Arc<Client>) -> F) -> Result<Vec<T>, String>
+async fn ask_all<T, F>(voters: &[Voter<'_>], call: impl Fn(Arc<Client>) -> F) -> Result<Vec<T>, HashError>
 where
     F: Future<Output = Result<T, Status>>,
 {
     let explain = |name: &str, status: &Status| match status.message().ends_with("permission denied") {
-        true => "that needs the root role; retry with --user root".to_owned(),
-        false => format!("{name} failed with: {}", status_text(status)),
+        true => HashError::PermissionDenied,
+        false => HashError::Call { member: name.to_owned(), message: status_text(status) },
     };
     let mut responses = Vec::new();
     for (member, client) in voters {

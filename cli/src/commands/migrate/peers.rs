@@ -22,8 +22,8 @@ pub(super) async fn mark_forced(client: &Client, cluster: &mut Cluster) {
         if let Ok(answer) = &member.answer
             && answer.quorate.is_some()
             && answer.status.leader == member.id
-            && let Ok(one) = client.only(&answer.endpoint)
-            && let Ok(list) = one.silent().member_list(MemberListRequest { linearizable: false }).await
+            && let Ok(list) =
+                client.at(&answer.endpoint).silent().member_list(MemberListRequest { linearizable: false }).await
             && list.members.len() == 1
         {
             member.answer = Err(Cause {

@@ -1,6 +1,7 @@
 use quorate_etcd::peer::Version;
 
 use super::*;
+use crate::migration::HashError;
 use crate::migration::report::{Phase, Report};
 
 /// Builds a healthy cluster from one word for each of the members m1, m2 and so on. `e` is etcd, `q` is Quorate before
@@ -146,9 +147,9 @@ fn each_problem_is_named() {
         (|it| it.members[2].program = Program::Etcd(Version::new(3, 8, 0)), "too-new"),
         (|it| it.cluster_version = Some(Version::new(3, 4, 0)), "too-old"),
         (|it| it.is_downgrading = Ok(true), "downgrade"),
-        (|it| it.is_downgrading = Err(String::new()), "downgrade-unknown"),
+        (|it| it.is_downgrading = Err(tonic::Status::unavailable("")), "downgrade-unknown"),
         (|it| it.alarms.push("NOSPACE".to_owned()), "alarm"),
-        (|it| it.hashes = Hashes::Unknown(String::new()), "hashes-unknown"),
+        (|it| it.hashes = Hashes::Unknown(HashError::NoVoter), "hashes-unknown"),
         (|it| it.hashes = Hashes::Compared { revision: 9, by_member: vec![(1, 5), (2, 5), (3, 6)] }, "hashes-differ"),
     ];
     for (change, kind) in table {
