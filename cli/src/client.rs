@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::etcdserverpb::AuthenticateRequest;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_client::Pool;
@@ -357,6 +358,11 @@ impl Client {
             .string("error", &rpc_error(status));
         eprintln!("{}", line.build());
     }
+}
+
+/// Returns the `Authorization` header for HTTP Basic authentication with `credentials`, which are `name:password`.
+pub(crate) fn basic_authorization(credentials: &str) -> String {
+    format!("Basic {}", BASE64_STANDARD.encode(credentials))
 }
 
 /// Marks `status` as a failure to log in.

@@ -1,6 +1,5 @@
 //! The methods of [`Client`] for etcd's RPCs, each with its retry policy.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
@@ -13,7 +12,7 @@ use quorate_member::client::{Call, Kind};
 use quorate_member::v2::backup::BACKUP_DENIED;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Attempt, Client, Progress};
+use super::{Attempt, Client, Progress, basic_authorization};
 
 /// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
 fn too_long(status: Status) -> Status {
@@ -221,8 +220,7 @@ impl Client {
         match (self.open_snapshot(None).await, &self.config.user) {
             // Only v2 authentication is enabled, and it has no tokens.
             (Err(status), Some((name, password))) if status.message() == BACKUP_DENIED => {
-                self.open_snapshot(Some(&format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")))))
-                    .await
+                self.open_snapshot(Some(&basic_authorization(&format!("{name}:{password}")))).await
             }
             (opened, _) => opened,
         }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -17,7 +15,7 @@ use tower_service::Service as _;
 
 use super::error::{EndpointError, Error, Stage};
 use super::settings::Settings;
-use crate::client::Config;
+use crate::client::{Config, basic_authorization};
 use crate::connection::{AddressError, ConnectError, root_cause};
 
 const REDIRECTS_MAX: usize = 10;
@@ -164,7 +162,7 @@ async fn exchange(
     let (host, mut sender) = connected.map_err(|_| too_slow(Stage::Unsent))??;
     let mut builder = hyper::Request::builder().method(request.method.clone()).uri(target).header(header::HOST, host);
     if let Some(credentials) = credentials {
-        builder = builder.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+        builder = builder.header(header::AUTHORIZATION, basic_authorization(credentials));
     }
     let built = match &request.body {
         Some((kind, body)) => builder.header(header::CONTENT_TYPE, *kind).body(Full::new(body.clone())),
