@@ -151,6 +151,7 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<data directory> <filename> [options]")
         .example("snapshot export m1.etcd backup.db")
         .flags(export::FLAGS)
+        .completes(&[File, File])
         .of(OWN),
     command(Cluster, "snapshot restore", |c| ready(snapshot::restore(c)).boxed())
         .about("Creates a member's data directory from a snapshot or from etcd's data")
@@ -178,12 +179,15 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<report or data directory>...")
         .example("survivor compare m1.json m2.json")
         .flags(survivor::COMPARE_FLAGS)
+        .completes(&[Files])
+        .formats(&[Json, Simple, Table])
         .of(OWN),
     command(Cluster, "survivor report", |c| ready(survivor::report(c)).boxed())
         .about("Summarizes a stopped member's data for survivor compare")
         .usage("<data directory> [options]")
         .example("survivor report m1.etcd")
         .flags(survivor::REPORT_FLAGS)
+        .completes(&[File])
         .of(OWN),
     command(Cluster, "hashkv", |c| ready(offline::hash(c)).boxed())
         .about("Shows a hash of the key-value history in a snapshot file")
@@ -359,12 +363,14 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Verifies a snapshot file and writes it to stdout, to copy it out of a pod")
         .usage("<filename>")
         .example("kubernetes download /backups/backup.db")
+        .completes(&[File])
         .of(OWN),
     command(Cluster, "kubernetes restore", |c| ready(kubernetes::restore(c)).boxed())
         .about("Restores a snapshot (- for stdin) as the Helm chart's first member")
         .usage("<statefulset> <filename> [options]")
         .example("kubernetes restore quorate backup.db --domain quorate-members.default.svc")
         .flags(kubernetes::RESTORE_FLAGS)
+        .completes(&[Text, File])
         .of(OWN),
     command(Cluster, "kubernetes scale", |c| kubernetes::scale(c).boxed())
         .about("Adds or removes the members and pods of the Helm chart's StatefulSet")
@@ -434,6 +440,8 @@ mod tests {
                     .heads()
                     .any(|head| head.first_word() == command.first_word() && head.section == command.section)
             );
+            let takes_path = command.usage.contains("file") || command.usage.contains("directory");
+            assert_eq!(command.arguments.iter().any(|it| matches!(it, File | Files)), takes_path, "{}", command.name);
             let words = command.example.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             let (Found::Command(found), rest) = find(&program, words).unwrap() else { panic!("{}", command.example) };
             assert_eq!(found.name, command.name);
