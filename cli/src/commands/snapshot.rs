@@ -1,18 +1,27 @@
 //! `snapshot restore` and `snapshot status`. Both work on files and do not contact a server. (etcdutl)
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use quorate_etcd::initial_cluster::InitialCluster;
+use futures_util::future::join_all;
+use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::initial_cluster::{
+    InitialCluster, are_equal_with, initial_members, may_be_equal, own_member_with, parse_url, parts,
+};
 use quorate_etcd::snapshot::status as read;
+use quorate_member::service::cluster::cluster_id;
 use quorate_member::survivor::Survivor;
+use quorate_member::url::{Address, Url};
 use quorate_storage::restore::{Restore, RestoreError, restore as make};
 use quorate_storage::{conversion, offline};
+use quorate_system::net;
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
-use crate::flags::Flag;
+use crate::flags::{Args, Flag};
 use crate::json::{Object, string};
 use crate::logging;
 use crate::progress::Progress;
@@ -48,7 +57,7 @@ If etcd was killed or crashed, its last acknowledged writes are missing. To incl
 cleanly or take a snapshot.";
 
 /// `snapshot restore`. Warns if the source is a data directory, because recent writes may then be missing.
-pub(super) fn restore(context: &Context) -> Result<()> {
+pub(super) async fn restore(context: &Context) -> Result<()> {
     let file = PathBuf::from(context.only_argument("snapshot restore requires exactly one argument")?);
     let args = &context.args;
     let bump = args.uint("bump-revision");
@@ -61,13 +70,7 @@ pub(super) fn restore(context: &Context) -> Result<()> {
         given => PathBuf::from(given),
     };
     let wal_dir = Some(args.string("wal-dir")).filter(|given| !given.is_empty()).map(PathBuf::from);
-    let initial_cluster = InitialCluster::parse(
-        name,
-        args.string("initial-cluster"),
-        args.string("initial-cluster-token"),
-        args.string("initial-advertise-peer-urls"),
-    );
-    let initial_cluster = initial_cluster.map_err(|refusal| Failure::error(refusal.to_string()))?;
+    let initial_cluster = initial_cluster(args).await.map_err(|refusal| Failure::error(refusal.to_string()))?;
     let skip_hash_check = args.bool("skip-hash-check");
     if offline::data_dir_of_state(&file).is_some() {
         eprintln!("Warning: only the applied state is read, not the write-ahead log, so recent writes may be missing.");
@@ -117,6 +120,31 @@ pub(super) fn restore(context: &Context) -> Result<()> {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);
     }
     Ok(())
+}
+
+/// Reads the restored cluster from the flags. As in etcd, a host name in this member's peer URLs matches its IP address.
+async fn initial_cluster(args: &Args) -> std::result::Result<InitialCluster, ConfigError> {
+    let name = args.string("name");
+    let advertised = parts(args.string("initial-advertise-peer-urls")).map(parse_url);
+    let advertised = advertised.collect::<std::result::Result<Vec<Url>, _>>()?;
+    let members = initial_members(args.string("initial-cluster"), args.string("initial-cluster-token"))?;
+    let mut compared = Vec::new();
+    for listed in members.iter().filter(|member| member.name == name).flat_map(|member| &member.peer_urls) {
+        if !advertised.contains(listed) {
+            compared.extend(advertised.iter().filter(|url| may_be_equal(listed, url)).flat_map(|url| [listed, url]));
+        }
+    }
+    let found = join_all(compared.iter().copied().map(addresses)).await;
+    let found: BTreeMap<&Url, _> = compared.into_iter().zip(found).collect();
+    let resolve = |url: &Url| found.get(url).cloned().unwrap_or_default();
+    let member = own_member_with(&members, name, &advertised, |urls, others| are_equal_with(urls, others, resolve))?;
+    Ok(InitialCluster { member, cluster: cluster_id(members.iter().map(|member| member.id)), members })
+}
+
+/// Returns the addresses of `url`, or none if the lookup fails or times out.
+async fn addresses(url: &Url) -> Vec<SocketAddr> {
+    let Address::Tcp { host, port } = url.address() else { return Vec::new() };
+    net::resolve(host, *port).await.unwrap_or_default()
 }
 
 fn is_etcd_folder(path: &Path) -> bool {

@@ -153,7 +153,7 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(export::FLAGS)
         .completes(&[File, File])
         .of(OWN),
-    command(Cluster, "snapshot restore", |c| ready(snapshot::restore(c)).boxed())
+    command(Cluster, "snapshot restore", |c| snapshot::restore(c).boxed())
         .about("Creates a member's data directory from a snapshot or from etcd's data")
         .usage("[options] <filename>")
         .example("snapshot restore backup.db --data-dir m1.etcd")
