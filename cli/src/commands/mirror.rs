@@ -1,9 +1,9 @@
 //! `make-mirror`: copies keys to another cluster, and then every change to them.
 
-mod batch;
+mod destination;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,21 +12,17 @@ use quorate_api::etcdserverpb::{
 };
 use quorate_api::mvccpb::Event;
 use quorate_api::mvccpb::event::EventType;
-use quorate_client::grpc::outcome;
-use quorate_member::client::{Outcome, backoff};
-use tonic::{Code, Status};
 
-use self::batch::Change;
-use crate::cause::{tell_why_waiting, why_none};
+use self::destination::{Change, Destination, FENCE};
+use crate::cause::tell_why_waiting;
 use crate::client::{Client, Config};
 use crate::commands::{Context, GLOBAL_FLAGS, kv};
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::global;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
-use crate::terminal;
 use crate::watcher::Watcher;
 
 pub(super) const FLAGS: &[Flag] = &[
@@ -66,14 +62,14 @@ pub(super) async fn mirror(context: &Context) -> Result<()> {
         (false, "") => prefix,
         (false, replacement) => replacement,
     };
+    let progress = Progress::endless("connecting");
     let mirror = Mirror {
-        destination,
+        destination: Destination::new(destination, &progress),
         prefix: prefix.to_owned(),
         replacement: replacement.to_owned(),
         max_ops: usize::try_from(args.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1),
-        revision: AtomicI64::new(0),
         copied: AtomicU64::new(0),
-        progress: Progress::endless("connecting"),
+        progress: &progress,
     };
     let revision = args.int("rev") - 1;
     tokio::select! {
@@ -116,20 +112,18 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
     Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..global::config(context.program.tool, &global)? })
 }
 
-struct Mirror {
-    destination: Client,
+struct Mirror<'a> {
+    destination: Destination<'a>,
     prefix: String,
     /// The prefix that replaces `prefix` at the destination.
     replacement: String,
     max_ops: usize,
-    /// The destination's revision after the previous transaction.
-    revision: AtomicI64,
     /// Keys and changes written so far.
     copied: AtomicU64,
-    progress: Progress,
+    progress: &'a Progress,
 }
 
-impl Mirror {
+impl Mirror<'_> {
     /// Mirrors the changes after `revision`. If `revision` is not positive, copies all keys first.
     async fn run(&self, source: &Arc<Client>, revision: i64) -> Result<()> {
         if self.replacement.starts_with(&self.prefix) && self.is_at(source).await {
@@ -160,16 +154,18 @@ impl Mirror {
     async fn is_at(&self, source: &Client) -> bool {
         let cluster = |status: StatusResponse| status.header.map(|header| header.cluster_id);
         let Ok(from) = source.status(StatusRequest {}).await else { return false };
-        let Ok(to) = self.until_answered(may_pass, || self.destination.status(StatusRequest {})).await else {
+        let Ok(to) = self.destination.status().await else {
             return false;
         };
         if cluster(from) != cluster(to) {
             return false;
         }
         // Separate clusters that were started with the same flags have the same ID, so test whether they share a lease.
-        let Ok(lease) = self.destination.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await else { return false };
+        let Ok(lease) = self.destination.client.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await else {
+            return false;
+        };
         let found = source.lease_time_to_live(LeaseTimeToLiveRequest { id: lease.id, keys: false }).await;
-        let _ = self.destination.release(lease.id).await; // It expires by itself.
+        let _ = self.destination.client.release(lease.id).await; // It expires by itself.
         found.is_ok_and(|found| found.ttl > 0)
     }
 
@@ -218,7 +214,8 @@ impl Mirror {
     async fn write(&self, changes: Vec<Change>) -> Result<()> {
         let mut txn = Vec::new();
         let mut bytes = 0;
-        for change in changes {
+        // The source has a fence of its own if it is the destination of another mirror.
+        for change in changes.into_iter().filter(|change| change.key != FENCE) {
             if txn.len() == self.max_ops || !txn.is_empty() && bytes + change.size() > TXN_BYTES {
                 self.commit(&std::mem::take(&mut txn)).await?;
                 bytes = 0;
@@ -229,74 +226,11 @@ impl Mirror {
         self.commit(&txn).await
     }
 
-    /// Writes `changes` in one transaction, and waits for the destination if it is unavailable.
     async fn commit(&self, changes: &[Change]) -> Result<()> {
-        // The guard fails if another client has written one of the keys.
-        for conflicts in 0.. {
-            let guarded = batch::guarded(changes, self.revision.load(Ordering::Relaxed));
-            let response = match self.until_answered(may_pass, || self.destination.txn(guarded.clone())).await {
-                // The guard needs permission to read, and makes the request larger.
-                Err(status)
-                    if matches!(
-                        status.code(),
-                        Code::PermissionDenied | Code::InvalidArgument | Code::ResourceExhausted
-                    ) =>
-                {
-                    self.until_answered(is_not_executed, || self.destination.txn(batch::unguarded(changes))).await?
-                }
-                answer => answer?,
-            };
-            self.revision.store(response.header.map_or(0, |header| header.revision), Ordering::Relaxed);
-            if batch::is_applied(changes, &response) {
-                break;
-            }
-            // Pause only after every second conflict, because a pause makes the next conflict more likely.
-            if conflicts % 2 == 1 {
-                tokio::time::sleep(backoff(conflicts / 2)).await;
-            }
-        }
+        self.destination.commit(changes).await?;
         self.copied.fetch_add(changes.len() as u64, Ordering::Relaxed);
         Ok(())
     }
-
-    /// Repeats `call` for as long as it fails with a status that `is_repeated` accepts.
-    async fn until_answered<T, F: Future<Output = std::result::Result<T, Status>>>(
-        &self,
-        is_repeated: fn(&Status) -> bool,
-        call: impl Fn() -> F,
-    ) -> std::result::Result<T, Status> {
-        let mut failures = 0;
-        loop {
-            match call().await {
-                Err(status) if is_repeated(&status) => {
-                    if failures == 0 && terminal::is_enabled() {
-                        let why = why_none(self.destination.config()).await;
-                        let why = why
-                            .unwrap_or_else(|| format!("the destination does not respond: {}", status_text(&status)));
-                        self.progress.note(&format!("Waiting: {why}."));
-                    }
-                    tokio::time::sleep(backoff(failures)).await;
-                    failures += 1;
-                }
-                answer => return answer,
-            }
-        }
-    }
-}
-
-/// Whether a call that failed with `status` may succeed later.
-fn may_pass(status: &Status) -> bool {
-    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
-    is_not_executed(status)
-        || outcome(status) == Outcome::Unknown
-        || is_cut && !status.message().starts_with("etcdserver: ")
-}
-
-/// Whether a write that failed with `status` has had no effect, and may succeed later.
-fn is_not_executed(status: &Status) -> bool {
-    // A destination that is a learner keeps refusing.
-    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
-        || status.message() == "etcdserver: too many requests"
 }
 
 fn mod_revision(event: &Event) -> i64 {
