@@ -30,6 +30,10 @@ use crate::json::Object;
 /// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
 
+/// How long a connected endpoint may take to answer a step that the command timeout does not limit, such as opening a watch.
+/// The step is then retried on a new connection. Pings do not detect this case, because a proxy may answer them.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The connection settings of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -217,7 +221,7 @@ impl Client {
             (Some(token), _) => Ok(Some(token.clone())),
             (None, Some((name, password))) => {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-                match AuthClient::new(attempt).authenticate(request).await {
+                match self.answered(AuthClient::new(attempt).authenticate(request)).await {
                     Ok(response) => Ok(Some(response.into_inner().token)),
                     // Without authentication, calls need no token.
                     Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
@@ -226,6 +230,12 @@ impl Client {
             }
             (None, None) => Ok(None),
         }
+    }
+
+    /// Waits for `response` for [`ANSWER_TIMEOUT`], or for the command timeout if that is longer.
+    async fn answered<T>(&self, response: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let limit = self.config.command_timeout.unwrap_or_default().max(ANSWER_TIMEOUT);
+        timeout(limit, response).await.unwrap_or_else(|_| Err(Status::unavailable("the endpoint does not respond")))
     }
 
     /// Drops the current connection, so that the next call uses the next endpoint. Call this after a stream has failed.

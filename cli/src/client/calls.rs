@@ -209,7 +209,7 @@ impl Client {
         let mut request = self.request(token, requests);
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
         let mut client = WatchClient::new(attempt).max_decoding_message_size(self.config.max_recv_bytes);
-        Ok(client.watch(request).await?.into_inner())
+        Ok(self.answered(client.watch(request)).await?.into_inner())
     }
 
     /// Opens a snapshot stream. The command timeout applies to the entire stream. (etcd: Snapshot)

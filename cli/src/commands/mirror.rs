@@ -15,7 +15,7 @@ use quorate_api::mvccpb::event::EventType;
 
 use self::destination::{Change, Destination, FENCE};
 use crate::cause::tell_why_waiting;
-use crate::client::{Client, Config};
+use crate::client::{ANSWER_TIMEOUT, Client, Config};
 use crate::commands::{Context, GLOBAL_FLAGS, kv};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -153,7 +153,7 @@ impl Mirror<'_> {
     /// Whether the destination is the same cluster as `source`. Returns false if a call fails.
     async fn is_at(&self, source: &Client) -> bool {
         let cluster = |status: StatusResponse| status.header.map(|header| header.cluster_id);
-        let Ok(from) = source.status(StatusRequest {}).await else { return false };
+        let Ok(from) = read(source, || source.status(StatusRequest {})).await else { return false };
         let Ok(to) = self.destination.status().await else {
             return false;
         };
@@ -164,7 +164,8 @@ impl Mirror<'_> {
         let Ok(lease) = self.destination.client.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await else {
             return false;
         };
-        let found = source.lease_time_to_live(LeaseTimeToLiveRequest { id: lease.id, keys: false }).await;
+        let found =
+            read(source, || source.lease_time_to_live(LeaseTimeToLiveRequest { id: lease.id, keys: false })).await;
         let _ = self.destination.client.release(lease.id).await; // It expires by itself.
         found.is_ok_and(|found| found.ttl > 0)
     }
@@ -181,7 +182,7 @@ impl Mirror<'_> {
                 revision,
                 ..Default::default()
             };
-            let page = source.range(request).await?;
+            let page = read(source, || source.range(request.clone())).await?;
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
@@ -230,6 +231,19 @@ impl Mirror<'_> {
         self.destination.commit(changes).await?;
         self.copied.fetch_add(changes.len() as u64, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+/// Makes a read at `source`, and repeats it on a new connection if it gets no response. The timeout doubles each time,
+/// because a large response may need longer on a slow link.
+async fn read<F: Future>(source: &Client, call: impl Fn() -> F) -> F::Output {
+    let mut limit = ANSWER_TIMEOUT;
+    loop {
+        if let Ok(response) = tokio::time::timeout(limit, call()).await {
+            return response;
+        }
+        source.disconnect();
+        limit = limit.saturating_mul(2);
     }
 }
 
