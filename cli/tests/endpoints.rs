@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{Cluster, command, ctl, quoratectl};
+use crate::processes::{Cluster, command, ctl, quoratectl};
 
 /// What it prints; it must succeed.
 fn output(endpoints: &str, args: &[&str]) -> String {

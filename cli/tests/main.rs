@@ -5,14 +5,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests open plain sockets")]
 
+mod cluster;
 mod completion;
 mod endpoints;
 mod etcdctl;
 mod offline;
 mod print;
+mod processes;
 mod script_differential;
 mod scripts;
 mod v2_backup;
-
-#[path = "support/cluster.rs"]
-mod cluster;

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use self::generate::{LAST_KEY, Script};
 use self::recorder::{Recorder, Sent};
-use crate::cluster::{command, quoratectl};
+use crate::processes::{command, quoratectl};
 
 #[derive(Debug, PartialEq)]
 enum Outcome {

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
-use crate::cluster::{Cluster, command, quoratectl};
+use crate::processes::{Cluster, command, quoratectl};
 
 /// Runs `program` with `stdin`.
 fn run(program: &Path, endpoints: &str, args: &[&str], stdin: &[u8]) -> Output {

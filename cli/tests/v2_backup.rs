@@ -1,6 +1,6 @@
 //! Backups of a cluster that has only v2 authentication.
 
-use crate::cluster::{Cluster, command, ctl, quoratectl};
+use crate::processes::{Cluster, command, ctl, quoratectl};
 
 #[test]
 fn a_backup_of_protected_v2_data_needs_the_v2_password() {

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::command::{Going, OnTerminal, quoratectl, run, wait_for};
-use crate::server::Server;
+use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
+use super::server::Server;
 
 fn names(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> =

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate_launcher::{Cluster, etcd};
 
-use crate::command::Going;
-use crate::server::Server;
+use super::command::Going;
+use super::server::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const AS_ROOT: &str =

@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use crate::command::{Going, run};
-use crate::server::Server;
+use super::command::{Going, run};
+use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_key_stays_when_a_check_is_interrupted() {

@@ -4,8 +4,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use crate::command::{OnTerminal, run, wait_for};
-use crate::server::Server;
+use super::command::{OnTerminal, run, wait_for};
+use super::server::Server;
 
 fn complete(endpoint: &str, words: &[&str]) -> Vec<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));

@@ -5,8 +5,8 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use crate::command::run;
-use crate::server::Server;
+use super::command::run;
+use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_backup_is_named_and_a_good_one_is_not() {

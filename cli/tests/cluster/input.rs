@@ -6,8 +6,8 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixListener;
 
-use crate::command::{quoratectl, run};
-use crate::server::Server;
+use super::command::{quoratectl, run};
+use super::server::Server;
 
 /// Runs quoratectl with `input` on stdin. Returns its exit code and its stderr.
 fn run_with(endpoint: &str, words: &[&str], input: File) -> (Option<i32>, String) {

@@ -1,7 +1,7 @@
 //! A command skips a learner among its endpoints, and examines it with a token from a voter.
 
-use crate::command::run;
-use crate::server::Server;
+use super::command::run;
+use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_or_login_that_a_learner_refuses_goes_to_the_next_endpoint() {

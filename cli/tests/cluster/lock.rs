@@ -2,8 +2,8 @@
 
 use std::fs::File;
 
-use crate::command::{Going, run, wait_for};
-use crate::server::Server;
+use super::command::{Going, run, wait_for};
+use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_is_lost_while_its_program_runs_is_not_passed_over() {

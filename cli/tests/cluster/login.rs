@@ -3,8 +3,8 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 
-use crate::command::{quoratectl, run};
-use crate::server::Server;
+use super::command::{quoratectl, run};
+use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_watch_on_an_old_stream_logs_in_again() {

@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::command::{Going, run};
-use crate::server::Server;
+use super::command::{Going, run};
+use super::server::Server;
 
 /// Waits until `key` has `value`.
 fn wait_for(endpoint: &str, key: &str, value: &str) {

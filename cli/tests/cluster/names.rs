@@ -1,7 +1,7 @@
 //! Control characters in names are escaped for people, and kept for scripts.
 
-use crate::command::{OnTerminal, quoratectl, run};
-use crate::server::Server;
+use super::command::{OnTerminal, quoratectl, run};
+use super::server::Server;
 
 const NAME: &str = "a\nb\x1b]0;title\x07\u{9b}";
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_server::config::Invocation;
 use quorate_server::launch::{Running, launch};
 
-use crate::command::run;
+use super::command::run;
 
 fn endpoint(directory: &Path, number: usize) -> String {
     format!("unix://{}/m{number}.sock", directory.display())

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::command::quoratectl;
-use crate::server::Server;
+use super::command::quoratectl;
+use super::server::Server;
 
 /// Lists `path` and everything in it with the time of the last change to its contents, owner or mode.
 fn changes(path: &Path) -> Vec<(PathBuf, i64, i64)> {

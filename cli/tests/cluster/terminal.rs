@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use crate::command::{OnTerminal, quoratectl, run};
-use crate::server::Server;
+use super::command::{OnTerminal, quoratectl, run};
+use super::server::Server;
 
 #[test]
 fn an_interrupted_password_leaves_a_visible_terminal() {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Outcome, find, run, run_with, skip};
-use crate::cluster::{Cluster, quoratectl};
+use crate::processes::{Cluster, quoratectl};
 
 /// Command lines in the format of [`super::COMMANDS`]. Their output does not depend on the cluster's addresses.
 const COMMANDS: &str = include_str!("v2.txt");

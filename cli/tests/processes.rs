@@ -44,12 +44,12 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a cluster and waits until every member serves.
     pub(crate) fn start(size: usize) -> Self {
-        Self::start_as("cluster::member", size)
+        Self::start_as("processes::member", size)
     }
 
     /// Starts a cluster with `--enable-v2` and waits until every member serves.
     pub(crate) fn start_with_v2(size: usize) -> Self {
-        Self::start_as("cluster::member_with_v2", size)
+        Self::start_as("processes::member_with_v2", size)
     }
 
     fn start_as(test: &str, size: usize) -> Self {
