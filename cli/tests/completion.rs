@@ -1,8 +1,9 @@
-//! Runs the scripts that `completion` generates in real shells. Only bash is required, unless `QUORATE_CI` is set.
+//! Runs the scripts that `completion` generates in real shells.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
+
+use quorate_launcher::programs;
 
 /// Completes `words`, the last of which is under the cursor: bash gives them to the function as it splits them.
 const BASH: &str = r#"
@@ -23,15 +24,13 @@ words=("$@") CURRENT=$# PREFIX=${@[-1]}
 _etcdctl
 "#;
 
-fn shell(folder: &Path, program: &str, args: &[&str], line: &str) -> Option<String> {
+fn shell(folder: &Path, program: &str, args: &[&str], line: &str) -> String {
     let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
-    let mut command = Command::new(program);
+    let mut command = programs::command(program);
     // There is no such socket in the folder: what would be asked from the cluster is left out.
     command.env("PATH", path).env("HOME", folder).env("ETCDCTL_ENDPOINTS", "unix://none").env("LINE", line);
     let output = command.args(args).current_dir(folder).output();
-    assert!(output.is_ok() || std::env::var_os("QUORATE_CI").is_none(), "skipped: no {program}");
-    let output = output.ok()?;
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.unwrap_or_else(|error| panic!("this test needs {program}: {error}")).stdout).unwrap()
 }
 
 fn folder() -> tempfile::TempDir {
@@ -59,12 +58,13 @@ fn bash_completes_commands_flags_and_values() {
     ];
     for (line, words, expected) in cases {
         let args = [&["-c", BASH, "bash"][..], words].concat();
-        let found = shell(folder.path(), "bash", &args, line).expect("bash is there");
+        let found = shell(folder.path(), "bash", &args, line);
         assert_eq!(found.split_whitespace().collect::<Vec<_>>().join(" "), expected, "{line}");
     }
 }
 
 #[test]
+#[ignore = "needs fish"]
 fn fish_completes_with_descriptions() {
     let folder = folder();
     let script = "etcdctl completion fish | source; complete -C \"$LINE\"";
@@ -72,12 +72,13 @@ fn fish_completes_with_descriptions() {
         ("etcdctl lease gr", "grant\t"),
         ("etcdctl get --consistency=", "--consistency=l\tlinearizable\n--consistency=s\tserializable\n"),
     ] {
-        let Some(found) = shell(folder.path(), "fish", &["-c", script], line) else { return };
+        let found = shell(folder.path(), "fish", &["-c", script], line);
         assert!(found.starts_with(expected), "{line}: {found}");
     }
 }
 
 #[test]
+#[ignore = "needs zsh"]
 fn zsh_completes_with_descriptions() {
     let folder = folder();
     let cases: [(&[&str], &str); 4] = [
@@ -88,7 +89,7 @@ fn zsh_completes_with_descriptions() {
     ];
     for (words, expected) in cases {
         let args = [&["-f", "-c", ZSH, "zsh"][..], words].concat();
-        let Some(found) = shell(folder.path(), "zsh", &args, "") else { return };
+        let found = shell(folder.path(), "zsh", &args, "");
         assert!(found.starts_with(expected), "{words:?}: {found}");
     }
 }
@@ -97,7 +98,7 @@ fn zsh_completes_with_descriptions() {
 fn scripts_of_etcds_tools_find_what_they_ask() {
     let folder = folder();
     let ask = |command: &str| {
-        let output = Command::new(folder.path().join("etcdctl")).args([command, "lease", "gr"]).output().unwrap();
+        let output = programs::command(folder.path().join("etcdctl")).args([command, "lease", "gr"]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     assert!(ask("__complete").starts_with("grant\t"));
@@ -107,8 +108,9 @@ fn scripts_of_etcds_tools_find_what_they_ask() {
 #[test]
 fn every_shell_has_a_script_and_other_names_are_refused() {
     let folder = folder();
-    let run =
-        |shell: &[&str]| Command::new(folder.path().join("etcdctl")).arg("completion").args(shell).output().unwrap();
+    let run = |shell: &[&str]| {
+        programs::command(folder.path().join("etcdctl")).arg("completion").args(shell).output().unwrap()
+    };
     for shell in ["bash", "fish", "powershell", "zsh"] {
         let output = run(&[shell]);
         let script = String::from_utf8(output.stdout).unwrap();

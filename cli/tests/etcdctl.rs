@@ -1,8 +1,5 @@
 //! Runs the same commands with etcdctl and with quoratectl, each against its own etcd in the same state. Their output
 //! must match byte for byte.
-//!
-//! `QUORATE_ETCD` names the directory with `etcd` and `etcdctl` 3.5. If it is not set, `PATH` is searched. Without
-//! these programs, the tests are skipped, or fail if `QUORATE_CI=1`.
 
 mod v2;
 
@@ -10,9 +7,12 @@ use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use quorate_launcher::programs;
 
 /// Each line is split like a shell would; `<` begins what goes to stdin, in Go's escapes.
 const COMMANDS: &str = r#"
@@ -261,13 +261,15 @@ impl Etcd {
         let port = || quorate_launcher::free_port().unwrap();
         let (client, peer) = (port(), port());
         // Both get the same member and cluster IDs, since these come from the advertised URL.
-        let child = Command::new(binary)
+        static ADVERTISED: LazyLock<[String; 2]> = LazyLock::new(|| [closed_url(), closed_url()]);
+        let [client_url, peer_url] = &*ADVERTISED;
+        let child = programs::command(binary)
             .arg(format!("--data-dir={}", dir.path().join("data").display()))
             .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-            .arg("--advertise-client-urls=http://127.0.0.1:1")
+            .arg(format!("--advertise-client-urls={client_url}"))
             .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-            .arg("--initial-advertise-peer-urls=http://127.0.0.1:2")
-            .arg("--initial-cluster=default=http://127.0.0.1:2")
+            .arg(format!("--initial-advertise-peer-urls={peer_url}"))
+            .arg(format!("--initial-cluster=default={peer_url}"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -290,6 +292,11 @@ impl Drop for Etcd {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Returns the URL of a port that this process has reserved, and on which nothing listens.
+fn closed_url() -> String {
+    format!("http://127.0.0.1:{}", quorate_launcher::free_port().unwrap())
 }
 
 fn page_contains(port: u16, path: &str, text: &str) -> bool {
@@ -316,11 +323,7 @@ fn run_with(vars: &[(&str, &str)], binary: &Path, endpoint: &str, line: &str) ->
         Some((words, stdin)) => (words, quorate_cli::go::unquote(stdin).unwrap()),
         None => (line, Vec::new()),
     };
-    let mut command = Command::new(binary);
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
-        command.env_remove(name);
-    }
-    let mut child = command
+    let mut child = programs::command(binary)
         .envs(vars.iter().copied())
         .arg("--endpoints")
         .arg(endpoint)
@@ -337,25 +340,10 @@ fn run_with(vars: &[(&str, &str)], binary: &Path, endpoint: &str, line: &str) ->
     Outcome { code: output.status.code(), stdout: output.stdout.escape_ascii().to_string(), error: error.to_owned() }
 }
 
-fn find(name: &str) -> Option<PathBuf> {
-    let folders = std::env::var_os("QUORATE_ETCD").or_else(|| std::env::var_os("PATH"))?;
-    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
-}
-
-fn skip(why: &str) {
-    assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: {why}");
-    eprintln!("skipped: {why}");
-}
-
 #[test]
+#[ignore = "needs etcd 3.5 and etcdctl 3.5"]
 fn quoratectl_prints_what_etcdctl_prints() {
-    let (Some(etcd), Some(etcdctl)) = (find("etcd"), find("etcdctl")) else {
-        return skip("no etcd and etcdctl in QUORATE_ETCD or PATH to compare with");
-    };
-    let version = run(&etcdctl, "127.0.0.1:1", "version").stdout;
-    if !version.starts_with("etcdctl version: 3.5.") {
-        return skip(&format!("other versions print other shapes: {version}"));
-    }
+    let [etcd, etcdctl] = ["etcd", "etcdctl"].map(|program| programs::etcd_release("3.5", program));
     let (theirs, ours) = (Etcd::start(&etcd), Etcd::start(&etcd));
     let quoratectl = Path::new(env!("CARGO_BIN_EXE_quoratectl"));
     let mut different = Vec::new();
@@ -370,9 +358,9 @@ fn quoratectl_prints_what_etcdctl_prints() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn migrate_status_names_the_obstacles_of_a_real_etcd() {
-    let Some(etcd) = find("etcd") else { return skip("no etcd in QUORATE_ETCD or PATH") };
-    let etcd = Etcd::start(&etcd);
+    let etcd = Etcd::start(&programs::etcd("etcd"));
     let status = || run(Path::new(env!("CARGO_BIN_EXE_quoratectl")), &etcd.endpoint, "migrate status");
     let Outcome { code, stdout, .. } = status();
     assert_eq!(code, Some(1), "{stdout}");

@@ -4,17 +4,14 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
+
+use quorate_launcher::programs;
 
 /// Runs `line` in `folder`: the exit code, and what is printed on stderr.
 fn run(folder: &Path, line: &str) -> (i32, String) {
     let words: Vec<&str> = line.split(' ').collect();
-    let output = Command::new(folder.join("bin").join(words[0]))
-        .args(&words[1..])
-        .current_dir(folder)
-        .env_clear()
-        .output()
-        .unwrap();
+    let output =
+        programs::command(folder.join("bin").join(words[0])).args(&words[1..]).current_dir(folder).output().unwrap();
     assert!(output.stdout.is_empty(), "{line}");
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }

@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb::*;
 use quorate_api::mvccpb::event::EventType;
 use quorate_api::mvccpb::{Event, KeyValue};
 use quorate_cli::print::*;
+use quorate_launcher::programs;
 
 fn header() -> Option<ResponseHeader> {
     let (cluster_id, member_id) = (13_455_796_455_940_752_355, 443_629_905_751_424_238);
@@ -259,7 +260,7 @@ fn flags_and_variables_that_are_not_utf8_are_refused() {
     use std::os::unix::ffi::OsStrExt as _;
     let odd = std::ffi::OsStr::from_bytes(b"\xff");
     let run = |args: &[&std::ffi::OsStr], variable: &str| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quoratectl"));
+        let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
         let output = command.args(args).env(variable, odd).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };

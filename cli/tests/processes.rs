@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use quorate_launcher::{Process, test_program};
+use quorate_launcher::{Process, programs, test_program};
 use quorate_server::config::{Extras, Invocation};
 use quorate_server::launch::launch_with_extras;
 
@@ -59,12 +59,9 @@ impl Cluster {
     }
 }
 
-/// Returns a command that runs `program`, quoratectl or etcdctl, on these endpoints and ignores `ETCDCTL_*` variables.
+/// Returns a command that runs `program`, quoratectl or etcdctl, on these endpoints.
 pub(crate) fn command(program: &Path, endpoints: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
-        command.env_remove(name);
-    }
+    let mut command = programs::command(program);
     command.arg("--endpoints").arg(endpoints).args(args).stdin(Stdio::null());
     command
 }

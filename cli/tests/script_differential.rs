@@ -1,18 +1,17 @@
 //! Gives the same generated `txn` and `watch -i` scripts to etcdctl 3.7 and to quoratectl, and compares their exit codes and
 //! the requests that they send. Where etcdctl silently drops part of a script, quoratectl must refuse the script.
 //!
-//! etcdctl is looked for in `QUORATE_ETCD`, or else in `PATH`. Without version 3.7 there, nothing is compared, unless
-//! `QUORATE_CI=1`: then `ci/etcd.sh` builds it. `QUORATE_SEEDS=1000..5000` chooses the scripts.
+//! `QUORATE_SEEDS=1000..5000` chooses the scripts.
 
 mod generate;
 mod recorder;
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
-use std::sync::LazyLock;
 use std::time::Duration;
 
+use quorate_launcher::programs;
 use tokio::io::AsyncWriteExt as _;
 
 use self::generate::{LAST_KEY, Script};
@@ -24,8 +23,6 @@ enum Outcome {
     Sent(Vec<Sent>),
     Refused(Option<i32>),
 }
-
-static ETCDCTL: LazyLock<Option<PathBuf>> = LazyLock::new(|| quorate_launcher::etcd::etcdctl_3_7().unwrap());
 
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("QUORATE_SEEDS") else { return 0..100 };
@@ -62,7 +59,7 @@ async fn run(program: &Path, arguments: &[&str], script: &[u8]) -> Outcome {
 }
 
 async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
-    let Some(etcdctl) = &*ETCDCTL else { return eprintln!("skipped: no etcdctl 3.7 in QUORATE_ETCD or PATH") };
+    let etcdctl = &programs::etcd_release("3.7", "etcdctl");
     let (mut different, mut accepted) = (Vec::new(), 0);
     for seed in seeds() {
         let Script { text, is_lossy } = generate(seed);
@@ -81,11 +78,13 @@ async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl 3.7"]
 async fn transactions_are_read_as_by_etcdctl() {
     compare(&["txn"], generate::txn).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl 3.7"]
 async fn watches_are_read_as_by_etcdctl() {
     compare(&["watch", "-i"], generate::watches).await;
 }

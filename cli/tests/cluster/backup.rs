@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate_launcher::programs;
 use rustix::process::Signal;
 
 use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
@@ -63,7 +64,7 @@ async fn a_restore_as_etcdutl_says_what_scripts_wait_for() {
     let path = |name: &str| folder.path().join(name);
     assert_eq!(run(&server.endpoint, &["snapshot", "save", path("x.db").to_str().unwrap()]).0, Some(0));
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quoratectl"), path("etcdutl")).unwrap();
-    let mut restore = std::process::Command::new(path("etcdutl"));
+    let mut restore = programs::command(path("etcdutl"));
     restore.args(["snapshot", "restore", "x.db", "--data-dir", "new"]).current_dir(folder.path());
     let log = String::from_utf8(restore.output().unwrap().stderr).unwrap();
     let lines: Vec<&str> = log.lines().filter_map(|line| line.split('\t').nth(2)).collect();
@@ -98,7 +99,7 @@ async fn nothing_is_left_of_a_backup_that_fails_or_is_interrupted() {
     assert_eq!((code, names(folder.path())), (Some(5), vec![]), "{error}");
     let mut going = Going::start(&nobody, &["snapshot", "save", path]);
     while names(folder.path()).is_empty() {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(10));
     }
     // It listens for signals before it makes the file.
     assert_eq!(going.end(Signal::INT), -2);

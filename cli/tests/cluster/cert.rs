@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_launcher::{Cluster, etcd};
+use quorate_launcher::{Cluster, programs};
 
 use super::command::Going;
 use super::server::Server;
@@ -15,16 +14,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const AS_ROOT: &str =
     "--cacert pki/clients/root/ca.crt --cert pki/clients/root/client.crt --key pki/clients/root/client.key";
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-
-/// Returns whether OpenSSL 3 or later is installed. With `QUORATE_CI=1`, it must be.
-fn has_openssl() -> bool {
-    let is_installed = Shell::after(":").run("openssl version | grep '^OpenSSL [3-9]'").is_ok();
-    if !is_installed {
-        assert_ne!(std::env::var("QUORATE_CI").as_deref(), Ok("1"), "this test needs OpenSSL 3");
-        eprintln!("skipped: this test needs OpenSSL 3");
-    }
-    is_installed
-}
 
 /// A temporary directory in which shell commands run.
 struct Shell(tempfile::TempDir);
@@ -41,8 +30,8 @@ impl Shell {
         let programs = Path::new(env!("CARGO_BIN_EXE_quoratectl")).parent().unwrap().display();
         let path =
             format!("{programs}:{}/../node/deploy:{}", env!("CARGO_MANIFEST_DIR"), std::env::var("PATH").unwrap());
-        let mut command = Command::new("sh");
-        command.args(["-ec", &format!("exec 2>&1; {script}")]).current_dir(&self.0).env_clear().env("PATH", path);
+        let mut command = programs::command("sh");
+        command.args(["-ec", &format!("exec 2>&1; {script}")]).current_dir(&self.0).env("PATH", path);
         let output = command.output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }
@@ -90,10 +79,8 @@ impl Shell {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn each_certificate_is_valid_only_for_its_ca_and_purpose() {
-    if !has_openssl() {
-        return;
-    }
     let shell = Shell::after("umask 0; quoratectl cert create pki m=10.0.0.1,fd00::1,*.db.example --client root");
     for (ca, check, file, is_valid) in [
         ("ca", "sslserver -verify_ip fd00::1", "members/m/server", true),
@@ -132,7 +119,7 @@ fn a_command_that_fails_or_is_repeated_changes_no_file() {
         ("truncate -s 200 pki/members/m/server.crt", "renew pki", Some("server.crt: malformed PEM")),
         ("mkdir pki/members/m/server.crt.part", "renew pki", Some("could not write")),
         (":", "inspect pki", None),
-        ("openssl x509 -in pki/ca/ca.crt -outform der -out x.cer", "inspect x.cer", Some("is DER")),
+        ("grep -v CERTIFICATE pki/ca/ca.crt | base64 -d >x.cer", "inspect x.cer", Some("is DER")),
         (":", "inspect pki/ca/ca.crt pki/members/m/peer.crt", Some("not signed by any of these CAs")),
         ("cp pki/ca/ca.key pki/members/m/peer.key", "inspect pki", Some("does not match the key")),
         ("chmod 644 pki/ca/ca.key", "inspect pki -w table", Some("all users may read")),
@@ -164,10 +151,8 @@ fn renewal_keeps_owners_modes_links_and_the_rest_of_a_file() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn old_and_new_files_work_together_after_extending_a_ca_of_any_key_type() {
-    if !has_openssl() {
-        return;
-    }
     for key in ["rsa:2048", "ed25519", "ec -pkeyopt ec_paramgen_curve:P-384", "ec -pkeyopt ec_paramgen_curve:P-521"] {
         let shell = Shell::after(&format!(
             "mkdir -p pki/ca
@@ -184,10 +169,8 @@ fn old_and_new_files_work_together_after_extending_a_ca_of_any_key_type() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn certs_sh_keeps_its_ca() {
-    if !has_openssl() {
-        return;
-    }
     let shell = Shell::after("certs.sh new a; cp -a new old; certs.sh new b fd00::1; quoratectl cert renew new");
     shell.ok("cmp old/ca.key new/ca.key; openssl verify -CAfile old/ca.crt -verify_ip fd00::1 new/tls.crt");
     shell.fails("rm new/ca.key; certs.sh new c", "ca.key");
@@ -195,10 +178,8 @@ fn certs_sh_keeps_its_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs OpenSSL 3"]
 async fn doctor_reports_each_certificate_of_a_running_member_until_it_is_renewed() {
-    if !has_openssl() {
-        return;
-    }
     let shell = Shell::after("quoratectl cert create pki m --client root,app --ca-days 9");
     let server = Server::start_with(shell.0.path(), "unixs", &shell.member_flags("m")).await;
     let findings = |expected: &[&str]| shell.await_findings(&server.endpoint, expected);
@@ -227,16 +208,15 @@ async fn doctor_reports_each_certificate_of_a_running_member_until_it_is_renewed
 }
 
 #[test]
+#[ignore = "needs etcd 3.7 and etcdctl 3.7"]
 fn etcd_and_etcdctl_accept_the_files() {
-    let (Some(etcd), Some(etcdctl)) = (etcd::server_3_7().unwrap(), etcd::etcdctl_3_7().unwrap()) else {
-        return eprintln!("skipped: etcd 3.7 was not found");
-    };
+    let [etcd, etcdctl] = ["etcd", "etcdctl"].map(|program| programs::etcd_release("3.7", program));
     let shell = Shell::after("quoratectl cert create pki m0 m1 --client root,app");
     let mut cluster = Cluster::new(shell.0.path(), 2).unwrap();
     for number in 0..2 {
         let urls = cluster.arguments(number).into_iter().map(|flag| flag.replace("http://", "https://"));
         let files = shell.member_flags(&cluster.members[number].name);
-        cluster.processes[number].start(Command::new(&etcd).args(urls).args(files)).unwrap();
+        cluster.processes[number].start(programs::command(&etcd).args(urls).args(files)).unwrap();
     }
     let flags = format!("--endpoints https://{} {AS_ROOT}", cluster.endpoints()[0]);
     let ctl = format!("{} {flags}", etcdctl.display());

@@ -7,15 +7,13 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
 
 pub(crate) fn quoratectl(endpoint: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_") || name == "NO_COLOR") {
-        command.env_remove(name);
-    }
+    let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
     command.arg(format!("--endpoints={endpoint}")).args(words).env("TERM", "xterm").stdin(Stdio::null());
     command
 }
@@ -71,7 +69,7 @@ fn code(status: ExitStatus) -> i32 {
 /// Waits until the file at `path` contains `text`.
 pub(crate) fn wait_for(path: &Path, text: &str) {
     while !std::fs::read_to_string(path).is_ok_and(|found| found.contains(text)) {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
+
+use quorate_launcher::programs;
 
 use super::command::{OnTerminal, run, wait_for};
 use super::server::Server;
 
 fn complete(endpoint: &str, words: &[&str]) -> Vec<String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
     let output = command.arg("__complete").args(words).env("ETCDCTL_ENDPOINTS", endpoint).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     text.lines().filter(|line| !line.starts_with(':')).map(str::to_owned).collect()
@@ -76,9 +77,8 @@ async fn the_formats_that_are_offered_are_those_that_a_command_has() {
     }
 }
 
-/// What `shell` makes of each line when the Tab key is pressed behind it. `None` if there is no such shell, which is an error
-/// only where all must be there: with `QUORATE_CI`.
-fn press_tab(shell: &str, endpoint: &str, folder: &Path, lines: &[&str]) -> Option<Vec<String>> {
+/// What `shell` makes of each line when the Tab key is pressed behind it.
+fn press_tab(shell: &str, endpoint: &str, folder: &Path, lines: &[&str]) -> Vec<String> {
     let (flags, file, setup): (&[&str], _, _) = match shell {
         "bash" => (
             &["--noprofile", "--rcfile", "setup", "-i"],
@@ -102,13 +102,10 @@ fn press_tab(shell: &str, endpoint: &str, folder: &Path, lines: &[&str]) -> Opti
              function fish_prompt; printf 'type: '; end",
         ),
     };
-    if Command::new(shell).arg("--version").output().is_err() {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "no {shell}");
-        return None;
-    }
+    assert!(programs::command(shell).arg("--version").output().is_ok(), "this test needs {shell}");
     std::fs::write(folder.join(file), setup).unwrap();
     // Shells want a terminal that is theirs alone.
-    let mut command = Command::new("setsid");
+    let mut command = programs::command("setsid");
     let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
     command
         .args(["--ctty", shell])
@@ -131,11 +128,10 @@ fn press_tab(shell: &str, endpoint: &str, folder: &Path, lines: &[&str]) -> Opti
         std::fs::remove_file(folder.join("done")).unwrap();
     }
     terminal.kill();
-    Some(completed)
+    completed
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn keys_are_completed_however_they_are_quoted() {
+async fn complete_quoted_keys(shell: &str) {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
     symlink(env!("CARGO_BIN_EXE_quoratectl"), folder.path().join("quoratectl")).unwrap();
@@ -152,10 +148,23 @@ async fn keys_are_completed_however_they_are_quoted() {
         ("quoratectl get col:", "quoratectl get col:on"),
         ("q get pl", "q get plain/one"),
     ];
-    for shell in ["bash", "zsh", "fish"] {
-        let Some(found) = press_tab(shell, &server.endpoint, folder.path(), &cases.map(|(line, _)| line)) else {
-            continue;
-        };
-        assert_eq!(found, cases.map(|(_, expected)| expected), "{shell}");
-    }
+    let found = press_tab(shell, &server.endpoint, folder.path(), &cases.map(|(line, _)| line));
+    assert_eq!(found, cases.map(|(_, expected)| expected));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bash_completes_keys_however_they_are_quoted() {
+    complete_quoted_keys("bash").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs zsh"]
+async fn zsh_completes_keys_however_they_are_quoted() {
+    complete_quoted_keys("zsh").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs fish"]
+async fn fish_completes_keys_however_they_are_quoted() {
+    complete_quoted_keys("fish").await;
 }

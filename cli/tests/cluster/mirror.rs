@@ -10,7 +10,7 @@ use super::server::Server;
 /// Waits until `key` has `value`.
 fn wait_for(endpoint: &str, key: &str, value: &str) {
     while run(endpoint, &["get", key, "--print-value-only"]).1 != format!("{value}\n") {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }
 

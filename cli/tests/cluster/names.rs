@@ -1,5 +1,7 @@
 //! Control characters in names are escaped for people, and kept for scripts.
 
+use quorate_launcher::programs;
+
 use super::command::{OnTerminal, quoratectl, run};
 use super::server::Server;
 
@@ -29,8 +31,8 @@ async fn names_cannot_control_a_terminal() {
 
     assert_eq!(run(&server.endpoint, &["user", "list"]).1, format!("{NAME}\n"));
     run(&server.endpoint, &["role", "add", "plain"]);
-    let mut complete = std::process::Command::new(env!("CARGO_BIN_EXE_quoratectl"));
-    complete.args(["__complete", "role", "get", ""]).env_clear().env("ETCDCTL_ENDPOINTS", &server.endpoint);
+    let mut complete = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
+    complete.args(["__complete", "role", "get", ""]).env("ETCDCTL_ENDPOINTS", &server.endpoint);
     // Completion gives up on a server that needs more than a second.
     let offered = std::iter::repeat_with(|| complete.output().unwrap().stdout).take(30).find(|text| text != b":4\n");
     assert_eq!(offered.unwrap(), b"plain\n:4\n");

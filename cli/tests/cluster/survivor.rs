@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use quorate_launcher::programs;
+
 use super::command::quoratectl;
 use super::server::Server;
 
@@ -40,7 +42,7 @@ async fn a_stopped_member_is_compared_and_exported_without_any_change() {
     fails("survivor report data --timeout 1ms", "in use");
     server.stop().await;
     // Other commands use a copy, because the stopped server's threads may still be closing its files.
-    let copied = std::process::Command::new("cp").args(["-a", "data", "copy"]).current_dir(&folder).status();
+    let copied = programs::command("cp").args(["-a", "data", "copy"]).current_dir(&folder).status();
     assert!(copied.unwrap().success());
     fs::remove_file(path("copy/member/lock")).unwrap();
     let before = changes(&path("copy"));

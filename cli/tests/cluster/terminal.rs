@@ -9,10 +9,10 @@ use super::server::Server;
 fn an_interrupted_password_leaves_a_visible_terminal() {
     // Ctrl-C as a key, and a signal.
     for (signal, expected) in [(None, 255), (Some(Signal::TERM), -Signal::TERM.as_raw())] {
-        let mut terminal = OnTerminal::start(quoratectl("127.0.0.1:1", &["user", "add", "ann"]));
+        let mut terminal = OnTerminal::start(quoratectl("unix://none", &["user", "add", "ann"]));
         terminal.wait_for("Password of ann: ");
         while terminal.shows_what_is_typed() {
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(10));
         }
         terminal.type_in("secret");
         match signal {
@@ -21,7 +21,7 @@ fn an_interrupted_password_leaves_a_visible_terminal() {
         }
         // The terminal belongs to the test as well: its settings outlive the process.
         while !terminal.shows_what_is_typed() {
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(10));
         }
         let (code, seen) = terminal.finish();
         assert_eq!((code, seen.contains("secret")), (expected, false), "{seen}");

@@ -3,9 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};
 use std::path::Path;
-use std::process::Command;
 
-use super::{Outcome, find, run, run_with, skip};
+use quorate_launcher::programs;
+
+use super::{Outcome, closed_url, run_with};
 use crate::processes::{Cluster, quoratectl};
 
 /// Command lines in the format of [`super::COMMANDS`]. Their output does not depend on the cluster's addresses.
@@ -26,12 +27,9 @@ fn url(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "needs etcdctl 3.5"]
 fn quoratectl_prints_what_etcdctl_prints() {
-    let Some(etcdctl) = find("etcdctl") else { return skip("no etcdctl in QUORATE_ETCD or PATH to compare with") };
-    let version = run(&etcdctl, "127.0.0.1:1", "version").stdout;
-    if !version.starts_with("etcdctl version: 3.5.") {
-        return skip(&format!("the comparison needs etcdctl 3.5: {version}"));
-    }
+    let etcdctl = programs::etcd_release("3.5", "etcdctl");
     let clusters = [Cluster::start_with_v2(1), Cluster::start_with_v2(1)];
     let [theirs, ours] = clusters.each_ref().map(url);
     let lines = COMMANDS.lines().map(|line| (line, &theirs)).chain(MEMBER_COMMANDS.map(|line| (line, &ours)));
@@ -66,7 +64,7 @@ fn a_write_fails_over_only_if_it_was_not_sent() {
     // This server is listed twice and passes all probes. It drops the second and third request after receiving them, and
     // redirects the others to the cluster.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoints = format!("http://127.0.0.1:1,http://{0},http://{0}", listener.local_addr().unwrap());
+    let endpoints = format!("{0},http://{1},http://{1}", closed_url(), listener.local_addr().unwrap());
     let redirect = format!("HTTP/1.1 307 \r\nLocation: {}/v2/keys/k\r\nContent-Length: 0\r\n\r\n", url(&cluster));
     let (received, methods) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -107,13 +105,13 @@ fn a_line_that_may_be_v3_waits_for_the_server_as_in_v3() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let server = std::thread::spawn(move || ["", "", "HTTP/1.1 404 \r\n\r\n"].map(|it| respond(&listener, it)));
-    let mut get = Command::new(quoratectl());
+    let mut get = programs::command(quoratectl());
     let get = get.env("ETCDCTL_API", "2").args(["--endpoints", &endpoint, "get", "k"]).output().unwrap();
     assert!(get.stderr.starts_with(b"Warning: ETCDCTL_API=2 is ignored"), "{get:?}");
     server.join().unwrap();
 
     let vars = [("ETCDCTL_API", "2"), ("ETCDCTL_COMMAND_TIMEOUT", "1ms")];
-    assert_eq!(["get k", "ls"].map(|line| run_with(&vars, quoratectl(), "127.0.0.1:1", line).code), [Some(1), Some(2)]);
+    assert_eq!(["get k", "ls"].map(|line| run_with(&vars, quoratectl(), &closed_url(), line).code), [Some(1), Some(2)]);
 }
 
 #[test]
