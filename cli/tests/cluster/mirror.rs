@@ -1,11 +1,15 @@
 //! Tests the `make-mirror` command.
 
-use rustix::process::Signal;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
+mod relay;
 
+use rustix::process::Signal;
+
+use self::relay::Relay;
 use super::command::{Going, run};
 use super::server::Server;
+
+/// The value whose first write the relay holds back.
+const HELD: &str = "held back";
 
 /// Waits until `key` has `value`.
 fn wait_for(endpoint: &str, key: &str, value: &str) {
@@ -72,38 +76,16 @@ async fn a_cluster_is_not_copied_onto_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_reply_is_lost_is_applied_once() {
-    const VALUE: &str = "the reply to this is lost";
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path()).await;
-    let (relay, member) = (folder.path().join("relay"), folder.path().join("client.sock"));
-    let (listener, endpoint) = (UnixListener::bind(&relay).unwrap(), server.endpoint.clone());
-    tokio::spawn(async move {
-        let accept = async || (listener.accept().await.unwrap().0, UnixStream::connect(&member).await.unwrap());
-        let ((mut client, mut server), mut sent, mut reply) = (accept().await, Vec::new(), [0; 4096]);
-        while !String::from_utf8_lossy(&sent).contains(VALUE) {
-            tokio::select! {
-                read = client.read_buf(&mut sent) => server.write_all(&sent[sent.len() - read.unwrap()..]).await.unwrap(),
-                read = server.read(&mut reply) => client.write_all(&reply[..read.unwrap()]).await.unwrap(),
-            }
-        }
-        // Let the rest of the request through.
-        let applied = tokio::task::spawn_blocking(move || wait_for(&endpoint, "b/2", VALUE));
-        tokio::select! {
-            _ = tokio::io::copy(&mut client, &mut server) => {}
-            _ = applied => {}
-        }
-        drop(client);
-        loop {
-            let (mut client, mut server) = accept().await;
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
-        }
-    });
+    let (server, relay) = (Server::start(folder.path()).await, Relay::start(folder.path(), HELD));
     run(&server.endpoint, &["put", "a/1", "first"]);
     run(&server.endpoint, &["put", "b/1", "from another client"]);
-    let words = ["make-mirror", "--prefix", "a/", "--dest-prefix", "b/", &format!("unix://{}", relay.display())];
-    let _mirror = Going::start(&server.endpoint, &words);
+    let _mirror = Going::start(&server.endpoint, &["make-mirror", "--prefix=a/", "--dest-prefix=b/", &relay.endpoint]);
     wait_for(&server.endpoint, "b/1", "first");
-    run(&server.endpoint, &["put", "a/2", VALUE]);
+    run(&server.endpoint, &["put", "a/2", HELD]);
+    let mut request = relay.held();
+    request.deliver();
+    request.disconnect_client();
     run(&server.endpoint, &["put", "a/3", "last"]);
     wait_for(&server.endpoint, "b/3", "last");
     let copy = run(&server.endpoint, &["get", "b/2", "-w", "json"]).1;
@@ -111,15 +93,39 @@ async fn a_write_whose_reply_is_lost_is_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_needs_no_permission_to_read_the_destination() {
+async fn a_delayed_write_does_not_recreate_a_deleted_key() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (source, copy) = (Server::start(folders[0].path()).await, Server::start(folders[1].path()).await);
+    let relay = Relay::start(folders[1].path(), HELD);
+    run(&source.endpoint, &["put", "key", HELD]);
+    let _mirror = Going::start(&source.endpoint, &["make-mirror", &relay.endpoint]);
+    let mut request = relay.held();
+    request.disconnect_client();
+    wait_for(&copy.endpoint, "key", HELD);
+    // The deletion of the source's own fence must not be mirrored.
+    run(&source.endpoint, &["put", "__quoratectl/mirror-fence", "x"]);
+    run(&source.endpoint, &["del", "", "--prefix"]);
+    run(&source.endpoint, &["put", "last", "1"]);
+    wait_for(&copy.endpoint, "last", "1");
+    request.deliver();
+    assert_eq!(run(&copy.endpoint, &["get", "a", "z"]).1, "last\n1\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_may_only_write_its_keys_runs_until_an_outcome_is_unknown() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(folder.path(), "unix", &["--bcrypt-cost=4".to_owned()]).await;
+    let relay = Relay::start(folder.path(), HELD);
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
     let setup = "put a/1 one,user add root:pw,user add w:pw,role add w,role grant-permission w write b/ --prefix,\
                  user grant-role w w,auth enable";
     setup.split(',').for_each(|line| assert_eq!(run(&server.endpoint, &words(line)).0, Some(0), "{line}"));
     let mirror = words("--user=root:pw make-mirror --dest-user=w:pw --prefix=a/ --dest-prefix=b/");
-    let _mirror = Going::start(&server.endpoint, &[&mirror[..], &[&server.endpoint]].concat());
+    let mut mirror = Going::start(&server.endpoint, &[&mirror[..], &[&relay.endpoint]].concat());
     let mut watch = Going::start(&server.endpoint, &words("--user=root:pw watch b/1 --rev=1"));
     assert_eq!(watch.lines.nth(2).unwrap().unwrap(), "one");
+    run(&server.endpoint, &["--user=root:pw", "put", "a/2", HELD]);
+    relay.held().disconnect_client();
+    assert_eq!(mirror.wait(), 1);
+    assert_eq!(run(&server.endpoint, &words("--user=root:pw get b/ --prefix")).1, "b/1\none\n");
 }
