@@ -3,8 +3,10 @@
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt as _;
 
 use crate::processes::{Cluster, command, ctl, quoratectl};
 
@@ -75,4 +77,26 @@ fn calls_watches_and_locks_survive_a_member_that_is_stopped() {
     assert_eq!(output(&others, &["get", "l", "--prefix", "--keys-only"]), "");
     watching.kill().unwrap();
     watching.wait().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: waits for a timeout of 30 s"]
+async fn commands_without_a_timeout_leave_a_connection_that_answers_no_call() {
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let folder = tempfile::tempdir().unwrap();
+    let reconnects = async |line: &str| {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Without pings, this server looks like one that answers only pings.
+        let words: Vec<&str> = line.split(' ').chain(["--keepalive-time=1h", "--dial-timeout=1h"]).collect();
+        let command = command(quoratectl(), &listener.local_addr().unwrap().to_string(), &words);
+        let _child = tokio::process::Command::from(command).current_dir(&folder).kill_on_drop(true).spawn().unwrap();
+        let (mut first, _) = listener.accept().await.unwrap();
+        first.write_all(&EMPTY_SETTINGS).await.unwrap();
+        // Other connections may only diagnose the wait, so the command must also close the first one.
+        let mut sink = tokio::io::sink();
+        let replaced = async { (tokio::io::copy(&mut first, &mut sink).await, listener.accept().await.unwrap()) };
+        tokio::time::timeout(Duration::from_secs(90), replaced).await.is_ok()
+    };
+    let lines = ["watch key", "make-mirror unix://none", "--user=root:pw snapshot save x.db"];
+    assert_eq!(futures_util::future::join_all(lines.map(|line| reconnects(line))).await, [true; 3]);
 }

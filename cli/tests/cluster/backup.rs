@@ -72,6 +72,20 @@ async fn a_restore_as_etcdutl_says_what_scripts_wait_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_matches_a_host_name_with_its_address() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let ctl = |words: &[&str]| quoratectl(&server.endpoint, words).current_dir(&folder).output().unwrap();
+    assert!(ctl(&["snapshot", "save", "x.db"]).status.success());
+    for (host, code) in [("127.0.0.1", 0), ("localhost.", 0), ("127.0.0.2", 1)] {
+        // The default `--initial-cluster` names localhost.
+        let advertised = format!("--initial-advertise-peer-urls=http://{host}:2380");
+        let output = ctl(&["snapshot", "restore", "x.db", "--data-dir", host, &advertised]);
+        assert_eq!(output.status.code(), Some(code), "{host}: {output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_can_go_into_a_pipe() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
