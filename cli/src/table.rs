@@ -58,7 +58,10 @@ impl Table {
             let cells: Vec<String> = cells.iter().zip(&widths).map(|(c, &w)| format!(" {} ", place(c, w))).collect();
             format!("│{}│\n", cells.join("│"))
         };
-        let mut text = rule("┌", "┬", "┐") + &line(&self.header, centre) + &rule("├", "┼", "┤");
+        let mut text = rule("┌", "┬", "┐") + &line(&self.header, centre);
+        if !self.rows.is_empty() {
+            text += &rule("├", "┼", "┤");
+        }
         for row in &self.rows {
             text += &line(row, if self.is_left { left } else { right });
         }
