@@ -14,240 +14,26 @@ use std::time::{Duration, Instant};
 
 use quorate_launcher::programs;
 
+use crate::processes::quoratectl;
+
 /// Each line is split like a shell would; `<` begins what goes to stdin, in Go's escapes.
-const COMMANDS: &str = r#"
-put a 1
-put a2 2
-put ab 'x	y"z<>&'
-put b 3 -w json
-put a 5 --prev-kv
-put a 6 --prev-kv -w json
-put a 7 --prev-kv -w fields
-put c < "from stdin\n"
-put c --ignore-value
-put nokey --ignore-value
-put nokey x --ignore-lease
-put '' x
-put "\xff" "\xfe"
-put
-put d
-put d e f
-put d e --lease zz
-put d e --lease 77
-put -w protobuf e 1
-get a
-get a -w json
-get a -w fields
-get a -w protobuf
-get a --hex
-get '' --prefix
-get '' --prefix --limit 2 -w json
-get '' --prefix --limit 2 -w fields
-get a b --keys-only
-get a b --keys-only -w json
-get a --prefix --count-only -w fields
-get a --prefix --print-value-only
-get '' --from-key --order descend --sort-by value
-get '' --from-key --sort-by version
-get '' --from-key --sort-by CREATE --order DESCEND -w json
-get a c --sort-by modify
-get a --rev 2
-get a --rev 99999
-get a --consistency s
-get a --consistency x
-get a --order x
-get a --sort-by x
-get a b --prefix
-get a --prefix --from-key
-get a --keys-only --count-only
-get a --count-only
-get a --print-value-only -w json
-get a -w table
-get a -w nonsense
-get nokey
-get nokey -w json
-get nokey -w fields
-get
-ge a
-txn < "mod(\"a\") > \"0\"\n\nput k1 \"v1 <x>&\"\nget a --prefix\ndel b --prev-kv\n\n\n"
-txn -i < "mod(\"a\") = \"0\"\n\nput k1 v\n\nget a\nput b \"x y\"\n\n"
-txn -w json < "ver(\"a\") != \"0\"\nval(\"a\") < \"z\"\ncreate(\"a\") > \"1\"\n\nput k1 \"v1 <x>&\"\nget a --prefix\ndel b --prev-kv\n\n\n"
-txn -w fields < "val(\"a\") = \"nothing\"\n\n\nput k1 v --prev-kv\nget a\ndel b --prev-kv\nget a --count-only --prefix\n\n"
-txn -w protobuf < "\nput k1 v --prev-kv\n\n\n"
-txn < "mod(\"a\") 0\n\n\n\n"
-txn < "mod(a) = \"1\"\n\n\n\n"
-txn < "mod(\"a\")=\"1\"\n\n\n\n"
-txn < "mod(\"a\") = \"x\"\n\n\n\n"
-txn < "foo(\"a\") = \"1\"\n\n\n\n"
-txn < "\nfoo a\n\n\n"
-txn < "\nput a\n\n\n"
-txn < "\nget\n\n\n"
-txn < "\nput a b\n"
-txn x
-watch --rev 2 a --prefix --hex -- false
-watch --rev 2 a --prefix -- sh -c 'echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; exit 3'
-watch --rev 2 a --prev-kv -w fields -- false
-watch --rev 2 a --prev-kv --hex -- false
-watch -i < "watch nokey\nbad\n\nwatch\n"
-watch
-del a --prev-kv
-del ab --prev-kv -w json
-del a2 --prev-kv -w fields
-del nokey
-del b --prefix
-del c --from-key -w json
-del
-del a b --prefix
-compaction 5
-compaction 5
-compaction 99999
-compaction x
-compaction
-get c --rev 3
-lease list
-lease list -w json
-lease list -w fields
-lease timetolive 77
-lease timetolive 77 -w json
-lease timetolive 77 -w fields
-lease timetolive zz
-lease revoke 77
-lease revoke zz
-lease grant
-lease grant x
-lease keep-alive 77
-lease keep-alive 77 -w json
-lease keep-alive
-member list
-member list -w json
-get a b c
-member list --hex -w simple
-member remove
-member remove zz
-alarm list
-alarm list -w json
-alarm list -w fields
-auth status
-auth status -w json
-auth status -w fields
-auth status x
-auth enable
-auth enable x
-auth disable -w json
-user add
-user add a b
-user add :pw
-user add u1:pw
-user add u1:pw
-user add u2:pw -w json
-user add u3:pw -w fields
-user add u4 --no-password
-user add u5 --new-user-password pw
-user add u6 --interactive=false < "pw\n"
-user get
-user get u1
-user get u1 -w json
-user get u1 -w fields
-user get nobody
-user list
-user list -w json
-user list -w fields
-user list x
-user passwd u1 --interactive=false < "q\n"
-user passwd nobody --interactive=false < "q\n"
-user passwd
-role add
-role add r1
-role add r1
-role add r2 -w json
-role add r3 -w fields
-role add ''
-role add root
-role list
-role list -w json
-role list -w fields
-role list x
-role grant-permission
-role grant-permission r1 read
-role grant-permission r1 read k1
-role grant-permission r1 readwrite p/ --prefix
-role grant-permission r1 write a b
-role grant-permission r1 Write z --from-key
-role grant-permission r1 WRITE '' --from-key
-role grant-permission r1 bad k
-role grant-permission nobody read k
-role grant-permission r1 read ''
-role grant-permission r1 read k --prefix --from-key
-role grant-permission r1 read k l --prefix
-role grant-permission r1 read k l --from-key
-role grant-permission r2 read k l m
-role grant-permission r2 read q -w fields
-role get r1
-role get r1 -w json
-role get r1 -w fields
-role get r2
-role get r3
-role get nobody
-role get
-role revoke-permission
-role revoke-permission r1
-role revoke-permission r1 k1
-role revoke-permission r1 k1
-role revoke-permission r1 p/ --prefix
-role revoke-permission r1 a b -w json
-role revoke-permission r1 z --from-key
-role revoke-permission r1 '' --from-key
-role revoke-permission nobody k
-user grant-role
-user grant-role u1 r1
-user grant-role u1 r2 -w json
-user grant-role nobody r1
-user grant-role u1 nobody
-user get u1
-user get u1 -w json
-user get u1 --detail
-user get u1 --detail -w json
-user get u4 --detail
-user revoke-role
-user revoke-role u1 r1
-user revoke-role u1 r1
-user revoke-role u1 r2 -w fields
-role delete
-role delete r2
-role delete r2 -w json
-role delete r3 -w fields
-user delete
-user delete u2
-user delete u2 -w json
-user delete u3 -w fields
-user add root:pw
---user root:pw get a
-auth enable
-role delete root
-auth enable
-get a
-auth disable
---user root:pw auth status
---user root:pw auth enable
---user root --password pw put a 1
---user root:pw --password pw get a
---user root:wrong get a
---user u4:x get a
---user u6:pw get a
---user u6:pw lease list
---user u6:pw user get u6
---user u6:pw user list
---user u6:pw compaction 2
---user root:pw user delete root
---user root:pw user revoke-role root root
---user root:pw auth disable
-auth status
-lock
-lock l -- sh -c 'exit 7'
-elect
-elect e
-nonsense
-"#;
+const COMMANDS: &str = include_str!("etcdctl/v3.txt");
+
+/// Lines that are compared only with etcdctl 3.7. They run first, on an empty store.
+const COMMANDS_3_7: &str = include_str!("etcdctl/3.7.txt");
+
+/// Lines whose output differs between two servers, so both programs ask the same one. They leave out the formats that
+/// `docs/reference/differences.md` lists.
+const ENDPOINT_COMMANDS: [&str; 8] = [
+    "endpoint status",
+    "endpoint status -w json",
+    "endpoint status -w table",
+    "endpoint hashkv",
+    "endpoint hashkv -w json",
+    "endpoint hashkv -w fields",
+    "endpoint hashkv -w table",
+    "endpoint hashkv -w table --rev 99999",
+];
 
 struct Etcd {
     child: Child,
@@ -270,6 +56,7 @@ impl Etcd {
             .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer_url}"))
             .arg(format!("--initial-cluster=default={peer_url}"))
+            .arg("--bcrypt-cost=4")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -340,16 +127,13 @@ fn run_with(vars: &[(&str, &str)], binary: &Path, endpoint: &str, line: &str) ->
     Outcome { code: output.status.code(), stdout: output.stdout.escape_ascii().to_string(), error: error.to_owned() }
 }
 
-#[test]
-#[ignore = "needs etcd 3.5 and etcdctl 3.5"]
-fn quoratectl_prints_what_etcdctl_prints() {
-    let [etcd, etcdctl] = ["etcd", "etcdctl"].map(|program| programs::etcd_release("3.5", program));
+/// Runs `lines` with etcdctl and quoratectl, each on a new etcd of this `version`.
+fn compare(version: &str, lines: impl Iterator<Item = String>) {
+    let [etcd, etcdctl] = ["etcd", "etcdctl"].map(|program| programs::etcd_release(version, program));
     let (theirs, ours) = (Etcd::start(&etcd), Etcd::start(&etcd));
-    let quoratectl = Path::new(env!("CARGO_BIN_EXE_quoratectl"));
     let mut different = Vec::new();
-    for line in COMMANDS.lines().filter(|line| !line.is_empty()) {
-        let expected = run(&etcdctl, &theirs.endpoint, line);
-        let actual = run(quoratectl, &ours.endpoint, line);
+    for line in lines {
+        let (expected, actual) = (run(&etcdctl, &theirs.endpoint, &line), run(quoratectl(), &ours.endpoint, &line));
         if expected != actual {
             different.push(format!("{line}\n  etcdctl:    {expected:?}\n  quoratectl: {actual:?}"));
         }
@@ -358,10 +142,68 @@ fn quoratectl_prints_what_etcdctl_prints() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.7 and etcdctl 3.7"]
+fn quoratectl_prints_what_etcdctl_3_7_prints_in_every_format() {
+    for format in ["simple", "json", "fields", "protobuf", "table"] {
+        let lines = COMMANDS_3_7.lines().chain(COMMANDS.lines());
+        compare("3.7", lines.map(|line| format!("--command-timeout=1m -w {format} {line}")));
+    }
+}
+
+#[test]
+#[ignore = "needs etcd 3.5 and etcdctl 3.5"]
+fn quoratectl_prints_what_etcdctl_3_5_prints() {
+    compare("3.5", COMMANDS.lines().map(str::to_owned));
+}
+
+#[test]
+#[ignore = "needs etcd 3.7 and etcdctl 3.7"]
+fn endpoints_are_shown_as_by_etcdctl() {
+    let [etcd, etcdctl] = ["etcd", "etcdctl"].map(|program| programs::etcd_release("3.7", program));
+    let etcd = Etcd::start(&etcd);
+    for line in ENDPOINT_COMMANDS {
+        // The status of a new etcd still changes, so etcdctl must print the same before and after quoratectl.
+        let ask = || [&etcdctl, quoratectl(), &etcdctl].map(|program| run(program, &etcd.endpoint, line));
+        let [expected, actual, _] =
+            std::iter::repeat_with(ask).take(10).find(|[before, _, after]| before == after).unwrap();
+        assert_eq!(actual, expected, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "needs etcdctl 3.7 and etcdutl 3.7"]
+fn quoratectl_has_every_command_and_flag_of_etcds_tools() {
+    let mut checked = 0;
+    for name in ["etcdctl", "etcdutl"] {
+        let tool = programs::etcd_release("3.7", name);
+        let mut prefixes = vec![String::new()];
+        while let Some(prefix) = prefixes.pop() {
+            let offered = |program: &Path, last: &str| -> Vec<String> {
+                let mut command = programs::command(program);
+                command.env("ETCDCTL_ENDPOINTS", "unix://none").arg("__completeNoDesc");
+                let text = command.args(prefix.split_whitespace()).arg(last).output().unwrap().stdout;
+                let is_candidate = |word: &&str| !word.starts_with(':') && word.starts_with('-') == (last == "--");
+                String::from_utf8(text).unwrap().lines().filter(is_candidate).map(str::to_owned).collect()
+            };
+            let last = if offered(&tool, "").is_empty() { "--" } else { "" };
+            let ours = offered(quoratectl(), last);
+            for word in offered(&tool, last) {
+                assert!(ours.contains(&word), "{name}{prefix} {word}");
+                checked += 1;
+                if last.is_empty() && !["completion", "help", "version"].contains(&word.as_str()) {
+                    prefixes.push(format!("{prefix} {word}"));
+                }
+            }
+        }
+    }
+    assert!(checked > 100, "etcd's tools offered only {checked} words");
+}
+
+#[test]
 #[ignore = "needs etcd"]
 fn migrate_status_names_the_obstacles_of_a_real_etcd() {
     let etcd = Etcd::start(&programs::etcd("etcd"));
-    let status = || run(Path::new(env!("CARGO_BIN_EXE_quoratectl")), &etcd.endpoint, "migrate status");
+    let status = || run(quoratectl(), &etcd.endpoint, "migrate status");
     let Outcome { code, stdout, .. } = status();
     assert_eq!(code, Some(1), "{stdout}");
     assert!(stdout.contains(" runs etcd.") && stdout.contains("- too few voters: the cluster has 1,"), "{stdout}");
