@@ -3,7 +3,6 @@
 //! Deployments of etcd rely on the behavior of Go's `net` package, which differs from that of Rust's standard library.
 //! `docs/reference/network.md` lists the rules. Clippy forbids the standard functions in the packages that use this module.
 
-mod address;
 mod dial;
 mod hosts;
 mod http_proxy;
@@ -16,12 +15,11 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-pub(crate) use self::address::literal;
-pub use self::address::{split_host_port, without_zone};
 pub use self::dial::{Dialer, dial};
 pub use self::http_proxy::ProxyVariable;
 pub use self::listen::{BACKLOG, accept, listen, listen_at, until_accepted};
 pub use self::resolve::{LookupError, names_of, resolve};
+pub use crate::address::{split_host_port, without_zone};
 
 /// The idle time before the first TCP keepalive probe, and the interval between probes. (Go)
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::{bounded, net};
+use crate::{address, bounded};
 
 const PATH: &str = "/etc/resolv.conf";
 /// The size limit of the file in MiB.
@@ -60,7 +60,7 @@ impl ResolvConf {
         };
         for line in text.lines() {
             match line.split_ascii_whitespace().collect::<Vec<_>>().as_slice() {
-                ["nameserver", address, ..] => conf.servers.extend(net::literal(address, PORT).unwrap_or_default()),
+                ["nameserver", address, ..] => conf.servers.extend(address::literal(address, PORT).unwrap_or_default()),
                 ["domain", domain, ..] => conf.search = domains(&[domain]),
                 ["search", list @ ..] => conf.search = domains(list),
                 ["options", options @ ..] => options.iter().for_each(|option| conf.set_option(option)),

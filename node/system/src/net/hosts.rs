@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _};
 use std::net::SocketAddr;
 
-use super::literal;
+use crate::address::literal;
 
 const PATH: &str = "/etc/hosts";
 /// Beyond this offset, only the C library reads the file.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::hosts;
 use super::lookups::Lookups;
-use super::{hosts, literal};
+use crate::address::literal;
 use crate::dns;
 
 /// How long a caller waits for a lookup by default.
