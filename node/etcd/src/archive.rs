@@ -22,58 +22,13 @@ use prost::Message as _;
 use quorate_core::{ClusterId, LogIndex, NodeId};
 use quorate_member::disk::Disk;
 
-use crate::etcd_dir::{LogReader, RawEntry, sequence};
+pub use crate::etcd_dir::run::{Position, Run};
+use crate::etcd_dir::{LogReader, sequence};
 
 static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 /// The number of files in a full archive.
 const FILES: u64 = 128;
-
-/// The term and the index of an entry. Positions are ordered as elections order logs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub struct Position {
-    #[prost(uint64, tag = "1")]
-    pub(crate) term: u64,
-    #[prost(uint64, tag = "2")]
-    pub(crate) index: u64,
-}
-
-impl Position {
-    #[must_use]
-    pub fn new(term: u64, index: u64) -> Self {
-        Self { term, index }
-    }
-
-    pub(crate) fn of(entry: &RawEntry) -> Self {
-        Self::new(entry.term, entry.index)
-    }
-
-    /// Returns whether a log that ends at `end` may contain this position.
-    fn may_be_within(self, end: Self) -> bool {
-        self.term <= end.term && self.index <= end.index
-    }
-}
-
-/// Consecutive entries of one log, and the position before them.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Run {
-    #[prost(message, required, tag = "1")]
-    pub(crate) after: Position,
-    #[prost(message, repeated, tag = "2")]
-    pub(crate) entries: Vec<RawEntry>,
-}
-
-impl Run {
-    #[must_use]
-    pub fn new(after: Position, entries: Vec<RawEntry>) -> Self {
-        Self { after, entries }
-    }
-
-    /// Returns the position of the last of the first `count` entries.
-    pub(crate) fn position_after(&self, count: usize) -> Position {
-        self.entries[..count].last().map_or(self.after, Position::of)
-    }
-}
 
 /// A request for the first entries that an etcd lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

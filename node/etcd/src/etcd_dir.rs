@@ -20,6 +20,7 @@ pub(crate) mod replicated;
 mod request;
 mod roster;
 mod rules;
+pub(crate) mod run;
 mod txn;
 mod v2_replay;
 mod v2_store;
@@ -32,7 +33,9 @@ pub use received::{ReceivedError, received_members};
 pub use request::Hash;
 pub(crate) use rules::Release;
 pub use v2_replay::V2Store;
-pub use wal_reader::{LogError, LogReader, RawEntry, WrittenLog, sequence};
+pub use wal_reader::{LogError, LogReader, WrittenLog, sequence};
+
+pub use crate::raftpb::RawEntry;
 
 // The released names.
 #[doc(hidden)]

@@ -26,7 +26,9 @@ pub mod initial_cluster;
 #[cfg(not(feature = "mutants"))]
 pub mod peer;
 pub mod pflag;
+mod raftpb;
 pub mod snapshot;
+mod version;
 
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]

@@ -7,17 +7,15 @@
 mod conversion_wait;
 pub mod frames;
 pub mod http;
-mod message;
 mod obstacle;
 pub mod proposal;
 mod question;
-mod version;
 
+pub use crate::raftpb::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
+pub use crate::version::{Program, Version};
 pub use conversion_wait::{ConversionWait, Decision};
-pub use message::{ConfState, Kind, Message, Snapshot, SnapshotMetadata};
 pub use obstacle::{Majority, Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
-pub use version::{Program, Version};
 
 // The released name.
 #[doc(hidden)]

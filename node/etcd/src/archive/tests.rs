@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::raftpb::RawEntry;
 
 #[derive(Default)]
 struct Memory {

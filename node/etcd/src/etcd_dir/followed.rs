@@ -7,7 +7,7 @@ use quorate_core::{LogIndex, Term, Ttl};
 
 use super::request::{self, Decoded};
 use super::{RawEntry, Release, Unsupported, checked, entry};
-use crate::peer::Version;
+use crate::version::Version;
 
 /// The settings of the etcd members on which the effect of an entry depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

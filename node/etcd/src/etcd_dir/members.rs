@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use super::Unsupported;
 use super::v2_store::{KEYS, Node, Store};
-use crate::peer::{ConfState, Snapshot};
+use crate::raftpb::{ConfState, Snapshot};
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 

@@ -8,7 +8,8 @@ use quorate_core::store::Members;
 use super::members::{check_no_v2_data, cluster, parse_v2_store};
 use super::roster::Roster;
 use super::{DatabaseInfo, Unsupported};
-use crate::peer::{ConfState, Version};
+use crate::raftpb::ConfState;
+use crate::version::Version;
 
 /// The reason why a snapshot from an etcd leader is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@
 //! rules of 3.4.23, which Debian ships, and of the latest releases of 3.5, 3.6 and 3.7.
 
 use super::Unsupported;
-use crate::peer::Version;
+use crate::version::Version;
 
 /// A minor version of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,7 +16,8 @@ use quorate_core::entry::HardState;
 use quorate_core::{ClusterId, LogIndex, NodeId, Term};
 
 use super::request::{is_about_cluster, writes_v2_data};
-use crate::archive::{Position, Run};
+use super::run::{Position, Run};
+use crate::raftpb::RawEntry;
 
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
@@ -71,23 +72,6 @@ struct SnapshotMark {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-}
-
-/// An entry of etcd's log. (etcd: raftpb.Entry)
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct RawEntry {
-    /// 0 for a request, 1 for a change of the membership.
-    #[prost(int32, tag = "1")]
-    pub kind: i32,
-    /// The term of the leader that created it.
-    #[prost(uint64, tag = "2")]
-    pub term: u64,
-    /// The entry's index.
-    #[prost(uint64, tag = "3")]
-    pub index: u64,
-    /// The encoded request or membership change. It is empty in a leader's first entry.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub data: Bytes,
 }
 
 /// The contents of etcd's log.

@@ -1,8 +1,23 @@
-//! etcd's Raft messages. (etcd: raftpb)
+//! etcd's Raft entries and messages, which occur both in its files and between its members. (etcd: raftpb)
 
 use bytes::Bytes;
 
-use crate::etcd_dir::RawEntry;
+/// An entry of etcd's log. (etcd: raftpb.Entry)
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RawEntry {
+    /// 0 for a request, 1 for a change of the membership.
+    #[prost(int32, tag = "1")]
+    pub kind: i32,
+    /// The term of the leader that created it.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// The entry's index.
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    /// The encoded request or membership change. It is empty in a leader's first entry.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: Bytes,
+}
 
 /// The types of [`Message`] that members exchange. (etcd: raftpb.MessageType)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
