@@ -125,10 +125,16 @@ pub mod check {
 }
 
 #[doc(hidden)]
+pub mod wire {
+    pub use crate::plan::recorded::*;
+    pub use crate::plan::wire::*;
+}
+
+#[doc(hidden)]
 pub use self::{
     devices::{backend, clock, disk, network},
     env::{member, timeline},
     explain::{causality, page, shrink},
     migration as moving,
-    plan::{call, schedule, script, swarm, wire, workload},
+    plan::{call, schedule, script, swarm, workload},
 };

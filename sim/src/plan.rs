@@ -5,8 +5,9 @@
 
 pub(crate) mod addresses;
 pub mod call;
+pub(crate) mod recorded;
 pub mod schedule;
 pub mod script;
 pub mod swarm;
-pub mod wire;
+pub(crate) mod wire;
 pub mod workload;

@@ -10,6 +10,7 @@ use super::Env;
 use super::member::CallId;
 use super::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::recorded;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
 use crate::plan::{script, wire};
@@ -119,7 +120,7 @@ impl Env {
     ) {
         let patience = patience / MICRO * MICRO;
         self.record_action(now, client, || {
-            let bytes = match wire::operation(rpc, bytes) {
+            let bytes = match recorded::operation(rpc, bytes) {
                 // A script gives every grant an explicit ID. Otherwise a member could choose an ID during a replay that
                 // the script uses for another lease. `record_granted_lease` fills in the real ID once the grant is
                 // answered.

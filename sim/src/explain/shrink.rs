@@ -16,6 +16,7 @@ use quorate_jepsen::history::Op;
 
 use crate::oracles::{Oracle, Violation};
 use crate::plan::call::Rpc;
+use crate::plan::recorded;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::{Knobs, Setup};
@@ -92,7 +93,7 @@ impl Event {
         let Self::Client(ClientAction { kind, .. }) = self else { return };
         match kind {
             ActionKind::Request { rpc, bytes, .. } => {
-                let op = match wire::operation(*rpc, bytes) {
+                let op = match recorded::operation(*rpc, bytes) {
                     Some(Op::Compact(revision)) => Op::Compact(lower(revision)),
                     Some(Op::Range(range)) => Op::Range(RangeRequest { revision: range.revision.map(lower), ..range }),
                     _ => return,

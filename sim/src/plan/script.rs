@@ -15,6 +15,7 @@ use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, Ran
 use quorate_jepsen::history::Op;
 
 use crate::plan::call::Rpc;
+use crate::plan::recorded;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::{ClientRequest, lease_request};
@@ -295,9 +296,9 @@ pub fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
         Rpc::LeaseTimeToLive => {
             RequestKind::TimeToLive(LeaseId(pb::LeaseTimeToLiveRequest::decode(bytes.clone()).ok()?.id))
         }
-        _ => match wire::operation(rpc, bytes) {
+        _ => match recorded::operation(rpc, bytes) {
             Some(op) => RequestKind::Task(Task::Op(op)),
-            None => RequestKind::Task(Task::Background(wire::background_task(rpc, bytes)?)),
+            None => RequestKind::Task(Task::Background(recorded::background_task(rpc, bytes)?)),
         },
     })
 }

@@ -11,10 +11,7 @@ use quorate_member::status::Status;
 
 use crate::plan::call::Rpc;
 
-mod requests;
-
 pub use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
-pub use requests::{background_task, operation};
 
 /// The method and the encoded request for `op`.
 #[must_use]

@@ -8,8 +8,8 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use quorate_sim::run::FROM_MAX;
 
-use crate::campaign::plan::Shard;
 use crate::seeds::Seeds;
+use crate::shard::Shard;
 
 const EXIT_CODES: &str = "The exit code is 0 if all checks passed, 1 if a check failed, and 2 if the command line is \
                           invalid or a file cannot be used.";

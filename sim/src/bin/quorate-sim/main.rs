@@ -19,6 +19,7 @@ mod range;
 mod reference;
 mod replay;
 mod seeds;
+mod shard;
 mod single;
 mod verdict;
 

@@ -1,40 +1,10 @@
 //! Splits a range of seeds into pieces, and assigns the pieces to shards.
 
-use std::fmt;
-use std::str::FromStr;
-
 use crate::seeds::Seeds;
+use crate::shard::Shard;
 
 /// The seeds in a full piece. An interrupted campaign loses little work, and a piece still keeps every core busy.
 const PIECE_SEEDS: u64 = 50;
-
-/// One of `count` independent parts of a campaign. `index < count`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shard {
-    index: u64,
-    pub(super) count: u64,
-}
-
-impl fmt::Display for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.index, self.count)
-    }
-}
-
-/// Parses a command-line value. clap prints the error.
-impl FromStr for Shard {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let numbers = text.split_once('/').and_then(|(index, count)| index.parse().ok().zip(count.parse().ok()));
-        let (index, count) = numbers.ok_or("write it as I/N, for example 0/4")?;
-        if index < count {
-            Ok(Self { index, count })
-        } else {
-            Err("I must be less than N, because shards count from 0")
-        }
-    }
-}
 
 /// Returns the pieces of `seeds` that belong to `shard`, in ascending order.
 ///

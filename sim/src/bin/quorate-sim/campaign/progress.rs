@@ -5,8 +5,8 @@
 use std::io::{self, IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
-use super::plan::Shard;
 use crate::seeds::Seeds;
+use crate::shard::Shard;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
 /// Moves the cursor to the start of the line, and erases the line.

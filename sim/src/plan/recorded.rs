@@ -11,7 +11,7 @@ use quorate_jepsen::wire;
 use crate::plan::call::Rpc;
 use crate::plan::workload::background_task::BackgroundTask;
 
-/// The operation that [`super::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
+/// The operation that [`super::wire::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
 pub fn operation(rpc: Rpc, bytes: &Bytes) -> Option<Op> {
     let path = match rpc {
@@ -133,7 +133,7 @@ mod tests {
         ];
         let drawn: Vec<Op> = (0..2_000).map(|_| generator.operation(known)).collect();
         for op in drawn.into_iter().chain(leases) {
-            let (rpc, bytes) = super::super::encode(&op);
+            let (rpc, bytes) = crate::plan::wire::encode(&op);
             assert_eq!(operation(rpc, &bytes), Some(op));
         }
     }
