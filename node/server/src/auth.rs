@@ -2,6 +2,7 @@
 //! run outside the replicated state machine.
 
 mod jwt;
+pub(crate) mod v2;
 
 use std::sync::Arc;
 

@@ -48,12 +48,12 @@ pub(crate) use self::resources::{Prepaid, Resources};
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
 use crate::auth::Authenticator;
+use crate::auth::v2::Passwords;
 use crate::listener::not_found;
 use crate::migration::Migration;
 use crate::runtime::Member;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
-use crate::v2::V2;
 
 /// The state shared by all request handlers.
 pub struct Server<S> {
@@ -73,7 +73,7 @@ pub struct Server<S> {
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
     pub(crate) migration: Arc<Migration>,
-    pub(crate) v2: V2,
+    pub(crate) v2_passwords: Passwords,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }

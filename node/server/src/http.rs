@@ -29,11 +29,12 @@ use tokio::sync::Semaphore;
 pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
+pub use crate::compat::{client_routes, plain_router};
 use crate::grpc::{self, Caller, Server};
+use crate::json_gateway;
 use crate::listener::fallback::{get, plain_text};
 use crate::listener::{CommonName, PLAIN, Routes, not_found};
 use crate::migration::Migration;
-use crate::{json_gateway, v2};
 
 /// The version of Quorate itself.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -53,10 +54,13 @@ pub struct HttpOptions {
 ///
 /// gRPC is served over HTTP/2 only. Otherwise a web page could call it, because browsers can send HTTP/1.1 requests
 /// with any path and content type, and only `--host-whitelist` would block them.
-pub fn client_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Routes {
-    let routes = plain_routes(server, options);
-    let http2 = grpc::router(Arc::clone(server)).merge(browser::guard(routes.clone(), &options.browser_access));
-    Routes { http2, http1: browser::guard(routes.fallback(not_found), &options.browser_access) }
+pub(crate) fn with_grpc<S: Rows + Send + Sync + 'static>(
+    server: &Arc<Server<S>>,
+    plain: Router,
+    access: &BrowserAccess,
+) -> Routes {
+    let http2 = grpc::router(Arc::clone(server)).merge(browser::guard(plain.clone(), access));
+    Routes { http2, http1: without_grpc(plain, access) }
 }
 
 /// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
@@ -64,12 +68,13 @@ pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> 
     Routes { http2: grpc::router(Arc::clone(server)), http1: Router::new().fallback(not_found) }
 }
 
-/// Returns only the plain HTTP routes. (etcd: `--listen-client-http-urls`)
-pub fn plain_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
-    browser::guard(plain_routes(server, options).fallback(not_found), &options.browser_access)
+/// Returns the routes of a port that serves only `plain`. (etcd: `--listen-client-http-urls`)
+pub(crate) fn without_grpc(plain: Router, access: &BrowserAccess) -> Router {
+    browser::guard(plain.fallback(not_found), access)
 }
 
-fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
+/// Returns the plain HTTP routes. Serve them through [`with_grpc`] or [`without_grpc`], which check the requests of browsers.
+pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
     let migration = Arc::clone(&server.migration);
     let mut router = metrics_router(server).route("/version", get(move || version_for_clients(migration)));
     let it = Arc::clone(server);
@@ -79,9 +84,6 @@ fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, option
     };
     router = router.route("/migration", get(progress));
     router = router.merge(debug::routes(server, options.debug_pages));
-    if server.v2.is_enabled {
-        router = router.merge(v2::routes(server));
-    }
     if options.has_gateway {
         let gateway = json_gateway::routes(
             grpc::router(Arc::clone(server)),

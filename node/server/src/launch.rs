@@ -30,6 +30,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
+use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
 use crate::config::{AuthToken, ClusterState, Config, Extras, Tls};
 use crate::grpc::{self, Resources, Server, SlowRequests};
@@ -202,7 +203,8 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     };
     let Started { wal, applier, mut replica, .. } = started;
     let (stage, adapter) = from_etcd::follow(config, extras.migration, &mut replica, applier.published().hash);
-    let archive = Arc::new(Archive::open(config, &replica));
+    let syncs = !config.is_unsafe_without_fsync;
+    let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &replica));
     let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
     let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
     if restored.is_some() && applier.members().get(member).is_some() {
@@ -246,7 +248,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         this: this.clone(),
         resources,
         migration,
-        v2: V2::new(extras.has_v2, &config.name, &directory),
+        v2_passwords: Passwords::default(),
         member: member.clone(),
         settings,
         metrics,
@@ -260,7 +262,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
-        task::spawn(v2::warn_if_open(Arc::clone(&server))).abort_handle(),
+        task::spawn(v2::warn_if_open(Arc::clone(&server), extras.has_v2)).abort_handle(),
         task::spawn(server.resources.evict_stalled_clients()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
@@ -273,7 +275,9 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
             task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),
         );
     }
-    servers.spawn(v2::run(Arc::clone(&server)));
+    let v2 = Arc::new(V2::new(&server, &config.name, &directory));
+    // Keys expire even without `--enable-v2`, because other members may serve them.
+    servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
     let (mut peer_routes, transport) =
         (peer::router(&server, &directory), Transport::new(&server, &directory, &config.data_dir));
@@ -289,15 +293,19 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         info!(address = listener.address(), "serving peer traffic");
         servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
     }
+    let (mut plain, access) = (http::plain_routes(&server, &config.plain), &config.plain.browser_access);
+    if extras.has_v2 {
+        plain = plain.merge(v2::routes(&v2));
+    }
     let with_console = |routes| match extras.has_console {
-        true => console::member_routes(routes, &server, &config.plain.browser_access),
+        true => console::member_routes(routes, &server, access),
         false => routes,
     };
     let (traffic, routes) = match http_listeners.is_empty() {
-        true => ("grpc+http", with_console(http::client_routes(&server, &config.plain))),
+        true => ("grpc+http", with_console(http::with_grpc(&server, plain.clone(), access))),
         false => ("grpc", http::grpc_routes(&server)),
     };
-    let plain = ("http", http_listeners, with_console(http::plain_router(&server, &config.plain).into()));
+    let plain = ("http", http_listeners, with_console(http::without_grpc(plain, access).into()));
     for (traffic, listeners, routes) in [(traffic, client_listeners, routes), plain] {
         for (listener, security) in listeners {
             let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));

@@ -5,15 +5,17 @@
 //!
 //! | modules | purpose |
 //! |---|---|
+//! | `compat` | released items that the server no longer uses |
 //! | [`program`] | the process: arguments, signals and exit codes |
 //! | [`launch`], [`proxy`], `dev` | start and stop a member, a proxy or a local cluster |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
+//! | `v2` | etcd's v2 API |
 //! | [`peer`] | discover other members, join them and exchange Raft messages |
 //! | `console` | the web console |
 //! | [`http`] | health checks, metrics and debug pages |
 //! | [`grpc`], `json_gateway` | etcd's API, over gRPC and as JSON |
-//! | `migration` | the progress of a migration from a running etcd |
 //! | [`runtime`] | the threads that run the driver, the log writer and the applier |
+//! | `migration` | the progress of a migration from a running etcd |
 //! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
 
 // Cargo unifies features, so another package in the same build could enable these simulator features of quorate-core.
@@ -21,6 +23,7 @@ const _: () = assert!(!quorate_core::HAS_MUTANTS, "a server is never built with 
 const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built with quorate-core's feature `marks`");
 
 pub mod auth;
+mod compat;
 pub mod config;
 mod console;
 mod dev;

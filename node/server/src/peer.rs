@@ -20,6 +20,7 @@ pub mod exclusion;
 pub mod join;
 pub(crate) mod names;
 mod probe;
+mod round_trips;
 mod silence;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

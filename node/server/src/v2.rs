@@ -2,7 +2,6 @@
 
 mod background;
 mod listing;
-mod passwords;
 mod statistics;
 mod watch;
 
@@ -16,71 +15,54 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, header};
 use axum::response::Response;
 use axum::routing::any;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use quorate_core::replica;
 use quorate_core::rows::Rows;
-use quorate_core::store::View;
 use quorate_member::budget::Cost;
 use quorate_member::status::Status;
-use quorate_member::v2::backup::{authorize_backup, backup_denied};
-use quorate_member::v2::{self, Body, Call, Credentials, Event, Reply, Step};
+use quorate_member::v2::{self, Body, Call, Event, Reply, Step};
 
 pub(crate) use self::background::{run, warn_if_open};
-use self::passwords::Passwords;
-pub(crate) use self::statistics::RoundTrips;
 use self::statistics::Statistics;
 use self::watch::Watches;
+use crate::auth::v2::credentials;
 use crate::grpc::{Caller, Server};
 use crate::listener::{CommonName, fallback, not_found};
 use crate::peer::Directory;
 use crate::telemetry::metrics::refusals::Limit;
 
 /// The state of the v2 API that belongs to this process.
-pub(crate) struct V2 {
-    /// Whether the routes are served. Keys expire regardless, because other members may serve them.
-    pub(crate) is_enabled: bool,
+pub(crate) struct V2<S> {
+    server: Arc<Server<S>>,
     watches: Watches,
-    passwords: Passwords,
     statistics: Statistics,
 }
 
-impl V2 {
+impl<S> V2<S> {
     /// `name` is the member's name.
-    pub(crate) fn new(is_enabled: bool, name: &str, directory: &Arc<Directory>) -> Self {
-        let statistics = Statistics::new(name, directory);
-        Self { is_enabled, watches: Watches::new(), passwords: Passwords::default(), statistics }
-    }
-}
-
-impl<S> Server<S> {
-    /// Checks that `caller` may read the v2 data in a snapshot of `view`.
-    pub(crate) async fn authorize_v2_backup(&self, caller: &Caller, view: &View) -> Result<(), Status> {
-        let credentials = credentials(caller.token().unwrap_or_default(), caller.common_name());
-        let Some(check) = authorize_backup(credentials, view)? else { return Ok(()) };
-        let is_match = self.v2.passwords.matches(&self.authenticator, check.password, check.hash).await;
-        if is_match { Ok(()) } else { Err(backup_denied()) }
+    pub(crate) fn new(server: &Arc<Server<S>>, name: &str, directory: &Arc<Directory>) -> Self {
+        Self { server: Arc::clone(server), watches: Watches::new(), statistics: Statistics::new(name, directory) }
     }
 }
 
 /// Returns the routes under `/v2`.
-pub(crate) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
-    Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(server))
+pub(crate) fn routes<S: Rows + Send + Sync + 'static>(api: &Arc<V2<S>>) -> Router {
+    Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(api))
 }
 
-async fn serve<S: Rows + Send + Sync + 'static>(State(server): State<Arc<Server<S>>>, request: Request) -> Response {
+async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, request: Request) -> Response {
     if let Some(redirect) = fallback::redirect(request.method(), request.uri()) {
         return redirect;
     }
     if !v2::is_route(request.uri().path()) {
         return not_found(request).await;
     }
-    let reply = answer(&server, request).await.unwrap_or_else(|status| Reply::unavailable(&status.message));
-    respond(server, reply)
+    let reply = answer(&api, request).await.unwrap_or_else(|status| Reply::unavailable(&status.message));
+    respond(api, reply)
 }
 
 /// Reads `request`, and performs the steps of its call.
-async fn answer<S: Rows + Send + Sync + 'static>(server: &Server<S>, request: Request) -> Result<Reply, Status> {
+async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) -> Result<Reply, Status> {
+    let server = &api.server;
     let ((parts, body), limits) = (request.into_parts(), server.settings.limits);
     let caller = Caller::anonymous(&parts.extensions);
     let (body, _charge) = server.resources.read_body(body, &parts.extensions, v2::body_bytes_max(&limits)).await?;
@@ -101,17 +83,17 @@ async fn answer<S: Rows + Send + Sync + 'static>(server: &Server<S>, request: Re
                 Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))
             }
             Step::CheckPassword { password, hash } => {
-                Event::PasswordChecked(server.v2.passwords.matches(&server.authenticator, password, hash).await)
+                Event::PasswordChecked(server.v2_passwords.matches(&server.authenticator, password, hash).await)
             }
             Step::HashPassword(password) => Event::Hashed(server.authenticator.hash(&password).await),
             Step::Pause(duration) => {
                 tokio::time::sleep(duration).await;
                 Event::Resumed
             }
-            Step::Report(report) => return Ok(statistics::page(report, server)),
+            Step::Report(report) => return Ok(statistics::page(report, api)),
             Step::Reply(reply) => {
                 if call.is_read() {
-                    server.v2.statistics.count_read(reply.status);
+                    api.statistics.count_read(reply.status);
                 }
                 return Ok(reply);
             }
@@ -133,28 +115,14 @@ fn convert(parts: &Parts, body: Bytes) -> v2::Request {
     }
 }
 
-fn credentials(authorization: &str, common_name: Option<&str>) -> Credentials {
-    match common_name {
-        _ if !authorization.is_empty() => basic_credentials(authorization).unwrap_or(Credentials::Malformed),
-        Some(name) => Credentials::Certificate(name.to_owned()),
-        None => Credentials::None,
-    }
-}
-
-fn basic_credentials(authorization: &str) -> Option<Credentials> {
-    let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let decoded = v2::lossy(&BASE64_STANDARD.decode(encoded).ok()?);
-    decoded.split_once(':').map(|(name, password)| Credentials::Basic(name.to_owned(), password.to_owned()))
-}
-
-fn respond<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, reply: Reply) -> Response {
+fn respond<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, reply: Reply) -> Response {
     let Reply { status, headers, body } = reply;
     let body = match body {
         Body::Text(text) => text.into(),
         Body::Listing(listing) => listing::body(*listing),
-        Body::Watch(body) => match watch::body(Arc::clone(&server), body) {
+        Body::Watch(body) => match watch::body(Arc::clone(&api), body) {
             Some(body) => body,
-            None => return respond(server, Reply::unavailable("too many watches on this member")),
+            None => return respond(api, Reply::unavailable("too many watches on this member")),
         },
     };
     let response =

@@ -6,13 +6,16 @@ use axum::http::Extensions;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_core::store::View;
 use quorate_member::budget::Client;
 use quorate_member::service::Access;
 use quorate_member::service::authorization::{Authorization, Authorizer, Next, session_author};
 use quorate_member::status::Status;
+use quorate_member::v2::backup::{authorize_backup, backup_denied};
 use tonic::metadata::MetadataMap;
 
 use super::{Server, StateSnapshot};
+use crate::auth::v2::credentials;
 use crate::auth::{Signed, Tokens};
 use crate::listener::{CommonName, ConnectionInfo, RemoteAddress};
 
@@ -127,5 +130,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let Next::Request(request) = next else { return Ok(()) };
             answer = Some(self.request(request).await);
         }
+    }
+
+    /// Checks that `caller` may read the v2 data in a snapshot of `view`.
+    pub(super) async fn authorize_v2_backup(&self, caller: &Caller, view: &View) -> Result<(), Status> {
+        let credentials = credentials(caller.token().unwrap_or_default(), caller.common_name());
+        let Some(check) = authorize_backup(credentials, view)? else { return Ok(()) };
+        let is_match = self.v2_passwords.matches(&self.authenticator, check.password, check.hash).await;
+        if is_match { Ok(()) } else { Err(backup_denied()) }
     }
 }

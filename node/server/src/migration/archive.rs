@@ -12,8 +12,6 @@ use quorate_member::disk::Disk as _;
 use quorate_storage::file_disk::FileDisk;
 use tracing::warn;
 
-use crate::config::Config;
-
 /// The archive's directory, relative to the data directory.
 const DIRECTORY: &str = "member/etcd-log";
 /// With `--wal-dir`, the files are in this subdirectory of it instead, because each write of the log waits for them.
@@ -39,28 +37,34 @@ pub(crate) struct Archive {
 
 impl Archive {
     /// Opens the archive in the locked data directory if `replica` follows etcd, and otherwise deletes it.
-    pub(crate) fn open(config: &Config, replica: &Replica) -> Self {
-        let inside = config.data_dir.join(DIRECTORY);
-        let path = config.wal_dir.as_ref().map_or_else(|| inside.clone(), |wal_dir| wal_dir.join(IN_WAL_DIR));
+    pub(crate) fn open(data_dir: &Path, wal_dir: Option<&Path>, syncs: bool, replica: &Replica) -> Self {
+        let inside = data_dir.join(DIRECTORY);
+        let path = wal_dir.map_or_else(|| inside.clone(), |wal_dir| wal_dir.join(IN_WAL_DIR));
         let mut archive = Self { inside, path, ..Self::default() };
         // Next to an empty log, the files would be those of an earlier member.
         if !replica.follows_etcd() || replica.raft().status().last == LogIndex(0) || !archive.inside.exists() {
             archive.delete();
         }
         if replica.follows_etcd()
-            && let Err(error) = archive.open_files(config, replica)
+            && let Err(error) = archive.open_files(data_dir, wal_dir, syncs, replica)
         {
             archive.give_up(&error);
         }
         archive
     }
 
-    fn open_files(&mut self, config: &Config, replica: &Replica) -> io::Result<()> {
-        let (identity, inside) = (replica.raft().identity(), config.data_dir.join(ETCDS_LOG));
-        let etcds = config.wal_dir.as_deref().and_then(etcds_log).or_else(|| etcds_log(&inside));
+    fn open_files(
+        &mut self,
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        syncs: bool,
+        replica: &Replica,
+    ) -> io::Result<()> {
+        let (identity, inside) = (replica.raft().identity(), data_dir.join(ETCDS_LOG));
+        let etcds = wal_dir.and_then(etcds_log).or_else(|| etcds_log(&inside));
         let etcds = etcds.map(|disk| (disk, identity.cluster, identity.member));
         self.reader = Some(Reader::new(FileDisk::new(&self.path)?, etcds)).into();
-        let disk = FileDisk::new(&self.path)?.syncing(!config.is_unsafe_without_fsync);
+        let disk = FileDisk::new(&self.path)?.syncing(syncs);
         FileDisk::new(&self.inside)?;
         let space = rustix::fs::statvfs(&self.path).ok().filter(|space| space.f_blocks > 0);
         let share = space.map_or(BYTES_MAX, |space| space.f_bavail.saturating_mul(space.f_frsize) / FREE_SPACE_PARTS);

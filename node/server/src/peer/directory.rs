@@ -17,9 +17,9 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
+use super::round_trips::RoundTrips;
 use super::{Identity, Lane, REMOVED, Refusal, dial};
 use crate::telemetry::metrics::{Metrics, observe};
-use crate::v2::RoundTrips;
 
 /// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
 const CLOSE_DELAY: Duration = Duration::from_secs(5);

@@ -13,13 +13,13 @@ use quorate_core::v2::{Command, Reply, Ticker};
 use quorate_member::lifecycle::Phase;
 use tracing::warn;
 
-use super::wall_clock;
+use super::{V2, wall_clock};
 use crate::grpc::Server;
 
 /// Wakes the watches after each change of the v2 data, and proposes the ticks by which keys expire. It sleeps while the
 /// cluster has no v2 data, and never returns.
-pub(crate) async fn run<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
-    let member = &server.member;
+pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
+    let member = &api.server.member;
     let (mut states, mut statuses) = (member.v2_changes(), member.status_changes());
     let (mut ticker, mut proposals) = (Ticker::default(), FuturesUnordered::new());
     loop {
@@ -28,8 +28,8 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>)
             let status = statuses.borrow_and_update();
             (status.role, status.leader)
         };
-        server.v2.statistics.note_leader(leader);
-        server.v2.watches.advance(&state);
+        api.statistics.note_leader(leader);
+        api.watches.advance(&state);
         let (now, leads) = (member.now(), role == Role::Leader);
         if let Some(tick) = ticker.poll(now, wall_clock(), leads, &state) {
             proposals.push(member.request(Request::CommandBy(Author::Member, (&Command::Tick(tick)).into())));
@@ -49,10 +49,10 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>)
 }
 
 /// Once the member has caught up, warns if only one of the two APIs requires authentication.
-pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
+pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, is_served: bool) {
     server.member.reached(Phase::Serving).await;
     let published = server.member.published();
-    if server.v2.is_enabled && published.view.auth().is_enabled() && published.view.v2().auth().is_open() {
+    if is_served && published.view.auth().is_enabled() && published.view.v2().auth().is_open() {
         warn!(
             "the v2 API is open to clients without credentials, although v3 authentication is enabled; enable v2 \
              authentication and remove its role `guest` as docs/guides/v2.md shows, or remove --enable-v2"

@@ -13,8 +13,7 @@ use quorate_etcd::go::format_duration;
 use quorate_member::v2::{Reply, Report, timestamp};
 use serde_json::{Value, json};
 
-use super::wall_clock;
-use crate::grpc::Server;
+use super::{V2, wall_clock};
 use crate::peer::Directory;
 
 /// The statistics that only this process knows. Times are in Unix nanoseconds.
@@ -54,46 +53,12 @@ impl Statistics {
     }
 }
 
-/// A summary of the round-trip times to one peer, in milliseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RoundTrips {
-    count: f64,
-    last: f64,
-    sum: f64,
-    sum_of_squares: f64,
-    minimum: f64,
-    maximum: f64,
-}
-
-impl RoundTrips {
-    pub(crate) fn add(&mut self, time: Duration) {
-        self.last = time.as_secs_f64() * 1000.0;
-        self.minimum = if self.count > 0.0 { self.minimum.min(self.last) } else { self.last };
-        self.maximum = self.maximum.max(self.last);
-        self.count += 1.0;
-        self.sum += self.last;
-        self.sum_of_squares += self.last.powi(2);
-    }
-
-    fn to_json(self) -> Value {
-        let average = self.sum / self.count.max(1.0);
-        let variance = (self.sum_of_squares / self.count.max(1.0) - average.powi(2)).max(0.0);
-        json!({
-            "current": self.last,
-            "average": average,
-            "standardDeviation": variance.sqrt(),
-            "minimum": self.minimum,
-            "maximum": self.maximum,
-        })
-    }
-}
-
-pub(super) fn page<S: Rows + Send + Sync + 'static>(report: Report, server: &Server<S>) -> Reply {
+pub(super) fn page<S: Rows + Send + Sync + 'static>(report: Report, api: &V2<S>) -> Reply {
     let page = match report {
-        Report::Member => member(server),
-        Report::Leader if server.member.status().raft.role == Role::Leader => leader(server),
+        Report::Member => member(api),
+        Report::Leader if api.server.member.status().raft.role == Role::Leader => leader(api),
         Report::Leader => return Reply::error(403, "not current leader"),
-        Report::Store => store(server),
+        Report::Store => store(api),
     };
     Reply::json(200, page.to_string())
 }
@@ -102,14 +67,14 @@ fn hex(id: NodeId) -> String {
     format!("{:x}", id.0)
 }
 
-fn member<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Value {
-    let (statistics, traffic) = (&server.v2.statistics, server.member.traffic());
+fn member<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+    let (statistics, traffic) = (&api.statistics, api.server.member.traffic());
     let (leader, since) = *statistics.leader.lock().expect("no holder panics");
     let uptime = Duration::from_nanos((wall_clock() - since).max(0).cast_unsigned());
-    let leads = server.member.status().raft.role == Role::Leader;
+    let leads = api.server.member.status().raft.role == Role::Leader;
     json!({
         "name": statistics.name,
-        "id": hex(server.settings.responder.member),
+        "id": hex(api.server.settings.responder.member),
         "state": if leads { "StateLeader" } else { "StateFollower" },
         "startTime": timestamp(statistics.started),
         "leaderInfo": {
@@ -122,24 +87,24 @@ fn member<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Value {
     })
 }
 
-fn leader<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Value {
-    let (own, traffic) = (server.settings.responder.member, server.member.traffic());
+fn leader<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+    let (own, traffic) = (api.server.settings.responder.member, api.server.member.traffic());
     let follower = |id: NodeId| {
         let (success, fail) = traffic.answers.get(&id).copied().unwrap_or_default();
-        let latency = server.v2.statistics.directory.round_trips(id).to_json();
+        let latency = api.statistics.directory.round_trips(id).to_json();
         (hex(id), json!({ "latency": latency, "counts": { "fail": fail, "success": success } }))
     };
-    let published = server.member.published();
+    let published = api.server.member.published();
     let others = published.view.members().iter().map(|member| member.id).filter(|id| *id != own);
     json!({ "leader": hex(own), "followers": others.map(follower).collect::<BTreeMap<_, _>>() })
 }
 
-fn store<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Value {
-    let (published, own) = (server.member.published(), &server.v2.statistics);
+fn store<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+    let (published, own) = (api.server.member.published(), &api.statistics);
     let mut page = json!({
         "getsSuccess": own.successful_reads.load(Ordering::Relaxed),
         "getsFail": own.failed_reads.load(Ordering::Relaxed),
-        "watchers": server.v2.watches.count(),
+        "watchers": api.watches.count(),
     });
     for action in Action::ALL {
         let (successes, failures) = published.view.v2().statistics().of(action);

@@ -12,8 +12,7 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::v2::{WatchBody, WatchProgress};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::wall_clock;
-use crate::grpc::Server;
+use super::{V2, wall_clock};
 
 /// The most v2 watches that a member serves at once.
 const WATCHES_MAX: usize = 100_000;
@@ -53,7 +52,7 @@ fn wake((watch, client): (Watch, oneshot::Sender<Watch>)) {
 
 /// An open watch. Dropping it cancels the watch.
 struct Open<S> {
-    server: Arc<Server<S>>,
+    api: Arc<V2<S>>,
     id: u64,
     body: WatchBody,
     _permit: OwnedSemaphorePermit,
@@ -65,7 +64,7 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
     /// Fails if the member stops serving. The body is then aborted, because clients take a complete body for a success,
     /// and would not try another member.
     async fn next(&mut self) -> Result<(String, bool), Error> {
-        let server = &self.server;
+        let V2 { server, watches, .. } = &*self.api;
         while server.catch_up.gate().interruption(StreamKind::Endless, false).is_none() {
             match self.body.poll(server.member.published().view.v2(), wall_clock()) {
                 WatchProgress::Send(line) => return Ok((line, true)),
@@ -73,7 +72,7 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
                 WatchProgress::Wait => {}
             }
             let (client, woken) = oneshot::channel();
-            server.v2.watches.waiting().wait(self.id, self.body.watch.clone(), client).into_iter().for_each(wake);
+            watches.waiting().wait(self.id, self.body.watch.clone(), client).into_iter().for_each(wake);
             tokio::select! {
                 Ok(watch) = woken => self.body.watch = watch,
                 _ = server.interrupted(StreamKind::Endless, false) => break,
@@ -85,16 +84,16 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
 
 impl<S> Drop for Open<S> {
     fn drop(&mut self) {
-        self.server.v2.watches.waiting().cancel(self.body.watch.path(), self.id);
+        self.api.watches.waiting().cancel(self.body.watch.path(), self.id);
     }
 }
 
 /// Returns the HTTP body of a watch, or `None` if the member has too many watches.
-pub(super) fn body<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, body: WatchBody) -> Option<Body> {
-    let watches = &server.v2.watches;
+pub(super) fn body<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, body: WatchBody) -> Option<Body> {
+    let watches = &api.watches;
     let permit = Arc::clone(&watches.room).try_acquire_owned().ok()?;
     let id = watches.next_id.fetch_add(1, Ordering::Relaxed);
-    let open = Open { server, id, body, _permit: permit };
+    let open = Open { api, id, body, _permit: permit };
     Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open<S>>| {
         let mut open = open?;
         match open.next().await {
