@@ -1,5 +1,7 @@
 //! Released items that the server itself no longer uses. Each is re-exported at its released path.
 
+pub(crate) mod config;
+
 use std::sync::Arc;
 
 use axum::Router;

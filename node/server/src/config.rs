@@ -1,24 +1,23 @@
 //! The configuration of a member, parsed from etcd's flags, environment variables and configuration file.
 //!
-//! `config/table.rs` defines the flags, and explains how to add one.
+//! `config/table.rs` defines the flags.
 
+mod command_line;
 mod definition;
 mod discovery;
-mod extras;
 mod file;
 mod flags;
 mod from_flags;
 mod gates;
 mod help;
 mod host;
-mod invocation;
 mod legacy;
 mod memory_budget;
 pub(crate) mod table;
 mod tls;
 mod yaml;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,12 +27,12 @@ use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
-pub use self::extras::Extras;
+pub use self::command_line::CommandLine;
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
-pub use self::invocation::Invocation;
 pub use self::memory_budget::MemoryBudget;
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
+pub use crate::compat::config::{Config, Extras, Invocation};
 use crate::http::HttpOptions;
 use crate::listener::Tuning;
 pub use crate::migration::MigrationFlags;
@@ -69,105 +68,116 @@ pub enum AuthToken {
     Jwt(JwtOptions),
 }
 
-/// The validated configuration of a member.
+/// The validated configuration of a member. [`CommandLine::parse`] creates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+#[non_exhaustive]
+pub struct MemberConfig {
     /// This member's name.
-    pub name: String,
+    pub(crate) name: String,
     /// The data directory.
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// The directory of the write-ahead log, if it is outside the data directory. (etcd: `--wal-dir`)
-    pub wal_dir: Option<PathBuf>,
+    pub(crate) wal_dir: Option<PathBuf>,
     /// Whether syncing the write-ahead log is disabled. (etcd: `--unsafe-no-fsync`)
-    pub is_unsafe_without_fsync: bool,
+    pub(crate) is_unsafe_without_fsync: bool,
     /// Whether memory is locked to prevent swapping. (etcd: `--memory-mlock`)
-    pub locks_memory: bool,
+    pub(crate) locks_memory: bool,
     /// The member defragments at startup if that would free at least this many bytes.
-    pub defragment_threshold_bytes: Option<u64>,
+    pub(crate) defragment_threshold_bytes: Option<u64>,
     /// The URLs on which to listen for clients.
-    pub listen_client_urls: Vec<Url>,
+    pub(crate) listen_client_urls: Vec<Url>,
     /// The client URLs that are published in the member list.
-    pub advertise_client_urls: Vec<Url>,
+    pub(crate) advertise_client_urls: Vec<Url>,
     /// The URLs on which to listen for other members.
-    pub listen_peer_urls: Vec<Url>,
+    pub(crate) listen_peer_urls: Vec<Url>,
     /// The URLs that other members use to connect to this member.
-    pub advertise_peer_urls: Vec<Url>,
+    pub(crate) advertise_peer_urls: Vec<Url>,
     /// This machine's address, if it was detected in order to advertise a `0.0.0.0` listener.
-    pub default_host: Option<Ipv4Addr>,
+    pub(crate) default_host: Option<Ipv4Addr>,
     /// The members of `--initial-cluster`, sorted by ID. They include this member.
-    pub initial_cluster: Vec<InitialMember>,
+    pub(crate) initial_cluster: Vec<InitialMember>,
     /// The token that distinguishes this cluster from others with the same URLs.
-    pub initial_cluster_token: String,
+    pub(crate) initial_cluster_token: String,
     /// How to discover the initial members. Until discovery completes, `initial_cluster` contains only this member.
-    pub discovery: Option<Discovery>,
-    /// The ID of this member.
-    pub member: NodeId,
+    pub(crate) discovery: Option<Discovery>,
+    /// The ID of this member, or `None` if only the member's data determines it.
+    pub(crate) member: Option<NodeId>,
     /// The ID of the cluster.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// Whether a member without data bootstraps a cluster or joins one.
-    pub state: ClusterState,
+    pub(crate) state: ClusterState,
     /// Whether a majority of the initial members is enough to bootstrap a new cluster.
-    pub begins_with_majority: bool,
+    pub(crate) begins_with_majority: bool,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)
-    pub forces_new_cluster: bool,
+    pub(crate) forces_new_cluster: bool,
     /// Whether membership changes that could cause a loss of quorum are rejected.
-    pub strict_reconfig_check: bool,
+    pub(crate) strict_reconfig_check: bool,
     /// The maximum number of learners in the cluster.
-    pub learners_max: u32,
+    pub(crate) learners_max: u32,
     /// The leader's interval between heartbeats.
-    pub heartbeat: Duration,
+    pub(crate) heartbeat: Duration,
     /// How long a follower waits without hearing from the leader before it starts an election.
-    pub election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     /// The state is written to disk after this many applied entries, or earlier if they are large.
-    pub snapshot_count: u64,
+    pub(crate) snapshot_count: u64,
     /// The number of old entries kept in the log for slow followers.
-    pub catchup_entries: u64,
+    pub(crate) catchup_entries: u64,
     /// The size limit of the stored history, or `None` for no limit.
-    pub quota_bytes: Option<u64>,
+    pub(crate) quota_bytes: Option<u64>,
     /// How much history automatic compaction keeps, or `None` if it is disabled.
-    pub auto_compaction: Option<AutoCompaction>,
+    pub(crate) auto_compaction: Option<AutoCompaction>,
     /// How often the checksums of the data on disk are verified.
-    pub scrub_interval: Duration,
+    pub(crate) scrub_interval: Duration,
     /// The size limits of requests.
-    pub limits: Limits,
+    pub(crate) limits: Limits,
     /// The type of authentication token.
-    pub auth_token: AuthToken,
+    pub(crate) auth_token: AuthToken,
     /// An unused session expires after this long.
-    pub auth_token_ttl: Duration,
+    pub(crate) auth_token_ttl: Duration,
     /// The bcrypt cost for hashing passwords, from 4 to 31.
-    pub bcrypt_cost: u32,
+    pub(crate) bcrypt_cost: u32,
     /// How often an idle watcher with `progress_notify` gets a response.
-    pub progress_interval: Duration,
+    pub(crate) progress_interval: Duration,
     /// Separate URLs for HTTP requests. If there are any, the client URLs serve only gRPC.
-    pub listen_client_http_urls: Vec<Url>,
+    pub(crate) listen_client_http_urls: Vec<Url>,
     /// Additional URLs that serve metrics and health checks.
-    pub listen_metrics_urls: Vec<Url>,
+    pub(crate) listen_metrics_urls: Vec<Url>,
     /// The level of detail of the metrics.
-    pub metrics: Detail,
+    pub(crate) metrics: Detail,
     /// The thresholds above which an operation is logged as slow.
-    pub slow: SlowLimits,
+    pub(crate) slow: SlowLimits,
     /// The options for distributed tracing, or `None` if it is disabled.
-    pub spans: Option<spans::Options>,
+    pub(crate) spans: Option<spans::Options>,
     /// The options for HTTP requests other than gRPC.
-    pub plain: HttpOptions,
+    pub(crate) plain: HttpOptions,
     /// Whether other processes may listen on the same ports. (etcd: `--socket-reuse-port`)
-    pub reuses_ports: bool,
+    pub(crate) reuses_ports: bool,
     /// The limits and keepalive settings of client connections.
-    pub tuning: Tuning,
+    pub(crate) tuning: Tuning,
     /// TLS on the client port.
-    pub client_tls: Tls,
+    pub(crate) client_tls: Tls,
     /// TLS on the peer port, and for connections to other members.
-    pub peer_tls: Tls,
+    pub(crate) peer_tls: Tls,
+    /// The memory for replies and watch events. (`--memory-budget-bytes`)
+    pub(crate) budget: MemoryBudget,
+    /// Whether the web console is served. (`--enable-console`)
+    pub(crate) has_console: bool,
+    /// Whether etcd's v2 API is served. (`--enable-v2`)
+    pub(crate) has_v2: bool,
+    /// The flags for a migration from a running etcd.
+    pub(crate) migration: MigrationFlags,
+    /// The source address of connections to peers. (`--feature-gates=SetMemberLocalAddr=true`)
+    pub(crate) peer_source: Option<IpAddr>,
     /// The least severe level that is logged: debug, info, warn or error.
-    pub log_level: tracing::Level,
-    /// The format of log lines.
-    pub log_format: LogFormat,
+    pub(crate) log_level: tracing::Level,
+    /// The format of log lines. If the user has not chosen one, it depends on their destination.
+    pub(crate) log_format: Option<LogFormat>,
     /// The destinations of log lines.
-    pub log_outputs: Vec<LogOutput>,
+    pub(crate) log_outputs: Vec<LogOutput>,
     /// The file that this configuration was read from, if any. (etcd: `--config-file`)
-    pub config_file: Option<PathBuf>,
+    pub(crate) config_file: Option<PathBuf>,
     /// Warnings to log once logging has started.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The default storage quota, which is the same as etcd's.

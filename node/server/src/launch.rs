@@ -32,7 +32,8 @@ use tracing::{error, info, warn};
 
 use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
-use crate::config::{AuthToken, ClusterState, Config, Extras, Tls};
+pub use crate::compat::config::{launch, launch_with_extras};
+use crate::config::{AuthToken, ClusterState, MemberConfig, Tls};
 use crate::grpc::{self, Resources, Server, SlowRequests};
 use crate::listener::{self, Listener, Security, Tuning};
 use crate::migration::archive::Archive;
@@ -105,6 +106,9 @@ pub enum LaunchError {
 /// compile its own copy of that function and of everything it awaits.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The boxed future of a member that is starting.
+pub(crate) type Launching<'a> = Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + 'a>>;
+
 /// A running member with its listeners and background tasks.
 pub struct Running {
     member: Member<Rows>,
@@ -124,41 +128,30 @@ pub struct Running {
 ///
 /// # Errors
 /// See [`LaunchError`]. Ports are bound before the data directory is modified.
-pub fn launch(config: &Config, is_excluded: bool) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
-    launch_with_extras(config, Extras::default(), is_excluded)
+pub fn launch_member(config: &MemberConfig, is_excluded: bool) -> Launching<'_> {
+    Box::pin(start(config, is_excluded))
 }
 
-/// Starts a member as [`launch`] does, with these additional settings instead of their defaults.
-///
-/// # Errors
-/// See [`LaunchError`].
-pub fn launch_with_extras(
-    config: &Config,
-    extras: Extras,
-    is_excluded: bool,
-) -> Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + '_>> {
-    Box::pin(start(config, extras, is_excluded))
-}
-
-async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Running, LaunchError> {
+async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     let found;
     let config = match &config.discovery {
         Some(discovery) if is_excluded || !config.is_initialized() => {
-            found = discovery.find(config).await.map_err(LaunchError::Join)?;
+            let cluster = discovery.initial_cluster(config).await;
+            found = with_cluster(config, cluster.map_err(|error| LaunchError::Join(error.to_string()))?);
             &found
         }
         // An initialized member already knows its cluster, so it skips discovery.
         Some(_) => {
-            found = Config { state: ClusterState::Existing, member: NodeId(0), ..config.clone() };
+            found = MemberConfig { state: ClusterState::Existing, member: None, ..config.clone() };
             &found
         }
         None => config,
     };
     let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
-    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, extras.peer_source);
+    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, config.peer_source);
     // This precedes the listeners, so that members which start together do not wait for each other's answers.
-    from_etcd::await_conversion(config, extras.migration, &connector).await?;
+    from_etcd::await_conversion(config, &connector).await?;
     founding::check(config, &connector).await?;
     let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
     let client_listeners = listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?;
@@ -186,7 +179,9 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     let configured = config;
     let restored = match data_dir.restored_cluster()? {
         // A member that has lost its log must not found the restored cluster again.
-        Some(restored) if wal::exists(&mut data_dir.wal()?)? => Some(as_restored(configured, restored)),
+        Some(restored) if wal::exists(&mut data_dir.wal()?)? => {
+            Some(MemberConfig { state: ClusterState::New, ..with_cluster(configured, restored) })
+        }
         _ => None,
     };
     let config = restored.as_ref().unwrap_or(configured);
@@ -202,7 +197,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         recovered => recovered?,
     };
     let Started { wal, applier, mut replica, .. } = started;
-    let (stage, adapter) = from_etcd::follow(config, extras.migration, &mut replica, applier.published().hash);
+    let (stage, adapter) = from_etcd::follow(config, &mut replica, applier.published().hash);
     let syncs = !config.is_unsafe_without_fsync;
     let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &replica));
     let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
@@ -211,7 +206,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         data_dir.forget_restored_cluster()?;
     }
     // From here on, use the IDs recorded in the log.
-    let config = &Config { cluster, member, ..config.clone() };
+    let settings = settings(config, Responder { cluster, member });
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
     let tls = |listeners: &[(Listener, Security)]| listeners.iter().find_map(|(_, security)| security.tls());
     let client_ports = [tls(&client_listeners), tls(&http_listeners), tls(&metrics_listeners)];
@@ -237,13 +232,12 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
     };
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
-    let resources = Resources::new(extras.budget.bytes());
+    let resources = Resources::new(config.budget.bytes());
     let applier = resources.limit(applier, config.limits.message_bytes_max());
-    let migration = Arc::new(Migration::new(member, extras.migration, stage));
+    let migration = Arc::new(Migration::new(member, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start_following(parts, following);
 
-    let (settings, slow) = (settings(config), SlowRequests::new(config.slow));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,
@@ -253,7 +247,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         settings,
         metrics,
         authenticator,
-        slow,
+        slow: SlowRequests::new(config.slow),
         spans: spans.clone(),
         catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
@@ -262,7 +256,7 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
-        task::spawn(v2::warn_if_open(Arc::clone(&server), extras.has_v2)).abort_handle(),
+        task::spawn(v2::warn_if_open(Arc::clone(&server), config.has_v2)).abort_handle(),
         task::spawn(server.resources.evict_stalled_clients()).abort_handle(),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {
@@ -294,10 +288,10 @@ async fn start(config: &Config, extras: Extras, is_excluded: bool) -> Result<Run
         servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
     }
     let (mut plain, access) = (http::plain_routes(&server, &config.plain), &config.plain.browser_access);
-    if extras.has_v2 {
+    if config.has_v2 {
         plain = plain.merge(v2::routes(&v2));
     }
-    let with_console = |routes| match extras.has_console {
+    let with_console = |routes| match config.has_console {
         true => console::member_routes(routes, &server, access),
         false => routes,
     };
@@ -352,7 +346,7 @@ impl Running {
     }
 
     /// Returns once the cluster has excluded this incarnation of the member. That happens if its state has diverged or
-    /// is lost, or if a restored cluster has started without it. Stop the member and call [`launch`] with `is_excluded`
+    /// is lost, or if a restored cluster has started without it. Stop the member and launch it with `is_excluded`
     /// set. The member then starts empty, and the other members rebuild it.
     pub fn excluded(&self) -> Boxed<'static, ()> {
         Box::pin(self.member.excluded())
@@ -506,13 +500,13 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
     }
 }
 
-/// Returns `config` with the cluster that a restore has created, instead of the one in the flags.
-fn as_restored(config: &Config, InitialCluster { members, member, cluster }: InitialCluster) -> Config {
-    Config { initial_cluster: members, member, cluster, state: ClusterState::New, ..config.clone() }
+/// Returns `config` with a discovered or restored cluster instead of the one in the flags.
+fn with_cluster(config: &MemberConfig, InitialCluster { members, member, cluster }: InitialCluster) -> MemberConfig {
+    MemberConfig { initial_cluster: members, member: Some(member), cluster, ..config.clone() }
 }
 
 /// Returns the members listed in `--initial-cluster`.
-fn initial_members(config: &Config) -> Vec<MemberInfo> {
+fn initial_members(config: &MemberConfig) -> Vec<MemberInfo> {
     let info = |member: &InitialMember| MemberInfo {
         id: member.id,
         name: member.name.clone(),
@@ -523,7 +517,7 @@ fn initial_members(config: &Config) -> Vec<MemberInfo> {
     config.initial_cluster.iter().map(info).collect()
 }
 
-fn tokens(config: &Config) -> Result<Tokens, LaunchError> {
+fn tokens(config: &MemberConfig) -> Result<Tokens, LaunchError> {
     Ok(match &config.auth_token {
         AuthToken::None => Tokens::None,
         AuthToken::Simple => Tokens::Simple,
@@ -531,9 +525,9 @@ fn tokens(config: &Config) -> Result<Tokens, LaunchError> {
     })
 }
 
-fn settings(config: &Config) -> Settings {
+fn settings(config: &MemberConfig, responder: Responder) -> Settings {
     Settings {
-        responder: Responder { cluster: config.cluster, member: config.member },
+        responder,
         limits: config.limits,
         quota_bytes: config.quota_bytes,
         election_timeout: config.election_timeout,

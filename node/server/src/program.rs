@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use self::failure::Failure;
-use crate::config::{Config, Extras, FLAGS_TEXT, Invocation};
+use crate::config::{CommandLine, FLAGS_TEXT, MemberConfig};
 use crate::launch::{self, Running};
 use crate::telemetry::logging;
 use crate::terminal::is_called_etcd;
@@ -49,9 +49,9 @@ pub fn main() -> ExitCode {
     if let Some(code) = dev::run(&args).or_else(|| proxy::run(&args)) {
         return code;
     }
-    match Invocation::parse_with_extras(&args, &env) {
-        Ok((Invocation::Serve(config), extras)) => serve(&config, extras),
-        Ok((Invocation::Version, _)) => {
+    match CommandLine::parse(&args, &env) {
+        Ok(CommandLine::Serve(config)) => serve(&config),
+        Ok(CommandLine::Version) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
             println!("etcd Version: {ETCD_VERSION}");
             if !is_called_etcd() {
@@ -60,7 +60,7 @@ pub fn main() -> ExitCode {
             println!("Git SHA: Not provided\nGo Version: none\nGo OS/Arch: {os}/{arch}");
             ExitCode::SUCCESS
         }
-        Ok((Invocation::Help, _)) => {
+        Ok(CommandLine::Help) => {
             println!("{FLAGS_TEXT}");
             eprintln!("{}", usage::text());
             ExitCode::SUCCESS
@@ -85,10 +85,9 @@ enum End {
     Signal(SignalKind),
 }
 
-fn serve(config: &Config, extras: Extras) -> ExitCode {
-    let format = extras.has_log_format.then_some(config.log_format);
-    if let Err(message) = logging::start_in_background(config.log_level, format, &config.log_outputs) {
-        return usage::refuse(&ConfigError::invalid(message), extras.has_log_format);
+fn serve(config: &MemberConfig) -> ExitCode {
+    if let Err(message) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
+        return usage::refuse(&ConfigError::invalid(message), config.log_format.is_some());
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
@@ -128,7 +127,7 @@ fn serve(config: &Config, extras: Extras) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let end = runtime.block_on(run(config, extras));
+    let end = runtime.block_on(run(config));
     // Only client streams are still running.
     runtime.shutdown_timeout(Duration::from_millis(100));
     logging::flush();
@@ -138,13 +137,13 @@ fn serve(config: &Config, extras: Extras) -> ExitCode {
     }
 }
 
-async fn run(config: &Config, extras: Extras) -> End {
+async fn run(config: &MemberConfig) -> End {
     let (version, data_dir) = (http::QUORATE_VERSION, config.data_dir.display());
     info!(
         readable = format!("starting Quorate {version} name={} data-dir={data_dir}", config.name),
         name = config.name,
         data_dir = config.data_dir.display().to_string(),
-        member_id = format!("{:x}", config.member.0),
+        member_id = format!("{:x}", config.member.map_or(0, |member| member.0)),
         cluster_id = format!("{:x}", config.cluster.0),
         etcd_version = ETCD_VERSION,
         quorate_version = http::QUORATE_VERSION,
@@ -153,7 +152,7 @@ async fn run(config: &Config, extras: Extras) -> End {
         snapshot_count = config.snapshot_count,
         snapshot_catchup_entries = config.catchup_entries,
         quota_backend_bytes = config.quota_bytes.unwrap_or(0),
-        memory_budget_bytes = extras.budget.bytes(),
+        memory_budget_bytes = config.budget.bytes(),
         max_request_bytes = config.limits.request_bytes_max,
         listen_client_urls = listed(&config.listen_client_urls),
         advertise_client_urls = listed(&config.advertise_client_urls),
@@ -174,7 +173,7 @@ async fn run(config: &Config, extras: Extras) -> End {
     loop {
         let launched = tokio::select! {
             biased;
-            launched = launch::launch_with_extras(config, extras, is_excluded) => launched,
+            launched = launch::launch_member(config, is_excluded) => launched,
             signal = signals.next() => return stopping(signal),
         };
         let ended = match launched {
@@ -211,7 +210,7 @@ fn notify(state: State) {
 
 /// Serves until the process must exit, and returns how to exit. Returns `None` if the cluster has excluded this
 /// incarnation. The member must then be launched again as if it had lost its disk.
-async fn until_end(config: &Config, mut running: Running, signals: &mut Signals) -> Option<End> {
+async fn until_end(config: &MemberConfig, mut running: Running, signals: &mut Signals) -> Option<End> {
     /// How long a removed member keeps running, so that clients and peers learn of its removal. (etcd)
     const REMOVED_DELAY: Duration = Duration::from_secs(1);
     let (ready, next_step) = (running.ready(), next_step::line(config));

@@ -1,20 +1,22 @@
-//! Builds a [`Config`] from the values of the flags, and checks that they are consistent.
+//! Builds a [`MemberConfig`] from the values of the flags, and checks that they are consistent.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::NodeId;
 use quorate_core::format::codec;
 use quorate_core::replica::AutoCompaction;
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::initial_members;
 use quorate_member::service::cluster::cluster_id;
+use quorate_member::url::Address;
 use quorate_member::wire::Limits;
 use quorate_system::fd_limits::ConnectionLimit;
 
 use super::host::{self, Advertised};
 use super::{
-    AuthToken, ClusterState, Config, DefaultHost, HoldsMember, QUOTA_BYTES_DEFAULT, Tls, discovery, flags, gates,
+    AuthToken, ClusterState, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MigrationFlags, QUOTA_BYTES_DEFAULT,
+    Tls, discovery, flags, gates,
 };
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
@@ -29,7 +31,7 @@ use crate::telemetry::spans;
 /// The longest election timeout etcd accepts.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
-impl Config {
+impl MemberConfig {
     pub(super) fn from_flags(
         flags: &flags::Flags,
         holds_member: HoldsMember,
@@ -88,8 +90,8 @@ impl Config {
         let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
         let (member, state) = match names::own_member_blocking(&initial_cluster, &name, &advertise_peer_urls, timeout) {
             // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
-            Err(_) if has_data => (NodeId(0), ClusterState::Existing),
-            own => (own?, state),
+            Err(_) if has_data => (None, ClusterState::Existing),
+            own => (Some(own?), state),
         };
         let cluster = cluster_id(initial_cluster.iter().map(|member| member.id));
         let quota_bytes = match flags.int("quota-backend-bytes") {
@@ -212,10 +214,19 @@ impl Config {
             },
             client_tls,
             peer_tls,
+            budget: MemoryBudget::from_flags(flags),
+            has_console: flags.bool("enable-console"),
+            has_v2: flags.bool("enable-v2"),
+            migration: MigrationFlags {
+                forbids_unplanned_switch: flags.bool("forbid-unplanned-switch"),
+                learner_serves_all: flags.bool("learner-serves-all"),
+            },
+            peer_source: peer_source(flags),
             log_level,
             log_format: match flags.text("log-format") {
-                "json" | "" => LogFormat::Json,
-                "console" => LogFormat::Console,
+                text if text.is_empty() || !flags.is_set("log-format") => None,
+                "json" => Some(LogFormat::Json),
+                "console" => Some(LogFormat::Console),
                 other => return Err(ConfigError::invalid(format!("unknown log format: {other:?}"))),
             },
             log_outputs: LogOutput::parse(
@@ -306,6 +317,17 @@ fn spans(flags: &flags::Flags) -> Result<Option<spans::Options>, ConfigError> {
         instance_id: flags.text("distributed-tracing-instance-id").to_owned(),
         sampling_rate,
     }))
+}
+
+/// Returns the first advertised peer address that other machines can reach, if the gate is on. (etcd: InferLocalAddr)
+fn peer_source(flags: &flags::Flags) -> Option<IpAddr> {
+    if !gates::is_on(flags.text("feature-gates"), gates::LOCAL_ADDRESS) {
+        return None;
+    }
+    flags.urls("initial-advertise-peer-urls").iter().find_map(|url| match url.address() {
+        Address::Tcp { host, .. } => host.parse().ok().filter(|ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified()),
+        Address::Unix(_) => None,
+    })
 }
 
 fn level(text: &str) -> Result<tracing::Level, ConfigError> {

@@ -13,14 +13,13 @@ const BYTES_FALLBACK: u64 = 1 << 30;
 pub struct MemoryBudget(Option<u64>);
 
 impl MemoryBudget {
-    pub(super) fn from_flags(flags: &Flags) -> Result<Self, ConfigError> {
-        match flags.uint("memory-budget-bytes") {
-            0 => Ok(Self(None)),
-            bytes @ BYTES_MIN.. => Ok(Self(Some(bytes))),
-            bytes => {
-                Err(ConfigError::invalid(format!("--memory-budget-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
-            }
-        }
+    pub(super) fn from_flags(flags: &Flags) -> Self {
+        Self(Some(flags.uint("memory-budget-bytes")).filter(|bytes| *bytes > 0))
+    }
+
+    pub(super) fn check(self) -> Result<(), ConfigError> {
+        let Some(bytes @ ..BYTES_MIN) = self.0 else { return Ok(()) };
+        Err(ConfigError::invalid(format!("--memory-budget-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
     }
 
     /// Returns the configured size, or else a quarter of the memory that the process may use.

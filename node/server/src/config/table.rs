@@ -2,16 +2,7 @@
 //!
 //! The parser, `quorate --help` and `docs/reference/server-flags.md` are all derived from this table.
 //!
-//! # How to add a flag
-//! 1. Add an entry to the matching group of [`GROUPS`], with etcd's type and default. This also defines the `ETCD_*`
-//!    variable and the key in the configuration file. If the key belongs in a section such as
-//!    `peer-transport-security`, add it to `SECTIONS` in `config/file.rs`.
-//! 2. Regenerate the reference page: `UPDATE=1 cargo test -p quorate-server --lib reference`. An ignored flag needs
-//!    nothing more.
-//! 3. Add a field to `Extras`, and set it in `Extras::from_flags`. The parser has already checked the value's type.
-//!    Reject an invalid value with a `ConfigError`, in etcd's words if etcd rejects it too.
-//! 4. Use the field in `launch`. If request handlers need it, pass it through the service's `Settings`.
-//! 5. Add a test to `config/tests.rs`.
+//! `docs/internals/contributing.md` explains how to add a flag.
 //!
 //! In descriptions, put values and paths in backticks, but not flags.
 

@@ -4,15 +4,15 @@ use quorate_system::fd_limits::ConnectionLimit;
 use super::*;
 use crate::http::BrowserAccess;
 
-fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
+fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<CommandLine, ConfigError> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let env = env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Invocation::parse_with(&args, &env, |_, _| false, || None).map(|(invocation, _)| invocation)
+    CommandLine::parse_with(&args, &env, |_, _| false, || None)
 }
 
-fn config(args: &[&str]) -> Config {
+fn config(args: &[&str]) -> MemberConfig {
     match invoke(args, &[]) {
-        Ok(Invocation::Serve(config)) => *config,
+        Ok(CommandLine::Serve(config)) => *config,
         other => panic!("{other:?}"),
     }
 }
@@ -26,7 +26,7 @@ fn refusal(args: &[&str], env: &[(&str, &str)]) -> (u8, String) {
 fn defaults_are_etcds() {
     let config = config(&[]);
     // What a real etcd started without flags calls itself.
-    assert_eq!((config.member.0, config.cluster.0), (0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32));
+    assert_eq!((config.member.unwrap().0, config.cluster.0), (0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32));
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.listen_client_urls[0].to_string(), "http://localhost:2379");
     assert_eq!(config.initial_cluster.len(), 1);
@@ -42,9 +42,9 @@ fn flags_have_gos_syntax_and_the_last_one_counts() {
     assert_eq!((config.heartbeat.as_millis(), config.election_timeout.as_millis()), (50, 500));
     assert_eq!(config.initial_cluster[0].name, "b", "the name alone rewrites the default cluster");
     assert_eq!(config.data_dir, PathBuf::from("b.etcd"));
-    assert_eq!(invoke(&["--version"], &[]), Ok(Invocation::Version));
-    assert_eq!(invoke(&["-h"], &[]), Ok(Invocation::Help));
-    assert!(matches!(invoke(&["--version=false"], &[]), Ok(Invocation::Serve(_))));
+    assert_eq!(invoke(&["--version"], &[]), Ok(CommandLine::Version));
+    assert_eq!(invoke(&["-h"], &[]), Ok(CommandLine::Help));
+    assert!(matches!(invoke(&["--version=false"], &[]), Ok(CommandLine::Serve(_))));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn values_are_understood_as_people_spell_them() {
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", "HTTP://127.0.0.1:1/,"),
         ("ETCD_HOST_WHITELIST", "a, b,"),
     ];
-    let Ok(Invocation::Serve(config)) = invoke(&["--force", "--snapshot=1"], &env) else { panic!("refused") };
+    let Ok(CommandLine::Serve(config)) = invoke(&["--force", "--snapshot=1"], &env) else { panic!("refused") };
     assert_eq!((config.name.as_str(), config.log_level), ("m1", tracing::Level::WARN));
     assert_eq!((config.limits.txn_ops_max, config.strict_reconfig_check), (16, false));
     assert_eq!(config.initial_cluster.len(), 2);
@@ -77,7 +77,7 @@ fn a_file_replaces_flags_and_variables() {
         (vec!["--config-file", path, "--name=a", "--max-txn-ops=3"], vec![("ETCD_NAME", "b"), ("ETCD_MAX_WALS", "x")]),
         (vec!["--name=a"], vec![("ETCD_CONFIG_FILE", path)]),
     ] {
-        let Ok(Invocation::Serve(config)) = invoke(&args, &env) else { panic!("refused") };
+        let Ok(CommandLine::Serve(config)) = invoke(&args, &env) else { panic!("refused") };
         assert_eq!((config.name.as_str(), config.limits.txn_ops_max), ("m1", 128));
         assert_eq!(config.advertise_client_urls[0].to_string(), "http://localhost:2379");
         assert_eq!(config.config_file.as_deref(), Some(Path::new(path)));
@@ -111,9 +111,8 @@ fn this_machines_address_is_advertised_for_all() {
     .map(str::to_owned);
     let lookups: [DefaultHost; 2] = [|| Some(Ipv4Addr::new(192, 0, 2, 7)), || None];
     for default_host in lookups {
-        let invocation = Invocation::parse_with(&args, &std::collections::BTreeMap::new(), |_, _| false, default_host);
-        let invocation = invocation.map(|(invocation, _)| invocation);
-        let Ok(Invocation::Serve(config)) = invocation else { panic!("refused") };
+        let invocation = CommandLine::parse_with(&args, &std::collections::BTreeMap::new(), |_, _| false, default_host);
+        let Ok(CommandLine::Serve(config)) = invocation else { panic!("refused") };
         let (peer, client) = match default_host() {
             Some(host) => (format!("http://{host}:7"), format!("http://{host}:8")),
             None => ("http://localhost:2380".to_owned(), "http://localhost:2379".to_owned()),
@@ -246,7 +245,7 @@ fn a_configuration_that_cannot_be_served_exits_1() {
 #[test]
 fn the_environment_adds_flags_and_must_not_contradict_them() {
     let named = |args: &[&str], env: &[(&str, &str)]| match invoke(args, env) {
-        Ok(Invocation::Serve(config)) => *config,
+        Ok(CommandLine::Serve(config)) => *config,
         other => panic!("{other:?}"),
     };
     let config = named(&[], &[("ETCD_NAME", "e"), ("ETCD_MAX_TXN_OPS", "7"), ("ETCD_DATA_DIR", ""), ("HOME", "/")]);
@@ -315,7 +314,7 @@ fn flags_configure_http_connections_and_metrics() {
 fn durations_have_gos_syntax() {
     let of = |text: &str| invoke(&["--name=n", "--watch-progress-notify-interval", text], &[]);
     let interval = |text: &str| match of(text) {
-        Ok(Invocation::Serve(config)) => config.progress_interval,
+        Ok(CommandLine::Serve(config)) => config.progress_interval,
         other => panic!("{other:?}"),
     };
     assert_eq!(interval("1h30m"), Duration::from_secs(5400));
@@ -344,33 +343,25 @@ fn large_requests_are_taken_with_a_warning() {
 
 #[test]
 fn the_memory_budget_has_a_default_and_a_minimum() {
-    let budget = |flag: &str| {
-        let parsed = Invocation::parse_with(&[flag.to_owned()], &Default::default(), |_, _| false, || None);
-        parsed.map(|(_, extras)| extras.budget)
-    };
-    assert_eq!(budget("--memory-budget-bytes=0"), Ok(MemoryBudget::default()));
-    assert_eq!(budget("--memory-budget-bytes=1048576").map(MemoryBudget::bytes), Ok(1 << 20));
-    assert!(budget("--memory-budget-bytes=1048575").unwrap_err().message.contains("at least 1048576"));
+    assert_eq!(config(&["--memory-budget-bytes=0"]).budget, MemoryBudget::default());
+    assert_eq!(config(&["--memory-budget-bytes=1048576"]).budget.bytes(), 1 << 20);
+    assert!(refusal(&["--memory-budget-bytes=1048575"], &[]).1.contains("at least 1048576"));
 }
 
 #[test]
 fn the_flags_for_a_migration_from_etcd_are_off_unless_a_flag_or_a_variable_sets_them() {
-    let flags = |args: &[String], env: &[&str]| {
-        let env = env.iter().map(|name| ((*name).to_owned(), "true".to_owned())).collect();
-        let flags = Invocation::parse_with(args, &env, |_, _| false, || None).unwrap().1.migration;
-        (flags.forbids_unplanned_switch, flags.learner_serves_all)
+    let flags = |args: &[&str], env: &[(&str, &str)]| {
+        let Ok(CommandLine::Serve(config)) = invoke(args, env) else { panic!("refused") };
+        (config.migration.forbids_unplanned_switch, config.migration.learner_serves_all)
     };
     assert_eq!(flags(&[], &[]), (false, false));
-    assert_eq!(flags(&["--forbid-unplanned-switch".to_owned()], &[]), (true, false));
-    assert_eq!(flags(&[], &["ETCD_LEARNER_SERVES_ALL"]), (false, true));
+    assert_eq!(flags(&["--forbid-unplanned-switch"], &[]), (true, false));
+    assert_eq!(flags(&[], &[("ETCD_LEARNER_SERVES_ALL", "true")]), (false, true));
 }
 
 #[test]
 fn the_console_is_off_by_default_and_needs_the_gateway() {
-    let has_console = |args: &[String]| {
-        Invocation::parse_with(args, &Default::default(), |_, _| false, || None).unwrap().1.has_console
-    };
-    assert!(!has_console(&[]));
-    assert!(has_console(&["--enable-console".to_owned()]));
+    assert!(!config(&[]).has_console);
+    assert!(config(&["--enable-console"]).has_console);
     assert!(refusal(&["--enable-console", "--enable-grpc-gateway=false"], &[]).1.contains("needs the JSON gateway"));
 }

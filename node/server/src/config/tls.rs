@@ -8,7 +8,7 @@ use quorate_tls::{
     Acceptor, AllowedNames, CipherSuites, Connector, Files, Options, TlsError, TlsVersion, Trust, self_signed,
 };
 
-use super::Config;
+use super::MemberConfig;
 use super::flags::Flags;
 
 /// The TLS settings of the client port or the peer port.
@@ -201,7 +201,7 @@ fn self_signed_flags(
 }
 
 /// Returns warnings about TLS flags that have no effect in this configuration.
-pub(super) fn warnings(config: &Config, flags: &Flags) -> Vec<String> {
+pub(super) fn warnings(config: &MemberConfig, flags: &Flags) -> Vec<String> {
     let sides = [
         (&config.client_tls, &config.listen_client_urls, "--client-cert-auth"),
         (&config.peer_tls, &config.listen_peer_urls, "--peer-client-cert-auth"),

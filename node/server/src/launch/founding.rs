@@ -7,7 +7,7 @@ use quorate_storage::datadir::DataDirError;
 use quorate_storage::misplaced;
 use quorate_tls::Connector;
 
-use crate::config::{ClusterState, Config};
+use crate::config::{ClusterState, MemberConfig};
 use crate::peer::etcd::survey::{Surveyor, has_url};
 use crate::peer::join;
 
@@ -18,19 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The member's data is at another level of the directory tree, or an etcd cluster lists the member.
-pub(super) async fn check(config: &Config, connector: &Connector) -> Result<(), DataDirError> {
+pub(super) async fn check(config: &MemberConfig, connector: &Connector) -> Result<(), DataDirError> {
     let path = &config.data_dir;
     if config.is_initialized() {
         misplaced::forget_cluster(path);
         return Ok(());
     }
     misplaced::check_is_not_member_dir(path)?;
-    if config.state == ClusterState::Existing {
-        return Ok(());
-    }
-    if let Err(refusal) = misplaced::check_surroundings(path, config.member) {
+    let (ClusterState::New, Some(member)) = (config.state, config.member) else { return Ok(()) };
+    if let Err(refusal) = misplaced::check_surroundings(path, member) {
         // The data may have been moved aside on purpose, so that the running cluster rebuilds this member.
-        let own = (config.cluster, config.member);
+        let own = (config.cluster, member);
         join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(|_| refusal)?;
     }
     if is_listed_by_etcd(config, connector).await {
@@ -40,7 +38,7 @@ pub(super) async fn check(config: &Config, connector: &Connector) -> Result<(), 
 }
 
 /// Returns whether another initial member belongs to an etcd cluster that has a record of this member.
-async fn is_listed_by_etcd(config: &Config, connector: &Connector) -> bool {
+async fn is_listed_by_etcd(config: &MemberConfig, connector: &Connector) -> bool {
     let surveyor = Surveyor::new(connector, TIMEOUT);
     let others = config.initial_cluster.iter().filter(|other| other.name != config.name);
     // Each URL is asked separately, because the answer of another empty member would end a common survey.

@@ -23,8 +23,8 @@ use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::LaunchError;
-use crate::config::{ClusterState, Config};
-use crate::migration::{MigrationFlags, Stage};
+use crate::config::{ClusterState, MemberConfig};
+use crate::migration::Stage;
 use crate::peer::etcd::survey::{Surveyor, Witness, has_url, survey_without_leader};
 use crate::peer::join::{self, Joined};
 
@@ -41,11 +41,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// With `--forbid-unplanned-switch`, fails on any obstacle instead of waiting.
-pub(super) async fn await_conversion(
-    config: &Config,
-    flags: MigrationFlags,
-    connector: &Connector,
-) -> Result<(), ConversionError> {
+pub(super) async fn await_conversion(config: &MemberConfig, connector: &Connector) -> Result<(), ConversionError> {
     // A forced cluster has no other members, so it never contacts the one that the directory came from.
     if !conversion::is_etcd(&config.data_dir) || config.forces_new_cluster {
         return Ok(());
@@ -76,7 +72,7 @@ pub(super) async fn await_conversion(
     let has_v2_data = LazyCell::new(|| conversion::has_v2_data(&config.data_dir, config.wal_dir.as_deref()));
     let (mut wait, began) = (ConversionWait::default(), Instant::now());
     loop {
-        let (mut obstacles, majority) = conversion_obstacles(config, flags, &surveyor, &mut urls).await;
+        let (mut obstacles, majority) = conversion_obstacles(config, &surveyor, &mut urls).await;
         obstacles.extend((majority != Majority::Lost && *has_v2_data).then_some(Obstacle::V2Data));
         let obstacles = match wait.decide(obstacles, majority, began.elapsed()) {
             Decision::Begin(ignored) if ignored.is_empty() => return Ok(()),
@@ -91,7 +87,7 @@ pub(super) async fn await_conversion(
             }
             Decision::Wait(obstacles) => describe(&obstacles),
         };
-        if flags.forbids_unplanned_switch {
+        if config.migration.forbids_unplanned_switch {
             return Err(ConversionError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
         if reminder.pause().await {
@@ -124,7 +120,7 @@ impl Reminder {
 }
 
 /// Returns whether `member` is the record of the member that `config` describes.
-fn is_own(config: &Config, member: &Member) -> bool {
+fn is_own(config: &MemberConfig, member: &Member) -> bool {
     member.name == config.name || config.advertise_peer_urls.iter().any(|url| has_url(member, url))
 }
 
@@ -132,8 +128,7 @@ fn is_own(config: &Config, member: &Member) -> bool {
 ///
 /// If unplanned switches are forbidden, any etcd counts as a majority, so that no obstacle is ignored.
 async fn conversion_obstacles(
-    config: &Config,
-    flags: MigrationFlags,
+    config: &MemberConfig,
     surveyor: &Surveyor,
     urls: &mut BTreeSet<Url>,
 ) -> (Vec<Obstacle>, Majority) {
@@ -154,7 +149,7 @@ async fn conversion_obstacles(
         let running = other_voters.filter_map(|voter| witnesses.iter().find(|witness| has_url(voter, &witness.url)));
         let (etcds, followers): (Vec<_>, Vec<_>) = running.partition(|witness| witness.is_etcd());
         let mut survey = survey_without_leader(&witnesses, members);
-        let majority = match flags.forbids_unplanned_switch {
+        let majority = match config.migration.forbids_unplanned_switch {
             true => Majority::OfEtcd,
             false => Majority::of(etcds.len(), followers.len(), survey.voters),
         };
@@ -175,7 +170,7 @@ pub(super) struct Joining {
 ///
 /// # Errors
 /// The cluster's members do not match the flags, Quorate cannot follow the cluster, or the member has run before.
-pub(super) async fn find_record(config: &Config, connector: &Connector) -> Result<Option<Joining>, LaunchError> {
+pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) -> Result<Option<Joining>, LaunchError> {
     if config.state != ClusterState::Existing || config.is_initialized() {
         return Ok(None);
     }
@@ -245,16 +240,11 @@ impl Joining {
 }
 
 /// Makes `replica` follow etcd if it has not seen the switch. `state_hash` is the hash of its applied state.
-pub(super) fn follow(
-    config: &Config,
-    flags: MigrationFlags,
-    replica: &mut Replica,
-    state_hash: u64,
-) -> (Stage, Option<Adapter>) {
+pub(super) fn follow(config: &MemberConfig, replica: &mut Replica, state_hash: u64) -> (Stage, Option<Adapter>) {
     // `etcdctl member add` does not print --max-learners, but etcd's limit is at least the number of its learners.
     let learners = u32::try_from(replica.status().config.learners.len()).unwrap_or(u32::MAX);
     let config = adapter::Config {
-        forbids_unplanned_switch: flags.forbids_unplanned_switch,
+        forbids_unplanned_switch: config.migration.forbids_unplanned_switch,
         learners_max: config.learners_max.max(learners),
     };
     match Adapter::new(config, replica, state_hash, quorate_core::Instant::default()) {
@@ -266,7 +256,7 @@ pub(super) fn follow(
 }
 
 /// Returns the peer URLs of the other members in `--initial-cluster`.
-fn other_urls(config: &Config) -> BTreeSet<Url> {
+fn other_urls(config: &MemberConfig) -> BTreeSet<Url> {
     let others = config.initial_cluster.iter().filter(|member| member.name != config.name);
     others.flat_map(|member| member.peer_urls.clone()).collect()
 }

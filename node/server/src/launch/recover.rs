@@ -20,8 +20,11 @@ use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
-use crate::config::{ClusterState, Config};
+use crate::config::{ClusterState, MemberConfig};
 use crate::peer::join::{self, Joined};
+
+/// Fills the ID in the start options if the flags do not determine it. The member then uses the ID in its log.
+const ID_FROM_LOG: NodeId = NodeId(0);
 
 /// How long a member waits for a quorum of the others, which may also be starting.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -36,8 +39,8 @@ pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 ///
 /// `helpers` is the configuration that lists the members to ask if the local data is not usable.
 pub(super) async fn recover(
-    config: &Config,
-    helpers: &Config,
+    config: &MemberConfig,
+    helpers: &MemberConfig,
     data_dir: &DataDir,
     connector: &Connector,
     is_excluded: bool,
@@ -131,7 +134,7 @@ fn log(event: StartEvent) {
 
 /// Determines the member's identity from the flags. A member that joins without a log asks the running cluster instead.
 async fn configured(
-    config: &Config,
+    config: &MemberConfig,
     data_dir: &DataDir,
     connector: &Connector,
 ) -> Result<(BootOptions, Others), LaunchError> {
@@ -149,11 +152,11 @@ async fn configured(
     }
     // The ID of a member that has joined comes from its log, because the flags do not determine it.
     let initial: &[InitialMember] = if joins { &[] } else { &config.initial_cluster };
-    let others = initial.iter().filter(|it| it.id != config.member && !config.forces_new_cluster);
+    let others = initial.iter().filter(|it| Some(it.id) != config.member && !config.forces_new_cluster);
     let others = others.map(|it| (it.id, it.peer_urls.clone())).collect();
     let boot = BootOptions {
         cluster: config.cluster,
-        member: config.member,
+        member: config.member.unwrap_or(ID_FROM_LOG),
         voters: initial.iter().map(|member| member.id).collect(),
         incarnation: Incarnation(random()?),
         joins,
@@ -163,26 +166,30 @@ async fn configured(
 }
 
 /// Asks the running cluster which of its members this one is.
-async fn ask_identity(config: &Config, connector: &Connector) -> Result<Joined, LaunchError> {
+async fn ask_identity(config: &MemberConfig, connector: &Connector) -> Result<Joined, LaunchError> {
     join::join(&config.initial_cluster, &config.name, connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The
 /// member's identity comes from the log if any part of it is readable.
-async fn ask_active_configs(config: &Config, data_dir: &DataDir, connector: &Connector) -> Result<Joined, LaunchError> {
+async fn ask_active_configs(
+    config: &MemberConfig,
+    data_dir: &DataDir,
+    connector: &Connector,
+) -> Result<Joined, LaunchError> {
     let own = match wal::salvage(&mut data_dir.wal()?)? {
         Some(salvaged) => (salvaged.identity.cluster, salvaged.identity.member),
-        None => match ask_identity(config, connector).await {
+        None => match (ask_identity(config, connector).await, config.member) {
             // The cluster may have grown since it began, so that `--initial-cluster` no longer lists all members.
-            Err(_) if config.state == ClusterState::New => (config.cluster, config.member),
-            answer => return answer,
+            (Err(_), Some(member)) if config.state == ClusterState::New => (config.cluster, member),
+            (answer, _) => return answer,
         },
     };
     join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(LaunchError::Join)
 }
 
 /// Returns `config` with the members that only the data lists, because the flags may date from the first start.
-fn with_recorded_members(config: &Config, data_dir: &DataDir) -> Config {
+fn with_recorded_members(config: &MemberConfig, data_dir: &DataDir) -> MemberConfig {
     let mut config = config.clone();
     for MemberInfo { id, name, peer_urls, .. } in salvage_members(data_dir) {
         if config.initial_cluster.iter().all(|known| known.name != name && texts(&known.peer_urls) != peer_urls) {
@@ -197,7 +204,7 @@ fn with_recorded_members(config: &Config, data_dir: &DataDir) -> Config {
 /// up its data. The cause may affect several machines, such as disks that were not mounted after a power cut. If a
 /// majority started over, the cluster would stay unavailable even after the logs are back.
 async fn ask_quorum(
-    config: &Config,
+    config: &MemberConfig,
     data_dir: &DataDir,
     connector: &Connector,
     timeout: Duration,
@@ -231,7 +238,7 @@ fn random() -> io::Result<u64> {
     getrandom::u64().map_err(io::Error::other)
 }
 
-fn options(config: &Config, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {
+fn options(config: &MemberConfig, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {
     Ok(StartOptions {
         applier: applier_config(config, boot.member, random()?),
         replica: replica_config(config, random()?, random()?),
@@ -244,7 +251,7 @@ fn options(config: &Config, boot: BootOptions, is_excluded: bool) -> io::Result<
     })
 }
 
-fn applier_config(config: &Config, member: NodeId, seed: u64) -> applier::Config {
+fn applier_config(config: &MemberConfig, member: NodeId, seed: u64) -> applier::Config {
     applier::Config {
         member,
         watch: watch::Config {
@@ -262,7 +269,7 @@ fn applier_config(config: &Config, member: NodeId, seed: u64) -> applier::Config
     }
 }
 
-fn replica_config(config: &Config, seed: u64, boot_id: u64) -> replica::Config {
+fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Config {
     replica::Config {
         raft: raft::Config {
             heartbeat: config.heartbeat,
@@ -284,7 +291,7 @@ fn replica_config(config: &Config, seed: u64, boot_id: u64) -> replica::Config {
         lease_checkpoint: Duration::from_secs(300),
         auto_compaction: config.auto_compaction,
         publish: Some(MemberInfo {
-            id: config.member,
+            id: config.member.unwrap_or(ID_FROM_LOG),
             name: config.name.clone(),
             peer_urls: texts(&config.advertise_peer_urls),
             client_urls: texts(&config.advertise_client_urls),

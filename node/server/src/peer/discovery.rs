@@ -5,6 +5,7 @@ pub(crate) mod srv;
 mod token;
 
 pub use token::Registry;
+pub(crate) use token::RegistryError;
 
 /// The source of the initial member list.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use quorate_member::url::Url;
 use quorate_storage::datadir::DataDirError;
 use tracing::error;
 
-use crate::config::{ClusterState, Config};
+use crate::config::{ClusterState, MemberConfig};
 use crate::launch::{JOIN_REFUSED, LaunchError};
 use crate::telemetry::logging::LogOutput;
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
@@ -30,7 +30,7 @@ impl Failure {
     }
 
     /// Explains the failed launch of a member with this configuration.
-    pub(super) fn of_launch(config: &Config, error: &LaunchError) -> Self {
+    pub(super) fn of_launch(config: &MemberConfig, error: &LaunchError) -> Self {
         const DATA_DIR: &str = "cannot use the data directory";
         let (cause, advice) = match error {
             LaunchError::Listen { address, error } => of_listener(config, address, error),
@@ -87,7 +87,7 @@ impl Failure {
 }
 
 /// Explains why `address`, such as `tcp localhost:2379`, cannot be bound.
-fn of_listener(config: &Config, address: &str, error: &io::Error) -> (&'static str, Option<String>) {
+fn of_listener(config: &MemberConfig, address: &str, error: &io::Error) -> (&'static str, Option<String>) {
     let address = address.split_once(' ').map_or(address, |(_network, address)| address);
     // As in `launch`, `localhost` means 127.0.0.1.
     let canonical = |address: &str| address.replace("localhost:", "127.0.0.1:");
@@ -122,7 +122,7 @@ fn of_listener(config: &Config, address: &str, error: &io::Error) -> (&'static s
 }
 
 /// Returns advice for a failure of the file system. Errors about the contents of files bring their own advice.
-fn file_advice(config: &Config, error: &io::Error) -> Option<String> {
+fn file_advice(config: &MemberConfig, error: &io::Error) -> Option<String> {
     let (paths, flags) = match &config.wal_dir {
         Some(wal_dir) => {
             (format!("{} and {}", config.data_dir.display(), wal_dir.display()), "--data-dir and --wal-dir")
@@ -145,11 +145,11 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
-    use crate::config::Invocation;
+    use crate::config::CommandLine;
 
     fn explain(args: &[&str], error: LaunchError) -> (&'static str, String) {
         let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
-        let Ok(Invocation::Serve(config)) = Invocation::parse(&args, &[].into()) else { panic!("{args:?}") };
+        let Ok(CommandLine::Serve(config)) = CommandLine::parse(&args, &[].into()) else { panic!("{args:?}") };
         let failure = Failure::of_launch(&config, &error);
         assert_eq!(failure.error, error.to_string(), "scripts search for the text of the error");
         (failure.cause, failure.advice.unwrap_or_default())

@@ -2,13 +2,13 @@
 
 use quorate_member::url::{Address, Url};
 
-use crate::config::Config;
+use crate::config::MemberConfig;
 
 /// The URLs that `quoratectl` reaches without `--endpoints`.
 const DEFAULT_URLS: [&str; 2] = ["http://localhost:2379", "http://127.0.0.1:2379"];
 
 /// Returns the line for a member with this configuration.
-pub(super) fn line(config: &Config) -> String {
+pub(super) fn line(config: &MemberConfig) -> String {
     let Some((endpoint, is_secure)) = endpoint(config) else { return "Ready.".to_owned() };
     let mut command = "quoratectl".to_owned();
     if !DEFAULT_URLS.contains(&endpoint.as_str()) {
@@ -26,7 +26,7 @@ pub(super) fn line(config: &Config) -> String {
 
 /// Returns a client URL of the member, and whether it needs TLS. An advertised URL is preferred, because a certificate
 /// covers its name. It is not used if its port is not the member's, as with a default that the user has not changed.
-fn endpoint(config: &Config) -> Option<(String, bool)> {
+fn endpoint(config: &MemberConfig) -> Option<(String, bool)> {
     let is_served = |url: &&Url| {
         config.listen_client_urls.iter().any(|listen| match (listen.address(), url.address()) {
             _ if listen.is_secure() != url.is_secure() => false,
@@ -47,12 +47,12 @@ fn endpoint(config: &Config) -> Option<(String, bool)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Invocation;
+    use crate::config::CommandLine;
 
     fn command(listen: &str, advertise: &str, more: &[&str]) -> String {
         let urls = ["--listen-client-urls", listen, "--advertise-client-urls", advertise];
         let args: Vec<String> = urls.iter().chain(more).map(|&arg| arg.to_owned()).collect();
-        let Ok(Invocation::Serve(config)) = Invocation::parse(&args, &[].into()) else { panic!("{args:?}") };
+        let Ok(CommandLine::Serve(config)) = CommandLine::parse(&args, &[].into()) else { panic!("{args:?}") };
         line(&config).split_once("run: ").unwrap().1.to_owned()
     }
 

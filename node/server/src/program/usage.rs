@@ -91,7 +91,7 @@ fn flag_meant(typed: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Invocation;
+    use crate::config::CommandLine;
 
     fn words(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_owned).collect()
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_parsers_messages_get_hints() {
-        let hint = |line| hint(&Invocation::parse(&words(line), &[].into()).unwrap_err().message);
+        let hint = |line| hint(&CommandLine::parse(&words(line), &[].into()).unwrap_err().message);
         for (line, expected) in [
             ("--datadir=x", "Did you mean --data-dir?"),
             ("-listen-client-url x", "Did you mean --listen-client-urls?"),

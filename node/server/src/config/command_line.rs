@@ -6,20 +6,21 @@ use std::path::{Path, PathBuf};
 use quorate_etcd::config_error::ConfigError;
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{Config, DefaultHost, Extras, HoldsMember, file, flags, legacy, tls};
+use super::{DefaultHost, HoldsMember, MemberConfig, file, flags, legacy, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Invocation {
+#[non_exhaustive]
+pub enum CommandLine {
     /// Start a member with this configuration.
-    Serve(Box<Config>),
+    Serve(Box<MemberConfig>),
     /// Print the version.
     Version,
     /// Print the help text.
     Help,
 }
 
-impl Invocation {
+impl CommandLine {
     /// Parses `args` (without the program's name) and the environment, without looking at the data directory or the routes.
     ///
     /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies
@@ -29,11 +30,11 @@ impl Invocation {
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
         default_host: DefaultHost,
-    ) -> Result<(Self, Extras), ConfigError> {
+    ) -> Result<Self, ConfigError> {
         let mut flags = flags::Flags::default();
         match flags.parse_args(args)? {
-            flags::Action::Help => return Ok((Self::Help, Extras::default())),
-            flags::Action::Version => return Ok((Self::Version, Extras::default())),
+            flags::Action::Help => return Ok(Self::Help),
+            flags::Action::Version => return Ok(Self::Version),
             flags::Action::Serve => {}
         }
         let file = match flags.text("config-file") {
@@ -55,7 +56,7 @@ impl Invocation {
         warnings.extend(flags.without_effect());
         let config = legacy::apply(&mut flags).and_then(|deprecation| {
             warnings.extend(deprecation);
-            let config = Config::from_flags(&flags, holds_member, default_host)?;
+            let config = MemberConfig::from_flags(&flags, holds_member, default_host)?;
             legacy::check_discovery(&flags, holds_member(&config.data_dir, config.wal_dir.as_deref()))?;
             Ok(config)
         });
@@ -63,6 +64,12 @@ impl Invocation {
             Some(path) => ConfigError { message: format!("{}: {}", path.display(), error.message), ..error },
             None => error,
         })?;
+        if config.has_console && !config.plain.has_gateway {
+            return Err(ConfigError::invalid(
+                "--enable-console needs the JSON gateway: remove --enable-grpc-gateway=false",
+            ));
+        }
+        config.budget.check()?;
         config.config_file = config_file;
         if u64::from(config.bcrypt_cost) != flags.uint("bcrypt-cost") {
             warnings.push(format!("--bcrypt-cost must be between 4 and 31, using {BCRYPT_COST}"));
@@ -85,7 +92,7 @@ impl Invocation {
         }
         warnings.extend(tls::warnings(&config, &flags));
         config.warnings.extend(warnings);
-        Ok((Self::Serve(Box::new(config)), Extras::from_flags(&flags)?))
+        Ok(Self::Serve(Box::new(config)))
     }
 }
 
