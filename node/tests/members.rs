@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::Method as _;
-use quorate_server::grpc::METHODS;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -237,18 +237,7 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     assert_eq!(refused(put(&learner, "x").await.map(tonic::Response::new)), unsupported);
     // It says so to everything else, and before anything else; but it lives, as far as its own probes go.
     let answered = [pb::StatusRequest::PATH, "/etcdserverpb.Maintenance/Snapshot"];
-    let more = [
-        "/v3lockpb.Lock/Lock",
-        "/v3lockpb.Lock/Unlock",
-        "/v3electionpb.Election/Campaign",
-        "/v3electionpb.Election/Proclaim",
-        "/v3electionpb.Election/Leader",
-        "/v3electionpb.Election/Observe",
-        "/v3electionpb.Election/Resign",
-        "/grpc.health.v1.Health/Check",
-        "/grpc.health.v1.Health/Watch",
-    ];
-    for path in METHODS.iter().map(|(path, _)| *path).chain(more) {
+    for path in Rpc::ALL.iter().map(|rpc| rpc.path()).filter(|path| !path.starts_with("/grpc.reflection.")) {
         let answer = empty(&learner, path).await;
         if answered.contains(&path) {
             answer.expect(path);

@@ -1,4 +1,4 @@
-//! The methods of [`Client`] for etcd's RPCs, each with its retry policy.
+//! The methods of [`Client`] for etcd's RPCs.
 
 use prost::Message as _;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
@@ -9,6 +9,8 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
 use quorate_member::client::{Call, Kind};
+use quorate_member::rpc::Rpc;
+use quorate_member::service::Method as _;
 use quorate_member::v2::backup::BACKUP_DENIED;
 use tonic::{Code, Request, Response, Status};
 
@@ -28,7 +30,7 @@ fn too_long(status: Status) -> Status {
 }
 
 macro_rules! calls {
-    ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty = $client:ident, $kind:ident;)*) => {
+    ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty = $client:ident;)*) => {
         impl Client {
             $(
                 $(#[$about])*
@@ -37,7 +39,8 @@ macro_rules! calls {
                 /// The server rejects the request, or no endpoint responds before the timeout.
                 pub async fn $name(&self, message: $request) -> Result<$response, Status> {
                     let (limit, receive) = (self.config.max_request_bytes, self.config.max_recv_bytes);
-                    self.call(Kind::$kind, message, |attempt, request| async move {
+                    let rpc = Rpc::at(<$request>::PATH).expect("every method is in the table");
+                    self.call(rpc.row().kind, message, |attempt, request| async move {
                         let size = request.get_ref().encoded_len();
                         if size > limit {
                             let text = format!("trying to send message larger than max ({size} vs. {limit})");
@@ -54,77 +57,77 @@ macro_rules! calls {
 
 calls! {
     /// Reads keys. (etcd: Range)
-    range(RangeRequest) -> RangeResponse = KvClient, Read;
+    range(RangeRequest) -> RangeResponse = KvClient;
     /// Writes a key. (etcd: Put)
-    put(PutRequest) -> PutResponse = KvClient, Write;
+    put(PutRequest) -> PutResponse = KvClient;
     /// Deletes keys. (etcd: DeleteRange)
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = KvClient, Write;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = KvClient;
     /// Runs a transaction. (etcd: Txn)
-    txn(TxnRequest) -> TxnResponse = KvClient, Write;
+    txn(TxnRequest) -> TxnResponse = KvClient;
     /// Discards history. (etcd: Compact)
-    compact(CompactionRequest) -> CompactionResponse = KvClient, Write;
+    compact(CompactionRequest) -> CompactionResponse = KvClient;
     /// Creates a lease. (etcd: LeaseGrant)
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = LeaseClient, Write;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = LeaseClient;
     /// Revokes a lease. (etcd: LeaseRevoke)
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = LeaseClient, Write;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = LeaseClient;
     /// Returns the remaining TTL of a lease. (etcd: LeaseTimeToLive)
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = LeaseClient, Read;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = LeaseClient;
     /// Lists all leases. (etcd: LeaseLeases)
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = LeaseClient, Read;
+    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = LeaseClient;
     /// Lists all members. (etcd: MemberList)
-    member_list(MemberListRequest) -> MemberListResponse = ClusterClient, Read;
+    member_list(MemberListRequest) -> MemberListResponse = ClusterClient;
     /// Adds a member. (etcd: MemberAdd)
-    member_add(MemberAddRequest) -> MemberAddResponse = ClusterClient, Write;
+    member_add(MemberAddRequest) -> MemberAddResponse = ClusterClient;
     /// Removes a member. (etcd: MemberRemove)
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = ClusterClient, Write;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = ClusterClient;
     /// Changes a member's peer URLs. (etcd: MemberUpdate)
-    member_update(MemberUpdateRequest) -> MemberUpdateResponse = ClusterClient, Write;
+    member_update(MemberUpdateRequest) -> MemberUpdateResponse = ClusterClient;
     /// Promotes a learner to a voter. (etcd: MemberPromote)
-    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = ClusterClient, Write;
+    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = ClusterClient;
     /// Turns authentication on. (etcd: AuthEnable)
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthClient, Write;
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthClient;
     /// Turns authentication off. (etcd: AuthDisable)
-    auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthClient, Write;
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthClient;
     /// Returns whether authentication is enabled. (etcd: AuthStatus)
-    auth_status(AuthStatusRequest) -> AuthStatusResponse = AuthClient, Read;
+    auth_status(AuthStatusRequest) -> AuthStatusResponse = AuthClient;
     /// Adds a user. (etcd: UserAdd)
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse = AuthClient, Write;
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse = AuthClient;
     /// Deletes a user. (etcd: UserDelete)
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = AuthClient, Write;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = AuthClient;
     /// Returns a user's roles. (etcd: UserGet)
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse = AuthClient, Read;
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse = AuthClient;
     /// Lists all users. (etcd: UserList)
-    user_list(AuthUserListRequest) -> AuthUserListResponse = AuthClient, Read;
+    user_list(AuthUserListRequest) -> AuthUserListResponse = AuthClient;
     /// Changes a user's password. (etcd: UserChangePassword)
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = AuthClient, Write;
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = AuthClient;
     /// Grants a role to a user. (etcd: UserGrantRole)
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = AuthClient, Write;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = AuthClient;
     /// Revokes a role from a user. (etcd: UserRevokeRole)
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = AuthClient, Write;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = AuthClient;
     /// Adds a role. (etcd: RoleAdd)
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = AuthClient, Write;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = AuthClient;
     /// Deletes a role. (etcd: RoleDelete)
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = AuthClient, Write;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = AuthClient;
     /// Returns a role's permissions. (etcd: RoleGet)
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = AuthClient, Read;
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = AuthClient;
     /// Lists all roles. (etcd: RoleList)
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse = AuthClient, Read;
+    role_list(AuthRoleListRequest) -> AuthRoleListResponse = AuthClient;
     /// Adds a permission to a role. (etcd: RoleGrantPermission)
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = AuthClient, Write;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = AuthClient;
     /// Revokes a permission from a role. (etcd: RoleRevokePermission)
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = AuthClient, Write;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = AuthClient;
     /// Returns one member's status. (etcd: Status)
-    status(StatusRequest) -> StatusResponse = MaintenanceClient, Read;
+    status(StatusRequest) -> StatusResponse = MaintenanceClient;
     /// Returns a hash of one member's key-value history. (etcd: HashKV)
-    hash_kv(HashKvRequest) -> HashKvResponse = MaintenanceClient, Read;
+    hash_kv(HashKvRequest) -> HashKvResponse = MaintenanceClient;
     /// Lists, raises or clears alarms. (etcd: Alarm)
-    alarm(AlarmRequest) -> AlarmResponse = MaintenanceClient, Write;
+    alarm(AlarmRequest) -> AlarmResponse = MaintenanceClient;
     /// Releases one member's unused disk space. (etcd: Defragment)
-    defragment(DefragmentRequest) -> DefragmentResponse = MaintenanceClient, Write;
+    defragment(DefragmentRequest) -> DefragmentResponse = MaintenanceClient;
     /// Checks, begins or cancels a downgrade of the cluster. (etcd: Downgrade)
-    downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient, Write;
+    downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient;
     /// Transfers leadership to another member. (etcd: MoveLeader)
-    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient, Write;
+    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient;
 }
 
 impl Client {

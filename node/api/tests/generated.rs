@@ -22,7 +22,7 @@ fn generate(folder: &Path) {
     let files = protox::compile(PROTOS, ["proto"]).expect("the .proto files are right");
     // What clients may know of the API, for reflection and JSON: all packages but the peers'.
     let mut public = files.clone();
-    public.file.retain(|file| !file.package().starts_with("quorate."));
+    public.file.retain(|file| !file.package().starts_with("quorate.peer."));
     public.file.iter_mut().for_each(|file| file.source_code_info = None);
     fs::write(folder.join("descriptors.bin"), public.encode_to_vec()).expect("the folder can be written");
     let mut config = prost_build::Config::new();

@@ -31,6 +31,8 @@ pub mod log_writer;
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]
 pub mod quorum_info;
+#[doc(hidden)]
+pub mod rpc;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
 pub mod status;

@@ -12,6 +12,7 @@ pub mod exchange;
 mod format;
 mod health;
 mod lock;
+mod measured;
 mod message;
 mod queue;
 mod reflection;
@@ -23,27 +24,29 @@ mod timed;
 mod unary;
 mod watch;
 
+use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
 use axum::Router;
+use axum::extract::Request;
 use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
 use prometheus::IntGauge;
-use quorate_api::etcdserverpb as pb;
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
-use quorate_member::service::authenticate::{AUTHENTICATE, AuthenticateCall};
-use quorate_member::service::subject::Subject;
-use quorate_member::service::{MemberStatus, Method, ServerState, Settings};
+use quorate_member::rpc::Rpc;
+use quorate_member::service::{MemberStatus, ServerState, Settings};
 use quorate_member::status::{Code, Status};
 use tonic::codec::{Codec, CompressionEncoding};
-use tonic::server::Grpc;
+use tonic::server::{Grpc, NamedService};
+use tower_service::Service;
 
-use self::any_call::decode;
 pub use self::caller::Caller;
 pub use self::catch_up::CatchUp;
 pub(crate) use self::format::Format;
+pub use self::measured::METHODS;
+use self::measured::method_index;
 pub use self::message::Reply;
-pub(crate) use self::reflection::PATHS as REFLECTION_PATHS;
 pub(crate) use self::resources::{Prepaid, Resources};
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
@@ -93,84 +96,6 @@ impl<S: Rows> StateSnapshot<'_, S> {
     }
 }
 
-/// Generates [`METHODS`] and the routes of the unary methods that implement [`Method`].
-macro_rules! methods {
-    ($($request:ident,)* ; $($other:expr => $grpc_type:literal,)*) => {
-        /// The path and `grpc_type` label of every measured method. The metrics create a series for each at startup.
-        pub const METHODS: &[(&str, &str)] = &[$((pb::$request::PATH, "unary"),)* $(($other, $grpc_type),)*];
-
-        fn method_routes<S: Rows + Send + Sync + 'static>(mut router: Router, server: &Arc<Server<S>>) -> Router {
-            $(router = unary::route::<pb::$request, S>(router, server);)*
-            router
-        }
-    };
-}
-
-methods! {
-    RangeRequest,
-    PutRequest,
-    DeleteRangeRequest,
-    TxnRequest,
-    CompactionRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    LeaseTimeToLiveRequest,
-    LeaseLeasesRequest,
-    MemberListRequest,
-    MemberAddRequest,
-    MemberRemoveRequest,
-    MemberUpdateRequest,
-    MemberPromoteRequest,
-    StatusRequest,
-    MoveLeaderRequest,
-    AlarmRequest,
-    DefragmentRequest,
-    HashRequest,
-    HashKvRequest,
-    DowngradeRequest,
-    AuthStatusRequest,
-    AuthEnableRequest,
-    AuthDisableRequest,
-    AuthUserAddRequest,
-    AuthUserGetRequest,
-    AuthUserListRequest,
-    AuthUserDeleteRequest,
-    AuthUserChangePasswordRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    AuthRoleAddRequest,
-    AuthRoleGetRequest,
-    AuthRoleListRequest,
-    AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    ;
-    AUTHENTICATE => "unary",
-    stream::RANGE_STREAM => "server_stream",
-    stream::SNAPSHOT => "server_stream",
-    stream::KEEP_ALIVE => "bidi_stream",
-    watch::WATCH => "bidi_stream",
-}
-
-/// Returns the index of `path` in [`METHODS`].
-///
-/// # Panics
-/// Panics if `path` is not listed. Callers evaluate it in a const context, so that is a compile error.
-const fn method_index(path: &str) -> usize {
-    let mut index = 0;
-    loop {
-        let (known, path) = (METHODS[index].0.as_bytes(), path.as_bytes());
-        let mut equal = 0;
-        while equal < known.len() && equal < path.len() && known[equal] == path[equal] {
-            equal += 1;
-        }
-        if equal == known.len() && equal == path.len() {
-            return index;
-        }
-        index += 1;
-    }
-}
-
 /// Creates a codec wrapper that accepts messages of up to `bytes_max` bytes. Replies use gzip if the request does.
 pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap) -> Grpc<C> {
     let grpc = Grpc::new(codec).max_decoding_message_size(bytes_max).accept_compressed(CompressionEncoding::Gzip);
@@ -182,14 +107,8 @@ pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap
 
 /// Returns a router for all gRPC methods.
 pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router {
-    let mut router = method_routes(Router::new(), &server);
-    router =
-        unary::route_to(router, &server, const { method_index(AUTHENTICATE) }, |request, _, learner_serves_all| {
-            let call = AuthenticateCall::new(decode(request)?).with_learner_serving_all(learner_serves_all);
-            Ok((Box::new(call), Subject::default()))
-        });
     let others = admission::admitted(other_routes(&server), &server);
-    router = router.merge(stream_metrics::measured(others, &server.metrics));
+    let router = unary::routes(&server).merge(stream_metrics::measured(others, &server.metrics));
     let router = reflection::routes(router).fallback(unknown);
     match &server.spans {
         Some(spans) => spans.trace(router),
@@ -204,6 +123,16 @@ fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Rou
     router = lock::routes(router, server);
     router = election::routes(router, server);
     health::routes(router, server)
+}
+
+/// Adds a route for each method of a service that tonic has generated.
+fn add_service<T>(router: Router, service: &T) -> Router
+where
+    T: Service<Request, Response: IntoResponse, Error = Infallible, Future: Send>,
+    T: NamedService + Clone + Send + Sync + 'static,
+{
+    let methods = Rpc::ALL.iter().filter(|rpc| rpc.service() == T::NAME);
+    methods.fold(router, |router, rpc| router.route_service(rpc.path(), service.clone()))
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
@@ -244,7 +173,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Responds to an unknown path with a gRPC status or an HTTP 404, depending on the request's content type.
-pub(crate) async fn unknown(request: axum::extract::Request) -> axum::response::Response {
+pub(crate) async fn unknown(request: Request) -> Response {
     if !is_grpc(request.headers()) {
         return not_found(request).await;
     }

@@ -12,9 +12,8 @@ mod paths;
 mod split;
 pub(crate) mod websocket;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -24,7 +23,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use prost_reflect::{DescriptorPool, MethodDescriptor};
+use prost_reflect::MethodDescriptor;
 use quorate_member::budget::Charge;
 use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
@@ -32,6 +31,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use self::exchange::Exchange;
 use self::json::Converter;
+use self::paths::METHODS;
 use self::split::Splitter;
 use crate::grpc::{Prepaid, Resources};
 use crate::listener::fallback;
@@ -60,16 +60,6 @@ struct Gateway {
     message_bytes_max: usize,
     resources: Resources,
 }
-
-/// The method for each path. It is built on first use to save memory, because most members never need it.
-static METHODS: LazyLock<BTreeMap<&str, MethodDescriptor>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(quorate_api::DESCRIPTORS).expect("the build generates valid descriptors");
-    let method = |name: &str| {
-        let (service, method) = name.split_once('/')?;
-        pool.get_service_by_name(service)?.methods().find(|it| it.name() == method)
-    };
-    paths::PATHS.iter().map(|(path, name)| (*path, method(name).expect("the API has every method"))).collect()
-});
 
 /// How the requests of a call arrive.
 #[derive(Clone, Copy)]

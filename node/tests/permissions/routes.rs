@@ -1,12 +1,10 @@
 //! A request for each route. The gRPC methods and the JSON paths come from the server's own tables, so a new method is
 //! tested without a change here.
 
-#[path = "../../server/src/json_gateway/paths.rs"]
-mod gateway;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage};
+use quorate_member::rpc::Rpc;
 use serde_json::{Value, json};
 
 use super::client::Protocol;
@@ -97,8 +95,11 @@ pub(super) fn all() -> Vec<Route> {
             post(format!("/{rpc}"), frame, &rpc);
         }
     }
-    for (path, rpc) in gateway::PATHS {
-        post(format!("/v3/{path}"), message(rpc).to_string().into(), rpc);
+    for rpc in Rpc::ALL {
+        let name = &rpc.path()[1..];
+        for path in rpc.row().json_paths {
+            post(format!("/v3/{path}"), message(name).to_string().into(), name);
+        }
     }
     let requests = PAGES.split_whitespace().map(|path| format!("GET {path}")).chain([
         format!("GET /v2/keys/{KEY}"),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_member::lifecycle::Phase;
+use quorate_member::rpc::Rpc;
 
 use super::event::Event;
-use crate::plan::call::Rpc;
 use crate::plan::workload::Token;
 use crate::time::Nanos;
 

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{LeaseId, NodeId};
 use quorate_member::applier;
+use quorate_member::rpc::Rpc;
 
 use super::member::{CallId, ResumedCall, Subscription, v2};
-use crate::plan::call::{Answer, Rpc};
+use crate::plan::call::Answer;
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
 use crate::time::Nanos;

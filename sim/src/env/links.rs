@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_core::rng::Rng;
+use quorate_member::rpc;
 
 use super::Env;
 use super::event::{Event, queue};
@@ -78,11 +79,11 @@ impl Env {
         now: Nanos,
         member: usize,
         call: CallId,
-        (rpc, bytes): (Rpc, Bytes),
+        (rpc, bytes): (impl Into<rpc::Rpc>, Bytes),
         token: Option<Token>,
         timeout: Nanos,
     ) {
-        let at = self.request_arrival(now, call.client);
+        let (at, rpc) = (self.request_arrival(now, call.client), rpc.into());
         self.events.push(at, queue::client(call.client, 0), Event::Request { member, call, rpc, token, bytes });
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
     }

@@ -10,10 +10,9 @@ use super::Env;
 use super::member::CallId;
 use super::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::plan::call::{Answer, CallError, Rpc};
-use crate::plan::recorded;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
-use crate::plan::{script, wire};
+use crate::plan::{recorded, script, wire};
 use crate::time::{MICRO, Nanos};
 
 /// The optional recordings of a run. Each one costs memory and time.

@@ -16,12 +16,11 @@ use quorate_jepsen::history::Op;
 
 use crate::oracles::{Oracle, Violation};
 use crate::plan::call::Rpc;
-use crate::plan::recorded;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::{Knobs, Setup};
-use crate::plan::wire;
 use crate::plan::workload::watcher::Watcher;
+use crate::plan::{recorded, wire};
 use crate::report::{Recording, Report};
 use crate::run::{cpu_seconds, run, run_recorded};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};

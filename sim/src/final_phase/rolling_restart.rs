@@ -5,11 +5,11 @@
 
 use quorate_core::error::Error;
 use quorate_member::lifecycle::{Admission, Gate};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
-use crate::plan::call::Rpc;
 use crate::plan::swarm::{Stream, stream};
 use crate::time::{MILLI, Nanos, SECOND};
 

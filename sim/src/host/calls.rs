@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::{LeaseId, Term};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::Host;
@@ -12,7 +13,7 @@ use crate::env::member::{CallId, CallProgress, Process, ResumedCall, Subscriptio
 use crate::oracles::divergence::check_answer_allowed;
 use crate::oracles::lease::Requester;
 use crate::oracles::{Verdict, header, memory};
-use crate::plan::call::{CallError, Rpc};
+use crate::plan::call::CallError;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::time::{MILLI, Nanos, long_tail};
@@ -48,7 +49,7 @@ impl Host<'_> {
                     }
                 }
                 process.set_wall_clock(wall);
-                process.call(local, call, rpc, token, bytes, self.actions.get_or_insert_default());
+                process.begin_call(local, call, rpc, token, bytes, self.actions.get_or_insert_default());
                 self.perform_actions(now, member)?;
                 self.env.schedule_turns(now, member);
             }

@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, admission_timeout, handover_timeout};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::Host;
@@ -18,7 +19,7 @@ use crate::env::event::{Event, queue};
 use crate::env::machine::CrashKind;
 use crate::env::member::{CallId, Process};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::call::{CallError, Rpc};
+use crate::plan::call::CallError;
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::wire;
 use crate::time::{MILLI, Nanos, SECOND};

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::store::Allowance;
+use quorate_member::rpc::{self, Handler};
 use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::{Attempt, Call, Event, MethodCall, Step};
 use quorate_member::service::{Method, ServerState};
@@ -16,50 +16,32 @@ mod streamed_range;
 
 use streamed_range::StreamedRange;
 
-/// The gRPC methods that clients call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum Rpc {
-    Range,
-    RangeStream,
-    Put,
-    DeleteRange,
-    Txn,
-    Compact,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseTimeToLive,
-    LeaseLeases,
-    LeaseKeepAlive,
-    Authenticate,
-    AuthStatus,
-    AuthEnable,
-    AuthDisable,
-    UserAdd,
-    UserDelete,
-    UserChangePassword,
-    UserGrantRole,
-    UserRevokeRole,
-    UserGet,
-    UserList,
-    RoleAdd,
-    RoleDelete,
-    RoleGrantPermission,
-    RoleRevokePermission,
-    RoleGet,
-    RoleList,
-    Alarm,
-    HashKv,
-    Defragment,
-    MemberList,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberPromote,
-    Status,
-    Hash,
-    Downgrade,
-    MoveLeader,
+/// Defines [`Rpc`] as a subset of the member's table.
+macro_rules! rpcs {
+    ($($name:ident,)*) => {
+        /// The gRPC methods that the released workloads call. Newer workloads use the member's table directly.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs)]
+        pub enum Rpc {
+            $($name,)*
+        }
+
+        impl From<Rpc> for rpc::Rpc {
+            fn from(rpc: Rpc) -> Self {
+                match rpc {
+                    $(Rpc::$name => Self::$name,)*
+                }
+            }
+        }
+    };
+}
+
+rpcs! {
+    Range, RangeStream, Put, DeleteRange, Txn, Compact, LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases,
+    LeaseKeepAlive, Authenticate, AuthStatus, AuthEnable, AuthDisable, UserAdd, UserDelete, UserChangePassword,
+    UserGrantRole, UserRevokeRole, UserGet, UserList, RoleAdd, RoleDelete, RoleGrantPermission, RoleRevokePermission,
+    RoleGet, RoleList, Alarm, HashKv, Defragment, MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote,
+    Status, Hash, Downgrade, MoveLeader,
 }
 
 /// The reason why a call returned no reply.
@@ -149,52 +131,30 @@ impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
 /// # Errors
 /// Returns gRPC's status for a malformed message.
 pub fn decode_call(rpc: Rpc, request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCall>, Status> {
-    match rpc {
-        Rpc::Range => boxed::<pb::RangeRequest>(request, is_anonymous),
-        Rpc::RangeStream => Ok(Box::new(StreamedRange::new(decode(request)?))),
-        Rpc::Put => boxed::<pb::PutRequest>(request, is_anonymous),
-        Rpc::DeleteRange => boxed::<pb::DeleteRangeRequest>(request, is_anonymous),
-        Rpc::Txn => boxed::<pb::TxnRequest>(request, is_anonymous),
-        Rpc::Compact => boxed::<pb::CompactionRequest>(request, is_anonymous),
-        Rpc::LeaseGrant => boxed::<pb::LeaseGrantRequest>(request, is_anonymous),
-        Rpc::LeaseRevoke => boxed::<pb::LeaseRevokeRequest>(request, is_anonymous),
-        Rpc::LeaseTimeToLive => boxed::<pb::LeaseTimeToLiveRequest>(request, is_anonymous),
-        Rpc::LeaseLeases => boxed::<pb::LeaseLeasesRequest>(request, is_anonymous),
-        Rpc::MemberList => boxed::<pb::MemberListRequest>(request, is_anonymous),
-        Rpc::MemberAdd => boxed::<pb::MemberAddRequest>(request, is_anonymous),
-        Rpc::MemberRemove => boxed::<pb::MemberRemoveRequest>(request, is_anonymous),
-        Rpc::MemberUpdate => boxed::<pb::MemberUpdateRequest>(request, is_anonymous),
-        Rpc::MemberPromote => boxed::<pb::MemberPromoteRequest>(request, is_anonymous),
-        Rpc::LeaseKeepAlive => boxed::<pb::LeaseKeepAliveRequest>(request, is_anonymous),
-        Rpc::Authenticate => Ok(Box::new(AuthenticateCall::new(decode(request)?))),
-        Rpc::AuthStatus => boxed::<pb::AuthStatusRequest>(request, is_anonymous),
-        Rpc::AuthEnable => boxed::<pb::AuthEnableRequest>(request, is_anonymous),
-        Rpc::AuthDisable => boxed::<pb::AuthDisableRequest>(request, is_anonymous),
-        Rpc::UserAdd => boxed::<pb::AuthUserAddRequest>(request, is_anonymous),
-        Rpc::UserDelete => boxed::<pb::AuthUserDeleteRequest>(request, is_anonymous),
-        Rpc::UserChangePassword => boxed::<pb::AuthUserChangePasswordRequest>(request, is_anonymous),
-        Rpc::UserGrantRole => boxed::<pb::AuthUserGrantRoleRequest>(request, is_anonymous),
-        Rpc::UserRevokeRole => boxed::<pb::AuthUserRevokeRoleRequest>(request, is_anonymous),
-        Rpc::UserGet => boxed::<pb::AuthUserGetRequest>(request, is_anonymous),
-        Rpc::UserList => boxed::<pb::AuthUserListRequest>(request, is_anonymous),
-        Rpc::RoleAdd => boxed::<pb::AuthRoleAddRequest>(request, is_anonymous),
-        Rpc::RoleDelete => boxed::<pb::AuthRoleDeleteRequest>(request, is_anonymous),
-        Rpc::RoleGrantPermission => boxed::<pb::AuthRoleGrantPermissionRequest>(request, is_anonymous),
-        Rpc::RoleRevokePermission => boxed::<pb::AuthRoleRevokePermissionRequest>(request, is_anonymous),
-        Rpc::RoleGet => boxed::<pb::AuthRoleGetRequest>(request, is_anonymous),
-        Rpc::RoleList => boxed::<pb::AuthRoleListRequest>(request, is_anonymous),
-        Rpc::Alarm => boxed::<pb::AlarmRequest>(request, is_anonymous),
-        Rpc::Status => boxed::<pb::StatusRequest>(request, is_anonymous),
-        Rpc::Hash => boxed::<pb::HashRequest>(request, is_anonymous),
-        Rpc::Downgrade => boxed::<pb::DowngradeRequest>(request, is_anonymous),
-        Rpc::MoveLeader => boxed::<pb::MoveLeaderRequest>(request, is_anonymous),
-        Rpc::HashKv => boxed::<pb::HashKvRequest>(request, is_anonymous),
-        Rpc::Defragment => boxed::<pb::DefragmentRequest>(request, is_anonymous),
+    decoder(rpc.into())(request, is_anonymous)
+}
+
+/// Decodes a request into a call. The second argument is true if the client sent no token.
+type Decode = fn(Bytes, bool) -> Result<Box<dyn AnyCall>, Status>;
+
+struct Decoder(Decode);
+
+impl Handler for Decoder {
+    fn of<M: Method>() -> Self {
+        Self(|request, is_anonymous| Ok(Box::new(MethodCall::new(decode::<M>(request)?, is_anonymous))))
     }
 }
 
-fn boxed<M: Method>(request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCall>, Status> {
-    Ok(Box::new(MethodCall::new(decode::<M>(request)?, is_anonymous)))
+/// Returns the decoder for the requests of `rpc`.
+///
+/// # Panics
+/// If only the server has a handler for `rpc`.
+pub(crate) fn decoder(rpc: rpc::Rpc) -> Decode {
+    match rpc {
+        rpc::Rpc::RangeStream => |request, _| Ok(Box::new(StreamedRange::new(decode(request)?))),
+        rpc::Rpc::Authenticate => |request, _| Ok(Box::new(AuthenticateCall::new(decode(request)?))),
+        _ => rpc.handler::<Decoder>().unwrap_or_else(|| panic!("{rpc:?} is not simulated as a call")).0,
+    }
 }
 
 /// Decodes a request.

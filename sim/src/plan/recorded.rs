@@ -7,6 +7,7 @@ use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::{Blob, NodeId, Revision};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
+use quorate_member::rpc;
 
 use crate::plan::call::Rpc;
 use crate::plan::workload::background_task::BackgroundTask;
@@ -14,17 +15,7 @@ use crate::plan::workload::background_task::BackgroundTask;
 /// The operation that [`super::wire::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
 pub fn operation(rpc: Rpc, bytes: &Bytes) -> Option<Op> {
-    let path = match rpc {
-        Rpc::Put => "/etcdserverpb.KV/Put",
-        Rpc::DeleteRange => "/etcdserverpb.KV/DeleteRange",
-        Rpc::Txn => "/etcdserverpb.KV/Txn",
-        Rpc::Range => "/etcdserverpb.KV/Range",
-        Rpc::Compact => "/etcdserverpb.KV/Compact",
-        Rpc::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
-        Rpc::LeaseRevoke => "/etcdserverpb.Lease/LeaseRevoke",
-        _ => return None,
-    };
-    wire::operation(path, bytes)
+    wire::operation(rpc::Rpc::from(rpc).path(), bytes)
 }
 
 /// The task that [`BackgroundTask::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.

@@ -15,13 +15,12 @@ use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, Ran
 use quorate_jepsen::history::Op;
 
 use crate::plan::call::Rpc;
-use crate::plan::recorded;
-use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::{ClientRequest, lease_request};
 use crate::plan::workload::credentials::Credentials;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Watcher;
+use crate::plan::{recorded, wire};
 use crate::time::{MICRO, Nanos};
 
 /// One action of a client.

@@ -43,22 +43,6 @@ pub enum Kind {
     Stream,
 }
 
-impl Kind {
-    /// Returns the kind of the gRPC method at `path`. An unknown method counts as a write.
-    #[must_use]
-    pub fn of_method(path: &str) -> Self {
-        match path.rsplit('/').next().unwrap_or_default() {
-            "Range" | "RangeStream" | "LeaseTimeToLive" | "LeaseLeases" | "MemberList" | "Status" | "Hash"
-            | "HashKV" | "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList" | "Leader" => {
-                Self::Read
-            }
-            "LeaseKeepAlive" => Self::Renewal,
-            "Watch" | "Observe" | "Snapshot" => Self::Stream,
-            _ => Self::Write,
-        }
-    }
-}
-
 /// What a failed attempt means for its call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {

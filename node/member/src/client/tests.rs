@@ -4,6 +4,7 @@ use quorate_core::Instant;
 use quorate_core::error::Error;
 
 use super::*;
+use crate::rpc::Rpc;
 use crate::status::Status;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -145,13 +146,12 @@ fn a_write_is_repeated_only_if_it_was_not_executed() {
         (Error::Corrupt, false, false, Report::Current),
     ] {
         let Status { code, message } = error.into();
-        let repeats =
-            |path| Call::new(Kind::of_method(path), None).failed(Outcome::of_status(code, &message)).is_some();
-        for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Maintenance/MoveLeader", "/unknown"] {
-            assert_eq!(repeats(path), repeats_write, "{path}: {message}");
+        let repeats = |rpc: Rpc| Call::new(rpc.row().kind, None).failed(Outcome::of_status(code, &message)).is_some();
+        for rpc in [Rpc::Txn, Rpc::MoveLeader] {
+            assert_eq!(repeats(rpc), repeats_write, "{rpc:?}: {message}");
         }
-        for path in ["/etcdserverpb.KV/Range", "/etcdserverpb.Lease/LeaseKeepAlive", "/etcdserverpb.Watch/Watch"] {
-            assert_eq!(repeats(path), repeats_read, "{path}: {message}");
+        for rpc in [Rpc::Range, Rpc::LeaseKeepAlive, Rpc::Watch] {
+            assert_eq!(repeats(rpc), repeats_read, "{rpc:?}: {message}");
         }
         assert_eq!(Report::of_status(code, &message), report, "{message}");
     }

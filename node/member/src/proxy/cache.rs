@@ -14,6 +14,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 
 use super::Token;
+use crate::rpc::{Outdated, Rpc};
 
 /// How many replies are kept. (etcd)
 const ENTRIES_MAX: usize = 2048;
@@ -130,16 +131,10 @@ impl Change {
     /// The change made by a method outside the KV service, given its gRPC path. `None` if it outdates no reply.
     #[must_use]
     pub fn of_method(path: &str) -> Option<Self> {
-        match path.strip_prefix('/')?.split_once('/')? {
-            ("etcdserverpb.Lease", "LeaseRevoke")
-            | ("v3lockpb.Lock", _)
-            | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Resign") => Some(Self::AnyKey),
-            ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList") => {
-                None
-            }
-            ("etcdserverpb.Auth", _) => Some(Self::Permissions),
-            _ => None,
-        }
+        Some(match Rpc::at(path)?.row().outdates? {
+            Outdated::Keys => Self::AnyKey,
+            Outdated::Permissions => Self::Permissions,
+        })
     }
 }
 

@@ -9,10 +9,11 @@ use axum::extract::Request;
 use axum::middleware::{self, Next};
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::rpc::Rpc;
 use quorate_member::service;
 use quorate_member::status::Status;
 
-use super::{Server, health, stream, wants_leader};
+use super::{Server, health, wants_leader};
 
 /// Wraps `routes` so that each call must pass [`service::admit`].
 pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: &Arc<Server<S>>) -> Router {
@@ -36,6 +37,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
-        service::admit(path == stream::SNAPSHOT || self.migration.flags.learner_serves_all, &self.snapshot().state())
+        let is_for_learners = path == Rpc::Snapshot.path() || self.migration.flags.learner_serves_all;
+        service::admit(is_for_learners, &self.snapshot().state())
     }
 }

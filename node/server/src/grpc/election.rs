@@ -16,15 +16,11 @@ use tonic::{Request, Response};
 use super::election_observer::ElectionObserver;
 use super::queue::{self, QueuedKey, created_at, op, prefix, without_code};
 use super::stream::Replies;
-use super::{Caller, Server, wants_leader};
+use super::{Caller, Server, add_service, wants_leader};
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(mut router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let service = ElectionServer::new(Elections(Arc::clone(server)));
-    let service = service.max_decoding_message_size(server.message_bytes_max());
-    for method in ["Campaign", "Proclaim", "Leader", "Observe", "Resign"] {
-        router = router.route_service(&format!("/v3electionpb.Election/{method}"), service.clone());
-    }
-    router
+    add_service(router, &service.max_decoding_message_size(server.message_bytes_max()))
 }
 
 struct Elections<S>(Arc<Server<S>>);

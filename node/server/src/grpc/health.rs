@@ -12,17 +12,13 @@ use quorate_member::lifecycle::Gate;
 use tonic::{Request, Response, Status};
 
 use super::stream::Replies;
-use super::{Server, wants_leader};
+use super::{Server, add_service, wants_leader};
 
 /// The paths of the health service begin with this.
 pub(super) const PREFIX: &str = "/grpc.health.v1.Health/";
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
-    let service = HealthServer::new(Checks(Arc::clone(server)));
-    router
-        .route_service("/grpc.health.v1.Health/Check", service.clone())
-        .route_service("/grpc.health.v1.Health/List", service.clone())
-        .route_service("/grpc.health.v1.Health/Watch", service)
+    add_service(router, &HealthServer::new(Checks(Arc::clone(server))))
 }
 
 struct Checks<S>(Arc<Server<S>>);

@@ -12,11 +12,11 @@ use quorate_member::status::{Code, Status};
 use tonic::{Request, Response};
 
 use super::queue::{QueuedKey, without_code};
-use super::{Caller, Server};
+use super::{Caller, Server, add_service};
 
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let service = LockServer::new(Locks(Arc::clone(server))).max_decoding_message_size(server.message_bytes_max());
-    router.route_service("/v3lockpb.Lock/Lock", service.clone()).route_service("/v3lockpb.Lock/Unlock", service)
+    add_service(router, &service)
 }
 
 struct Locks<S>(Arc<Server<S>>);

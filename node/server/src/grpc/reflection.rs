@@ -7,13 +7,11 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::any;
+use quorate_member::rpc::Rpc;
 use tonic_reflection::server::Builder;
 use tower_service::Service as _;
 
-pub(crate) const PATHS: [&str; 2] = [
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-];
+const PATHS: [&str; 2] = [Rpc::Reflection.path(), Rpc::ReflectionAlpha.path()];
 
 /// The services behind [`PATHS`]. They are built on first use to save memory, because most members never need them.
 static SERVICES: LazyLock<Router> = LazyLock::new(|| {

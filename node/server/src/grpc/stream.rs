@@ -18,9 +18,10 @@ use quorate_core::store::Need;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::budget::{Builder, Built, Charge, Cost, Place, Progress, Ticket};
 use quorate_member::lifecycle::StreamKind;
+use quorate_member::rpc::Rpc;
+use quorate_member::service::Access;
 use quorate_member::service::call::Attempt;
 use quorate_member::service::kv::RangeStream;
-use quorate_member::service::{Access, Method as _};
 use quorate_member::status::{Code, Status};
 use quorate_storage::parallel::Readers;
 use quorate_system::priority;
@@ -36,11 +37,6 @@ use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, exchange, messages, wants_leader};
 use crate::listener::spawn_neighbour;
 use crate::telemetry::metrics::MethodMetrics;
-
-pub(super) const KEEP_ALIVE: &str = pb::LeaseKeepAliveRequest::PATH;
-pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-
-pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// The number of replies buffered for a slow client before the server stops producing more.
 const REPLIES_AHEAD: usize = 4;
@@ -59,7 +55,7 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
     let snapshot = Arc::clone(server);
     router
         .route(
-            KEEP_ALIVE,
+            Rpc::LeaseKeepAlive.path(),
             post(move |request: Request| async move {
                 let codec = ProstCodec::<pb::LeaseKeepAliveResponse, pb::LeaseKeepAliveRequest>::default();
                 let mut grpc = messages(codec, keep_alive.message_bytes_max(), request.headers());
@@ -67,13 +63,13 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
             }),
         )
         .route(
-            RANGE_STREAM,
+            Rpc::RangeStream.path(),
             post(move |request: Request| async move {
                 range_stream.open_range(request).await.unwrap_or_else(|status| tonic::Status::from(status).into_http())
             }),
         )
         .route(
-            SNAPSHOT,
+            Rpc::Snapshot.path(),
             post(move |request: Request| async move {
                 let codec = ProstCodec::<pb::SnapshotResponse, pb::SnapshotRequest>::default();
                 let mut grpc = messages(codec, snapshot.message_bytes_max(), request.headers());
@@ -92,7 +88,7 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::LeaseKeepAliveRequest
     fn call(&mut self, request: tonic::Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Self::Future {
         let server = Arc::clone(&self.0);
         Box::pin(async move {
-            let metrics = server.metrics.method(KEEP_ALIVE);
+            let metrics = server.metrics.method(Rpc::LeaseKeepAlive.path());
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
             Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.keep_alive(&caller, request.into_inner(), &sender, &metrics).await
@@ -111,7 +107,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
     fn call(&mut self, request: tonic::Request<pb::SnapshotRequest>) -> Self::Future {
         let server = Arc::clone(&self.0);
         Box::pin(async move {
-            let metrics = server.metrics.method(SNAPSHOT);
+            let metrics = server.metrics.method(Rpc::Snapshot.path());
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
             server.authorize(&caller, Access::State(Need::Root)).await?;
             server.authorize_v2_backup(&caller, &server.member.published().view).await?;
@@ -272,7 +268,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         format: &Format,
         frames: &Sender<Bytes>,
     ) -> Result<(), Status> {
-        let metrics = self.metrics.method(RANGE_STREAM);
+        let metrics = self.metrics.method(Rpc::RangeStream.path());
         let author = self.author(caller, &self.snapshot())?;
         let mut ticket: Option<Ticket> = None;
         // Waiting for the client first keeps a slow client from holding a share that it cannot use.

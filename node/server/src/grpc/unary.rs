@@ -10,7 +10,9 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_core::rows::Rows;
 use quorate_member::budget::{Charge, Cost};
+use quorate_member::rpc::{Handler, Rpc, Shape};
 use quorate_member::service::Method;
+use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::subject::Subject;
 use quorate_member::status::{Code, Status};
@@ -19,7 +21,7 @@ use super::any_call::{AnyCall, decode};
 use super::calls::{Answer, Incoming};
 use super::format::Format;
 use super::status::transport_error;
-use super::{Caller, METHODS, Server, exchange, method_index, wants_leader};
+use super::{Caller, Server, exchange, method_index, wants_leader};
 use crate::listener::deadline::Deadline;
 use crate::telemetry::metrics::MethodMetrics;
 use crate::telemetry::metrics::refusals::Limit;
@@ -28,26 +30,37 @@ use crate::telemetry::metrics::refusals::Limit;
 /// and the third is whether a learner serves all calls.
 type Decode = fn(Bytes, bool, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
 
-/// Adds the route of `M`.
-pub(super) fn route<M: Method, S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
-    let decode: Decode = |request, is_anonymous, learner_serves_all| {
-        let request: M = decode(request)?;
-        let subject = request.subject();
-        Ok((Box::new(MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all)), subject))
-    };
-    route_to(router, server, const { method_index(M::PATH) }, decode)
+struct Decoder(Decode);
+
+impl Handler for Decoder {
+    fn of<M: Method>() -> Self {
+        Self(|request, is_anonymous, learner_serves_all| {
+            let request: M = decode(request)?;
+            let subject = request.subject();
+            Ok((Box::new(MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all)), subject))
+        })
+    }
 }
 
-/// Adds the route of the method at index `method` in [`METHODS`].
-pub(super) fn route_to<S: Rows + Send + Sync + 'static>(
-    router: Router,
-    server: &Arc<Server<S>>,
-    method: usize,
-    decode: Decode,
-) -> Router {
-    let path = METHODS[method].0;
-    let unary = Unary { server: Arc::clone(server), metrics: server.metrics.method(path), method, decode };
-    router.route(path, post_service(tower::service_fn(move |request| unary.clone().serve(request).map(Ok).boxed())))
+/// Returns the decoder of `rpc`, or `None` if another module serves it.
+fn decoder(rpc: Rpc) -> Option<Decoder> {
+    match rpc {
+        Rpc::Authenticate => Some(Decoder(|request, _, learner_serves_all| {
+            let call = AuthenticateCall::new(decode(request)?).with_learner_serving_all(learner_serves_all);
+            Ok((Box::new(call), Subject::default()))
+        })),
+        _ => rpc.handler().filter(|_| rpc.row().shape == Shape::Unary),
+    }
+}
+
+/// Returns the routes of the unary methods that `quorate_member` handles.
+pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
+    let methods = Rpc::ALL.iter().filter_map(|&rpc| Some((rpc.path(), decoder(rpc)?)));
+    methods.fold(Router::new(), |router, (path, Decoder(decode))| {
+        let (metrics, method) = (server.metrics.method(path), method_index(path));
+        let unary = Unary { server: Arc::clone(server), metrics, method, decode };
+        router.route(path, post_service(tower::service_fn(move |request| unary.clone().serve(request).map(Ok).boxed())))
+    })
 }
 
 /// The handler of a unary method. It is not generic over the method, because a copy per method would make up a tenth of

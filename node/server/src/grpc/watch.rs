@@ -17,6 +17,7 @@ use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_core::watch::{Input, Response};
 use quorate_member::budget::Charge;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::Access;
 use quorate_member::service::watch::{self, Encoder, Stream};
 use quorate_member::status::{Code, Status};
@@ -28,8 +29,6 @@ use super::status::transport_error;
 use super::stream::Sender;
 use super::{Caller, GaugeGuard, Server, exchange, wants_leader};
 use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
-
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The hub's responses are encoded together until they have this many bytes.
 const BATCH_BYTES: u64 = 128 << 10;
@@ -55,7 +54,7 @@ pub(super) fn route<S: Rows + Send + Sync + 'static>(router: Router, server: &Ar
         });
         format.stream_response(frames.into_inner().into_inner())
     };
-    router.route(WATCH, post(serve))
+    router.route(Rpc::Watch.path(), post(serve))
 }
 
 /// Turns the hub's responses for one stream into bytes.
@@ -110,7 +109,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let expansion = if matches!(format, Format::Json(_)) { 2 } else { 1 };
         let backlog = self.resources.backlogs.open(hub.id, self.client(caller), expansion);
         let encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
-        let mut output = Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(WATCH) };
+        let mut output =
+            Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(Rpc::Watch.path()) };
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };
         let (mut batch, mut has_more_requests) = (Batch::default(), true);
         loop {

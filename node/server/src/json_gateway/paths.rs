@@ -1,57 +1,50 @@
-//! Maps etcd's paths under `/v3/` to gRPC methods.
+//! Maps the paths under `/v3/` to the descriptors of their gRPC methods.
 
-/// Path and method.
-#[rustfmt::skip]
-pub(super) const PATHS: &[(&str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV/Range"),
-    ("kv/put", "etcdserverpb.KV/Put"),
-    ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV/Txn"),
-    ("kv/compaction", "etcdserverpb.KV/Compact"),
-    ("watch", "etcdserverpb.Watch/Watch"),
-    ("lease/grant", "etcdserverpb.Lease/LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease/LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease/LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease/LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster/MemberAdd"),
-    ("cluster/member/remove", "etcdserverpb.Cluster/MemberRemove"),
-    ("cluster/member/update", "etcdserverpb.Cluster/MemberUpdate"),
-    ("cluster/member/list", "etcdserverpb.Cluster/MemberList"),
-    ("cluster/member/promote", "etcdserverpb.Cluster/MemberPromote"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance/Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
-    ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
-    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
-    ("maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
-    ("auth/enable", "etcdserverpb.Auth/AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth/AuthDisable"),
-    ("auth/status", "etcdserverpb.Auth/AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth/Authenticate"),
-    ("auth/user/add", "etcdserverpb.Auth/UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth/UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth/UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth/UserDelete"),
-    ("auth/user/changepw", "etcdserverpb.Auth/UserChangePassword"),
-    ("auth/user/grant", "etcdserverpb.Auth/UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth/UserRevokeRole"),
-    ("auth/role/add", "etcdserverpb.Auth/RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth/RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth/RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth/RoleDelete"),
-    ("auth/role/grant", "etcdserverpb.Auth/RoleGrantPermission"),
-    ("auth/role/revoke", "etcdserverpb.Auth/RoleRevokePermission"),
-    ("lock/lock", "v3lockpb.Lock/Lock"),
-    ("lock/unlock", "v3lockpb.Lock/Unlock"),
-    ("election/campaign", "v3electionpb.Election/Campaign"),
-    ("election/proclaim", "v3electionpb.Election/Proclaim"),
-    ("election/leader", "v3electionpb.Election/Leader"),
-    ("election/observe", "v3electionpb.Election/Observe"),
-    ("election/resign", "v3electionpb.Election/Resign"),
-];
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use quorate_member::rpc::Rpc;
+
+/// The method for each path. It is built on first use to save memory, because most members never need it.
+pub(super) static METHODS: LazyLock<BTreeMap<&str, MethodDescriptor>> = LazyLock::new(|| {
+    let paths =
+        |(rpc, method): (Rpc, MethodDescriptor)| rpc.row().json_paths.iter().map(move |path| (*path, method.clone()));
+    descriptors().into_iter().flat_map(paths).collect()
+});
+
+/// Returns the methods in the .proto files.
+fn descriptors() -> Vec<(Rpc, MethodDescriptor)> {
+    let pool = DescriptorPool::decode(quorate_api::DESCRIPTORS).expect("the build generates valid descriptors");
+    let mut methods = Vec::new();
+    for service in pool.services() {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            methods.push((Rpc::at(&path).unwrap_or_else(|| panic!("the table of RPCs lacks {path}")), method));
+        }
+    }
+    methods
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::rpc::Shape;
+
+    use super::*;
+
+    #[test]
+    fn the_table_of_rpcs_agrees_with_the_proto_files() {
+        let mut undescribed = Rpc::ALL.to_vec();
+        for (rpc, method) in descriptors() {
+            assert_eq!(method.is_client_streaming(), rpc.row().shape == Shape::BidiStream, "{rpc:?}");
+            assert_eq!(method.is_server_streaming(), rpc.row().shape != Shape::Unary, "{rpc:?}");
+            undescribed.retain(|other| *other != rpc);
+        }
+        assert_eq!(undescribed, [Rpc::Reflection, Rpc::ReflectionAlpha]);
+    }
+
+    #[test]
+    fn no_two_methods_have_the_same_json_path() {
+        assert_eq!(METHODS.len(), Rpc::ALL.iter().flat_map(|rpc| rpc.row().json_paths).count());
+    }
+}

@@ -6,7 +6,6 @@ mod http;
 mod keep_alive;
 mod kv;
 mod members;
-mod methods;
 mod metrics;
 mod offload;
 mod options;
@@ -26,6 +25,7 @@ use quorate_etcd::pflag::Args;
 use quorate_member::proxy::cache::Cache;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::Config;
+use quorate_member::rpc::Rpc;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
 use tracing::{Level, info, warn};
@@ -146,15 +146,15 @@ async fn bind(address: &str) -> Result<TcpListener, StartError> {
 
 fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
     let mut grpc = Router::new()
-        .route("/etcdserverpb.KV/Range", post(kv::range))
-        .route("/etcdserverpb.KV/RangeStream", post(kv::range_stream))
-        .route("/etcdserverpb.KV/Put", post(kv::put))
-        .route("/etcdserverpb.KV/DeleteRange", post(kv::delete_range))
-        .route("/etcdserverpb.KV/Txn", post(kv::txn))
-        .route("/etcdserverpb.Watch/Watch", post(watch::serve))
-        .route("/etcdserverpb.Lease/LeaseKeepAlive", post(keep_alive::serve))
-        .route("/etcdserverpb.Lease/LeaseTimeToLive", post(keep_alive::time_to_live))
-        .route("/etcdserverpb.Cluster/MemberList", post(members::list))
+        .route(Rpc::Range.path(), post(kv::range))
+        .route(Rpc::RangeStream.path(), post(kv::range_stream))
+        .route(Rpc::Put.path(), post(kv::put))
+        .route(Rpc::DeleteRange.path(), post(kv::delete_range))
+        .route(Rpc::Txn.path(), post(kv::txn))
+        .route(Rpc::Watch.path(), post(watch::serve))
+        .route(Rpc::LeaseKeepAlive.path(), post(keep_alive::serve))
+        .route(Rpc::LeaseTimeToLive.path(), post(keep_alive::time_to_live))
+        .route(Rpc::MemberList.path(), post(members::list))
         .fallback(forward::forward);
     if options.logs_calls {
         grpc = grpc.layer(from_fn(forward::log_call));

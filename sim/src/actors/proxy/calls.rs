@@ -5,13 +5,14 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 use quorate_member::proxy::cache::{Change, Lookup, Read, revision_of_reply};
+use quorate_member::rpc::Rpc;
 
 use super::Proxy;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
 use crate::oracles::{Verdict, Violation};
-use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::time::Nanos;
@@ -90,7 +91,7 @@ impl Proxy {
                 let revision = end.as_ref().ok().and_then(|reply| revision_of_reply(reply));
                 self.process.cache.changed(Instant(now), &change, revision);
                 if let Ok(reply) = end {
-                    self.cache_checker.observe_change(now, call.rpc, &call.request, reply);
+                    self.cache_checker.observe_reply(now, call.rpc, &call.request, reply);
                     self.repeat_reads(env, now)?;
                 }
             }
@@ -148,11 +149,6 @@ fn change(rpc: Rpc, request: &Bytes) -> Option<Change> {
         Rpc::Put => Some(Change::of_put(&wire::message(request.clone()))),
         Rpc::DeleteRange => Some(Change::of_delete(&wire::message(request.clone()))),
         Rpc::Txn => Some(Change::of_txn(&wire::message(request.clone()))),
-        _ => {
-            let method = format!("{rpc:?}");
-            let is_auth = ["Auth", "User", "Role"].iter().any(|prefix| method.starts_with(prefix));
-            let service = if is_auth { "Auth" } else { method.starts_with("Lease").then_some("Lease")? };
-            Change::of_method(&format!("/etcdserverpb.{service}/{method}"))
-        }
+        _ => Change::of_method(rpc.path()),
     }
 }

@@ -5,13 +5,14 @@ use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::{Request, Response};
 use quorate_core::{Instant, RequestId, Revision, Term};
+use quorate_member::rpc;
 use quorate_member::service::authorization::session_author;
 use quorate_member::service::call::{self, Event, Step};
 use quorate_member::status::Status;
 
 use super::budget::{Replied, Waiter};
 use super::{Actions, CallId, Process};
-use crate::plan::call::{AnyCall, Rpc, decode_call};
+use crate::plan::call::{AnyCall, Rpc, decoder};
 use crate::plan::workload::Token;
 use crate::trace::Digest;
 
@@ -118,7 +119,20 @@ impl Process {
         request: Bytes,
         actions: &mut Actions,
     ) {
-        let begun = decode_call(rpc, request, token.is_none()).and_then(|call| {
+        self.begin_call(now, id, rpc.into(), token, request, actions);
+    }
+
+    /// Does the work of [`Self::call`] for any method in the member's table.
+    pub(crate) fn begin_call(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        rpc: rpc::Rpc,
+        token: Option<Token>,
+        request: Bytes,
+        actions: &mut Actions,
+    ) {
+        let begun = decoder(rpc)(request, token.is_none()).and_then(|call| {
             let mut call = ActiveCall { id, token, call };
             let step = self.step(now, &mut call, Event::Received)?;
             Ok((call, step))

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_member::rpc::Rpc;
 
 use super::violation;
 use crate::oracles::Verdict;
-use crate::plan::call::Rpc;
+use crate::plan::call;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::time::{Nanos, SECOND};
@@ -88,7 +89,12 @@ impl CacheChecker {
     }
 
     /// Records a successful `reply` to a call other than a range.
-    pub fn observe_change(&mut self, now: Nanos, rpc: Rpc, request: &Bytes, reply: &Bytes) {
+    pub fn observe_change(&mut self, now: Nanos, rpc: call::Rpc, request: &Bytes, reply: &Bytes) {
+        self.observe_reply(now, rpc.into(), request, reply);
+    }
+
+    /// Does the work of [`Self::observe_change`] for any method in the member's table.
+    pub(crate) fn observe_reply(&mut self, now: Nanos, rpc: Rpc, request: &Bytes, reply: &Bytes) {
         let (request, reply) = (request.clone(), reply.clone());
         let mut writes = Vec::new();
         let header = match rpc {

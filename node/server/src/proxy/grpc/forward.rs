@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
+use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::Frame;
@@ -15,6 +16,7 @@ use quorate_client::grpc::outcome;
 use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::Token;
 use quorate_member::proxy::cache::{Change, revision_of_reply};
+use quorate_member::rpc::{Rpc, Shape};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
@@ -23,20 +25,17 @@ use tracing::info;
 
 use super::Proxy;
 use super::kv::PendingChange;
-use super::methods::is_api_call;
 use super::upstream::Attempt;
-use crate::grpc::{messages, transport_error, unknown};
+use crate::grpc::{is_grpc, messages, transport_error, unknown};
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
-    if !is_api_call(&request) {
-        return unknown(request).await;
-    }
-    let change = Change::of_method(request.uri().path()).map(|change| PendingChange::new(&proxy, change));
-    let (parts, body) = match send(&proxy, request).await {
+    let Some(rpc) = called_rpc(&request) else { return unknown(request).await };
+    let change = Change::of_method(rpc.path()).map(|change| PendingChange::new(&proxy, change));
+    let (parts, body) = match send(&proxy, rpc, request).await {
         Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),
     };
@@ -53,10 +52,18 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
     Response::from_parts(parts, Body::new(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Status>)))))
 }
 
-/// Buffers the request's message, and sends it to a member. Server reflection streams its requests, so it is neither
-/// buffered nor repeated.
-async fn send(proxy: &Proxy, request: Request) -> Result<Response<tonic::body::Body>, Status> {
-    if request.uri().path().starts_with("/grpc.reflection.") {
+/// Returns the gRPC method that `request` calls, if any.
+///
+/// A member's client port also serves the v2 API, the JSON gateway and debug pages. A request for one of those would
+/// bypass the proxy's namespace and use the proxy's certificate, so only the exact paths of gRPC methods pass.
+fn called_rpc(request: &Request) -> Option<Rpc> {
+    let rpc = Rpc::at(request.uri().path_and_query()?.as_str())?;
+    (request.method() == Method::POST && is_grpc(request.headers())).then_some(rpc)
+}
+
+/// Buffers the request's message, and sends it to a member. A stream of requests is neither buffered nor repeated.
+async fn send(proxy: &Proxy, rpc: Rpc, request: Request) -> Result<Response<tonic::body::Body>, Status> {
+    if rpc.row().shape == Shape::BidiStream {
         let mut member = proxy.upstream.attempt(Call::new(Kind::Stream, None), None).await?;
         return member.call(request.map(tonic::body::Body::new)).await;
     }
@@ -67,22 +74,19 @@ async fn send(proxy: &Proxy, request: Request) -> Result<Response<tonic::body::B
         Ok(status) => *status,
         Err(error) => Status::cancelled(error.to_string()),
     })?;
-    let (message, path) = (message.to_bytes(), parts.uri.path());
+    let message = message.to_bytes();
     let send = |mut member: Attempt| {
         let request = Request::from_parts(parts.clone(), tonic::body::Body::new(Full::new(message.clone())));
         // etcd answers no probes while it defragments, so that call must not be abandoned.
-        let response = if path.ends_with("/Defragment") {
-            member.connection().clone().call(request)
-        } else {
-            member.call(request)
-        };
+        let response =
+            if rpc == Rpc::Defragment { member.connection().clone().call(request) } else { member.call(request) };
         async {
             let response = response.await?;
             let status = Status::from_header_map(response.headers());
             status.filter(|status| outcome(status) != Outcome::Rejected).map_or(Ok(response), Err)
         }
     };
-    proxy.upstream.call(Kind::of_method(path), send).await
+    proxy.upstream.call(rpc.row().kind, send).await
 }
 
 /// Answers a unary call whose messages the proxy understands.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use prometheus::{DEFAULT_BUCKETS, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Code;
 use tokio::time::Instant;
 
@@ -104,36 +105,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The methods whose requests are measured, and etcd's names for those.
-const REQUEST_KINDS: [(&str, &str); 25] = [
-    ("/etcdserverpb.KV/Range", RANGE),
-    ("/etcdserverpb.KV/Put", "Put"),
-    ("/etcdserverpb.KV/DeleteRange", "DeleteRange"),
-    ("/etcdserverpb.KV/Txn", TXN),
-    ("/etcdserverpb.KV/Compact", "Compaction"),
-    ("/etcdserverpb.Lease/LeaseGrant", "LeaseGrant"),
-    ("/etcdserverpb.Lease/LeaseRevoke", "LeaseRevoke"),
-    ("/etcdserverpb.Maintenance/Alarm", "Alarm"),
-    ("/etcdserverpb.Auth/Authenticate", "Authenticate"),
-    ("/etcdserverpb.Auth/AuthEnable", "AuthEnable"),
-    ("/etcdserverpb.Auth/AuthDisable", "AuthDisable"),
-    ("/etcdserverpb.Auth/AuthStatus", "AuthStatus"),
-    ("/etcdserverpb.Auth/UserAdd", "AuthUserAdd"),
-    ("/etcdserverpb.Auth/UserGet", "AuthUserGet"),
-    ("/etcdserverpb.Auth/UserList", "AuthUserList"),
-    ("/etcdserverpb.Auth/UserDelete", "AuthUserDelete"),
-    ("/etcdserverpb.Auth/UserChangePassword", "AuthUserChangePassword"),
-    ("/etcdserverpb.Auth/UserGrantRole", "AuthUserGrantRole"),
-    ("/etcdserverpb.Auth/UserRevokeRole", "AuthUserRevokeRole"),
-    ("/etcdserverpb.Auth/RoleAdd", "AuthRoleAdd"),
-    ("/etcdserverpb.Auth/RoleGet", "AuthRoleGet"),
-    ("/etcdserverpb.Auth/RoleList", "AuthRoleList"),
-    ("/etcdserverpb.Auth/RoleDelete", "AuthRoleDelete"),
-    ("/etcdserverpb.Auth/RoleGrantPermission", "AuthRoleGrantPermission"),
-    ("/etcdserverpb.Auth/RoleRevokePermission", "AuthRoleRevokePermission"),
-];
-const RANGE: &str = "Range";
-const TXN: &str = "Txn";
+const RANGE: &str = Rpc::Range.row().timed_as.expect("ranges are timed");
+const TXN: &str = Rpc::Txn.row().timed_as.expect("transactions are timed");
 const READ_ONLY_TXN: &str = "ReadonlyTxn";
 
 /// The latency of one method, from request to reply. (etcd: `etcd_server_request_duration_seconds`)
@@ -260,9 +233,9 @@ impl Registrar<'_> {
         let ranges = (self.counter("etcd_mvcc_range_total", "Number of range requests."), reads);
         let durations = |kind| [OnceLock::new(), OnceLock::from(all.with_label_values(&[kind, "true"]))];
         let metrics = |(path, _): &(&str, &str)| {
-            let (_, kind) = REQUEST_KINDS.iter().find(|(measured, _)| measured == path)?;
-            let read_only = if *kind == TXN { durations(READ_ONLY_TXN) } else { Default::default() };
-            let ranges = (*kind == RANGE).then(|| ranges.clone());
+            let kind = Rpc::at(path)?.row().timed_as?;
+            let read_only = if kind == TXN { durations(READ_ONLY_TXN) } else { Default::default() };
+            let ranges = (kind == RANGE).then(|| ranges.clone());
             Some(RequestMetrics { all: all.clone(), kind, durations: durations(kind), read_only, ranges })
         };
         methods.iter().map(metrics).collect()
