@@ -86,8 +86,8 @@ enum End {
 }
 
 fn serve(config: &MemberConfig) -> ExitCode {
-    if let Err(message) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
-        return usage::refuse(&ConfigError::invalid(message), config.log_format.is_some());
+    if let Err(error) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
+        return usage::refuse(&ConfigError::invalid(error.to_string()), config.log_format.is_some());
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {

@@ -74,7 +74,7 @@ pub fn convert<E>(
     let database = EtcdFile::open(DiskFile::open(path)?)?;
     let info = database.info()?;
     let members = received_members(&info, data, &metadata.configuration.clone().unwrap_or_default())?;
-    check_position(message, metadata, info.applied).map_err(ConvertError::Unreadable)?;
+    check_position(message, metadata, info.applied).map_err(|error| ConvertError::Unreadable(error.to_string()))?;
 
     let (term, config) = (Term(message.term), members.configuration_in_etcd(cluster, incarnation));
     let mut sequence = 0;
@@ -101,14 +101,23 @@ pub fn convert<E>(
     send_rows(rows, true).map_err(ConvertError::Stopped)
 }
 
+/// Why a snapshot cannot be at the position in the log that its message names.
+#[derive(Debug, thiserror::Error)]
+enum PositionError {
+    #[error("a leader of term {leader_term} describes it as entry {index} of term {term}")]
+    Impossible { leader_term: u64, index: u64, term: u64 },
+    #[error("its database contains entries up to {applied}, but its message names entry {index}")]
+    Mismatch { applied: LogIndex, index: u64 },
+}
+
 /// Checks that the message names a possible entry, and that the database contains the log up to exactly that entry.
-fn check_position(message: &Message, metadata: &SnapshotMetadata, applied: LogIndex) -> Result<(), String> {
+fn check_position(message: &Message, metadata: &SnapshotMetadata, applied: LogIndex) -> Result<(), PositionError> {
     let SnapshotMetadata { index, term, .. } = *metadata;
     if index == 0 || term == 0 || term > message.term {
-        return Err(format!("a leader of term {} describes it as entry {index} of term {term}", message.term));
+        return Err(PositionError::Impossible { leader_term: message.term, index, term });
     }
     if applied.0 != index {
-        return Err(format!("its database contains entries up to {applied}, but its message names entry {index}"));
+        return Err(PositionError::Mismatch { applied, index });
     }
     Ok(())
 }

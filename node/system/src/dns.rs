@@ -44,7 +44,7 @@ impl Record for ServiceRecord {
 
     fn parse(data: &RData<'_>) -> io::Result<Option<Self>> {
         let RData::SRV(srv) = data else { return Ok(None) };
-        let host = host_name(&srv.target).map_err(|host| {
+        let host = host_name(&srv.target).map_err(|InvalidHost(host)| {
             io::Error::new(ErrorKind::InvalidData, format!("an SRV record has the invalid host name {host:?}"))
         })?;
         // The target "." means that the service is not offered. (RFC 2782)
@@ -66,10 +66,17 @@ impl Record for PointerRecord {
     }
 }
 
-/// Returns `name` without its trailing dot. It is returned as an error if it is not a valid host name.
-fn host_name(name: &Name<'_>) -> Result<String, String> {
+/// A name with characters that a host name cannot have.
+struct InvalidHost(String);
+
+/// Returns `name` without its trailing dot.
+fn host_name(name: &Name<'_>) -> Result<String, InvalidHost> {
     let host = name.to_string().trim_end_matches('.').to_owned();
-    if host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) { Ok(host) } else { Err(host) }
+    if host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        Ok(host)
+    } else {
+        Err(InvalidHost(host))
+    }
 }
 
 /// The result of looking up the TLS or the plaintext variant of a service.

@@ -193,7 +193,7 @@ pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) ->
                     joined.member.0
                 ));
             }
-            Err(mismatch) => refusal = refusal.or(Some(mismatch)),
+            Err(mismatch) => refusal = refusal.or(Some(mismatch.to_string())),
         }
     }
     let Some((joined, members)) = found else {

@@ -14,6 +14,7 @@
 //! | `unrelated.rs` | hiding a forced or restored member from etcd |
 
 mod client;
+mod error;
 mod link;
 mod routes;
 mod snapshot;

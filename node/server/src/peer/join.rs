@@ -30,7 +30,7 @@ pub struct Joined {
 
 /// Why the other members did not provide a usable answer.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum JoinError {
+pub(crate) enum JoinError {
     #[error("{}", chain(.0))]
     Connect(tonic::transport::Error),
     #[error("{}", .0.message())]
@@ -171,10 +171,10 @@ pub(crate) async fn match_records(
     members: &[Member],
     initial: &[InitialMember],
     name: &str,
-) -> Result<Joined, String> {
+) -> Result<Joined, JoinError> {
     let members = members.iter().map(record).collect();
     let cluster = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
-    match_up(&cluster, initial, name).await.map_err(|error| error.to_string())
+    match_up(&cluster, initial, name).await
 }
 
 /// Converts a member record to its message.

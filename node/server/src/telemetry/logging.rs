@@ -67,14 +67,14 @@ pub(crate) fn start_in_background(
     level: Level,
     format: Option<LogFormat>,
     outputs: &[LogOutput],
-) -> Result<(), String> {
+) -> Result<(), output::OpenError> {
     let format = Lines::new(format, outputs);
-    let outputs = Outputs::open(outputs).map_err(|error| error.to_string())?;
+    let outputs = Outputs::open(outputs)?;
     let background = Background::start(
         move |level, line| outputs.write(level, line),
         |lines| tracing::error!(lines, "dropped log lines because the log output is too slow"),
     );
-    let background = background.map_err(|error| format!("cannot start the thread for the log output: {error}"))?;
+    let background = background.map_err(output::OpenError::Thread)?;
     subscribe(level, format, BACKGROUND.get_or_init(|| background).clone());
     Ok(())
 }

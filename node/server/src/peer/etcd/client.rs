@@ -18,7 +18,8 @@ use quorate_member::url::{Address, Url};
 use quorate_tls::Connector;
 use tower_service::Service as _;
 
-use crate::peer::dial::{chain, target};
+use super::error::LinkError;
+use crate::peer::dial::target;
 use crate::task;
 
 /// How long an unused connection may be reused. etcd closes it after 5 s, which would fail a request on its way.
@@ -30,7 +31,7 @@ pub(in crate::peer) const QUORATE: &str = "x-quorate";
 
 type Connection = SendRequest<Full<Bytes>>;
 
-/// Sends requests to peer URLs. Errors are texts for the log.
+/// Sends requests to peer URLs.
 pub(super) struct Client {
     connector: Connector,
     /// The unused connections to each URL with the time of their last use, oldest first.
@@ -49,10 +50,10 @@ impl Client {
         cluster: ClusterId,
         question: Question,
         timeout: Duration,
-    ) -> Result<Answer, String> {
+    ) -> Result<Answer, LinkError> {
         let response = self.call(url, request(cluster, question), timeout).await?;
         let answer = http::answer(question, response.status().as_u16(), response.body());
-        answer.ok_or_else(|| format!("unexpected response with status {}", response.status()))
+        answer.ok_or(LinkError::UnexpectedResponse(response.status()))
     }
 
     /// Returns the cluster's ID and the member records that the member at `url` reports.
@@ -71,14 +72,14 @@ impl Client {
         url: &Url,
         request: Request<Bytes>,
         timeout: Duration,
-    ) -> Result<Response<Bytes>, String> {
+    ) -> Result<Response<Bytes>, LinkError> {
         let exchange = async {
             let mut connection = match self.reuse(url).await {
                 Some(connection) => connection,
                 None => self.connect(url).await?,
             };
             let (head, body) = send(&mut connection, url, request).await?.into_parts();
-            let body = Limited::new(body, http::ANSWER_BYTES_MAX).collect().await.map_err(|error| chain(&*error))?;
+            let body = Limited::new(body, http::ANSWER_BYTES_MAX).collect().await.map_err(LinkError::Http)?;
             self.idle().entry(url.clone()).or_default().push((connection, Instant::now()));
             Ok(Response::from_parts(head, body.to_bytes()))
         };
@@ -92,7 +93,7 @@ impl Client {
         url: &Url,
         request: Request<Bytes>,
         timeout: Duration,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, LinkError> {
         within(timeout, async { send(&mut self.connect(url).await?, url, request).await }).await
     }
 
@@ -110,11 +111,11 @@ impl Client {
         }
     }
 
-    async fn connect(&self, url: &Url) -> Result<Connection, String> {
+    async fn connect(&self, url: &Url) -> Result<Connection, LinkError> {
         let (uri, mut connector) = target(url, &self.connector);
-        let uri: Uri = uri.parse().map_err(|error| chain(&error))?;
-        let stream = connector.call(uri).await.map_err(|error| chain(&error))?;
-        let (sender, connection) = http1::handshake(stream).await.map_err(|error| chain(&error))?;
+        let uri: Uri = uri.parse().map_err(LinkError::http)?;
+        let stream = connector.call(uri).await.map_err(LinkError::http)?;
+        let (sender, connection) = http1::handshake(stream).await.map_err(LinkError::http)?;
         // The task ends once the sender and its response are dropped. The request reports any error.
         task::spawn(async { drop(connection.await) });
         Ok(sender)
@@ -140,18 +141,25 @@ pub(super) fn hex(headers: &HeaderMap, name: &str) -> Option<u64> {
     u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }
 
-async fn send(connection: &mut Connection, url: &Url, request: Request<Bytes>) -> Result<Response<Incoming>, String> {
+async fn send(
+    connection: &mut Connection,
+    url: &Url,
+    request: Request<Bytes>,
+) -> Result<Response<Incoming>, LinkError> {
     let host = match url.address() {
-        address @ Address::Tcp { .. } => HeaderValue::try_from(address.to_string()).map_err(|error| chain(&error))?,
+        address @ Address::Tcp { .. } => HeaderValue::try_from(address.to_string()).map_err(LinkError::http)?,
         Address::Unix(_) => HeaderValue::from_static("localhost"),
     };
     let mut request = request.map(Full::new);
     request.headers_mut().insert(HOST, host);
     request.headers_mut().insert(QUORATE, HeaderValue::from_static("1"));
-    connection.send_request(request).await.map_err(|error| chain(&error))
+    connection.send_request(request).await.map_err(LinkError::http)
 }
 
 /// Runs `work`, and fails if it takes longer than `timeout`.
-pub(super) async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")))
+pub(super) async fn within<T>(
+    timeout: Duration,
+    work: impl Future<Output = Result<T, LinkError>>,
+) -> Result<T, LinkError> {
+    tokio::time::timeout(timeout, work).await.map_err(|_| LinkError::Timeout(timeout))?
 }

@@ -20,8 +20,8 @@ use tracing::{info, warn};
 
 use super::Transport;
 use super::client::{QUORATE, hex, within};
+use super::error::LinkError;
 use crate::peer::Lane;
-use crate::peer::dial::chain;
 
 /// A stream or a request is given up after this long without a byte. (etcd: ConnReadTimeout)
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -49,8 +49,8 @@ pub(super) struct Link {
 
 impl Link {
     /// Returns whether `reason` is new since the last stream opened, and should therefore be logged.
-    fn is_new_failure(&self, reason: &str) -> bool {
-        self.logged.lock().expect("no holder panics").insert(reason.to_owned())
+    fn is_new_failure(&self, reason: &LinkError) -> bool {
+        self.logged.lock().expect("no holder panics").insert(reason.to_string())
     }
 }
 
@@ -87,7 +87,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             Ok(_permit) => {
                 self.at_url(to, |url| async move { client.ask(&url, cluster, question, timeout).await }).await
             }
-            Err(_) => Err("too many requests about leases are waiting".to_owned()),
+            Err(_) => Err(LinkError::TooManyLeaseRequests),
         };
         if question == Question::Version {
             match &answer {
@@ -98,6 +98,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 // A member that has just started learns the URLs from its log, or from the peer's first request.
                 Err(_) if self.directory.urls_of(to).is_empty() => {}
                 Err(reason) if self.link(to).is_new_failure(reason) => {
+                    let reason = reason.to_string();
                     warn!(peer = format!("{:x}", to.0), reason, "cannot find out whether a peer runs etcd or Quorate");
                 }
                 Err(_) => {}
@@ -151,7 +152,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 Err(reason) => reason,
             };
             if !self.directory.runs_quorate(from) && link.is_new_failure(&reason) {
-                warn!(peer, reason, "lost the stream from an etcd peer");
+                warn!(peer, reason = reason.to_string(), "lost the stream from an etcd peer");
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(REDIAL_PAUSE_MAX);
@@ -159,13 +160,13 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     }
 
     /// Opens the stream of messages from an etcd. etcd sends its appends there too, unless `msgapp` is dialled.
-    async fn dial(&self, from: NodeId, url: Url) -> Result<Incoming, String> {
+    async fn dial(&self, from: NodeId, url: Url) -> Result<Incoming, LinkError> {
         let identity = self.directory.identity();
         let path = format!("{}{:x}", path::MESSAGE_STREAM, identity.member.0);
         let request = self.raft_request(Method::GET, &path, from, Bytes::new())?;
         let (head, body) = self.client.stream(&url, request, SILENCE_MAX).await?.into_parts();
         if head.headers.contains_key(QUORATE) {
-            return Err("the peer runs Quorate".to_owned());
+            return Err(LinkError::RunsQuorate);
         }
         if head.status == StatusCode::OK {
             return Ok(body);
@@ -175,21 +176,21 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         }
         let text = tokio::time::timeout(SILENCE_MAX, Limited::new(body, REFUSAL_BYTES_MAX).collect()).await;
         let text = text.ok().and_then(Result::ok).map(|text| text.to_bytes()).unwrap_or_default();
-        Err(format!("{}: {}", head.status, String::from_utf8_lossy(&text).trim_end()))
+        Err(LinkError::Refused { status: head.status, text: String::from_utf8_lossy(&text).trim_end().to_owned() })
     }
 
     /// Passes the messages of a stream to the adapter, and returns the reason why the stream has ended.
-    async fn receive(&self, from: NodeId, mut body: Incoming) -> Result<std::convert::Infallible, String> {
+    async fn receive(&self, from: NodeId, mut body: Incoming) -> Result<std::convert::Infallible, LinkError> {
         let (metrics, label) = (&self.server.metrics, [format!("{:x}", from.0)]);
         let received = metrics.peer_received_bytes.with_label_values(&label);
         let (mut decoder, mut inputs) = (frames::Decoder::default(), Vec::new());
         loop {
-            let bytes = next_bytes(&mut body).await?.ok_or("the peer closed the stream")?;
+            let bytes = next_bytes(&mut body).await?.ok_or(LinkError::Closed)?;
             received.inc_by(bytes.len() as u64);
             decoder.push(&bytes);
             let malformed = |error| {
                 metrics.peer_received_failures.with_label_values(&label).inc();
-                format!("{error}")
+                LinkError::Malformed(error)
             };
             while let Some(message) = decoder.next_message().map_err(malformed)? {
                 // etcd also passes on the requests of other members, but only a leader needs those.
@@ -204,9 +205,9 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     }
 
     /// Builds a request with the headers that etcd expects below `/raft`.
-    fn raft_request(&self, method: Method, path: &str, to: NodeId, body: Bytes) -> Result<Request<Bytes>, String> {
+    fn raft_request(&self, method: Method, path: &str, to: NodeId, body: Bytes) -> Result<Request<Bytes>, LinkError> {
         let identity = self.directory.identity();
-        let version = self.server.migration.cluster_version().ok_or("this member no longer follows etcd")?;
+        let version = self.server.migration.cluster_version().ok_or(LinkError::NotFollowing)?;
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -217,30 +218,30 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             .header(header::SERVER_VERSION, version.to_string())
             .header(header::MIN_CLUSTER_VERSION, http::MIN_CLUSTER_VERSION)
             .header(header::PEER_URLS, self.directory.urls().join(","));
-        request.body(body).map_err(|error| chain(&error))
+        request.body(body).map_err(LinkError::http)
     }
 
     /// Calls `request` with one URL of member `id`. After a failure, later requests use its next URL.
-    async fn at_url<T, F>(&self, id: NodeId, request: impl FnOnce(Url) -> F) -> Result<T, String>
+    async fn at_url<T, F>(&self, id: NodeId, request: impl FnOnce(Url) -> F) -> Result<T, LinkError>
     where
-        F: Future<Output = Result<T, String>>,
+        F: Future<Output = Result<T, LinkError>>,
     {
         let (link, urls) = (self.link(id), self.directory.urls_of(id));
         let failed = link.failed_urls.load(Ordering::Relaxed);
-        let url = &urls[failed.checked_rem(urls.len()).ok_or("its peer URLs are not known yet")?];
-        request(url.clone()).await.map_err(|reason| {
+        let url = &urls[failed.checked_rem(urls.len()).ok_or(LinkError::NoUrls)?];
+        request(url.clone()).await.map_err(|error| {
             // Concurrent failures of one URL count once.
             let _ = link.failed_urls.compare_exchange(failed, failed + 1, Ordering::Relaxed, Ordering::Relaxed);
-            format!("{url}: {reason}")
+            LinkError::At { url: url.clone(), error: Box::new(error) }
         })
     }
 }
 
 /// Returns the next bytes of `body`, or `None` at its end. Fails after [`SILENCE_MAX`].
-pub(super) async fn next_bytes<B>(body: &mut B) -> Result<Option<Bytes>, String>
+pub(super) async fn next_bytes<B>(body: &mut B) -> Result<Option<Bytes>, LinkError>
 where
-    B: hyper::body::Body<Data = Bytes, Error: std::error::Error> + Unpin,
+    B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin,
 {
-    let frame = within(SILENCE_MAX, async { body.frame().await.transpose().map_err(|error| chain(&error)) }).await?;
+    let frame = within(SILENCE_MAX, async { body.frame().await.transpose().map_err(LinkError::http) }).await?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }

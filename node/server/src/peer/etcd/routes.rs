@@ -198,7 +198,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         let from = self.admit(request.headers(), NOT_FOLLOWING)?;
         Ok(match self.receive_snapshot(from, request.into_body()).await {
             Ok(()) => StatusCode::NO_CONTENT.into_response(),
-            Err(reason) => plain_text(StatusCode::INTERNAL_SERVER_ERROR, reason + "\n"),
+            Err(reason) => plain_text(StatusCode::INTERNAL_SERVER_ERROR, format!("{reason}\n")),
         })
     }
 

@@ -24,6 +24,7 @@ use tracing::{info, warn};
 
 use super::Transport;
 use super::client::within;
+use super::error::{LinkError, TransferEnded, TransferError};
 use super::link::next_bytes;
 
 /// The spool file, relative to the data directory.
@@ -105,17 +106,17 @@ impl Drop for Spool {
 }
 
 impl<S: Rows + Send + Sync + 'static> Transport<S> {
-    /// Receives and installs the snapshot in `body`. The error is the reason why it was not installed.
-    pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), String> {
+    /// Receives and installs the snapshot in `body`.
+    pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), TransferError> {
         if self.snapshots.is_pausing() {
-            return Err("the last snapshot could not be installed; try again later".to_owned());
+            return Err(TransferError::Pausing);
         }
         let (peer, began) = (format!("{:x}", from.0), Instant::now());
         info!(peer, "receiving a snapshot from etcd");
         let result = async {
             self.check_following()?;
             let turn = Arc::clone(&self.snapshots.turn).try_acquire_owned();
-            let turn = turn.map_err(|_| "another snapshot is being received")?;
+            let turn = turn.map_err(|_| TransferError::Busy)?;
             let (message, spool) =
                 self.spool(from, body, Spool { path: self.snapshots.spool.clone(), _turn: turn }).await?;
             self.install(message, spool).await
@@ -124,22 +125,22 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         self.snapshots.transfer_ended(result.is_err());
         match &result {
             Ok(()) => info!(peer, took = format!("{:.1?}", began.elapsed()), "installed the snapshot from etcd"),
-            Err(reason) => warn!(peer, reason, "did not install the snapshot from etcd"),
+            Err(reason) => warn!(peer, reason = reason.to_string(), "did not install the snapshot from etcd"),
         }
         result
     }
 
     /// Reads the message at the start of `body`, and writes the rest to `spool`.
-    async fn spool(&self, from: NodeId, mut body: Body, spool: Spool) -> Result<(Message, Spool), String> {
+    async fn spool(&self, from: NodeId, mut body: Body, spool: Spool) -> Result<(Message, Spool), TransferError> {
         let mut decoder = frames::Decoder::default();
         let (message, first) = loop {
-            decoder.push(&next_bytes(&mut body).await?.ok_or("the body ends within its message")?);
-            if let Some(head) = decoder.snapshot_head().map_err(|error| error.to_string())? {
+            decoder.push(&next_bytes(&mut body).await?.ok_or(TransferError::Truncated)?);
+            if let Some(head) = decoder.snapshot_head().map_err(LinkError::Malformed)? {
                 break head;
             }
         };
         if (message.from, message.to) != (from.0, self.directory.identity().member.0) {
-            return Err(format!("its message is from member {:x} to member {:x}", message.from, message.to));
+            return Err(TransferError::WrongMembers { from: message.from, to: message.to });
         }
         let received = self.server.metrics.peer_received_bytes.with_label_values(&[format!("{:x}", from.0)]);
         let (pieces, to_write) = mpsc::channel(PIECES_MAX);
@@ -153,12 +154,12 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
             };
         }
         drop(pieces);
-        let written = within(WRITE_TIMEOUT, writing.map(Ok)).await?.map_err(|error| error.to_string())?;
-        Ok((message, written.map_err(|error| format!("cannot write {}: {error}", self.snapshots.spool.display()))?))
+        let written = within(WRITE_TIMEOUT, writing.map(Ok)).await??;
+        Ok((message, written.map_err(|error| TransferError::Write { path: self.snapshots.spool.clone(), error })?))
     }
 
     /// Converts the database in `spool` on a blocking thread, and passes its chunks to the adapter.
-    async fn install(&self, message: Message, spool: Spool) -> Result<(), String> {
+    async fn install(&self, message: Message, spool: Spool) -> Result<(), TransferError> {
         let number = self.snapshots.begun.fetch_add(1, Ordering::Relaxed);
         let snapshot = SnapshotId { member: NodeId(message.from), boot_id: Incarnation(0), number };
         let cluster = self.directory.identity().cluster;
@@ -166,7 +167,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         let converting = tokio::task::spawn_blocking(move || {
             let spool = spool; // Move all of it, so that the file exists until the conversion ends.
             convert(&spool.path, &message, cluster, snapshot, |chunk| {
-                converted.blocking_send(chunk).map_err(|_| "the transfer has ended")
+                converted.blocking_send(chunk).map_err(|_| TransferEnded)
             })
         });
         while let Some(chunk) = within(CHUNK_TIMEOUT, chunks.recv().map(Ok)).await? {
@@ -174,31 +175,28 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 return Ok(());
             }
         }
-        Err(match converting.await {
-            Ok(Err(ConvertError::Unsupported(reason))) => {
-                self.server.member.receive_from_etcd([Input::Unsupported(reason.to_string())]);
-                reason.to_string()
-            }
-            Ok(Err(error)) => error.to_string(),
-            Ok(Ok(())) | Err(_) => "the conversion ended before its last chunk".to_owned(),
-        })
+        let Ok(Err(error)) = converting.await else { return Err(TransferError::Incomplete) };
+        if let ConvertError::Unsupported(reason) = &error {
+            self.server.member.receive_from_etcd([Input::Unsupported(reason.to_string())]);
+        }
+        Err(TransferError::Convert(error))
     }
 
     /// Repeats `chunk` until it is stored or, if it is the last one, until the snapshot is installed. Returns whether the
     /// member now has the snapshot's state, which it may also have reached through the log.
-    async fn deliver(&self, chunk: SnapshotChunk) -> Result<bool, String> {
+    async fn deliver(&self, chunk: SnapshotChunk) -> Result<bool, TransferError> {
         let (mut acknowledged, began) = (self.snapshots.acknowledged.subscribe(), Instant::now());
         let outcome = |acknowledged: &Option<(SnapshotId, u64, bool)>| match *acknowledged {
             Some((snapshot, ..)) if snapshot != chunk.snapshot => None,
             Some((_, _, true)) => Some(Ok(true)),
-            Some((_, u64::MAX, _)) => Some(Err("the member has abandoned the transfer".to_owned())),
+            Some((_, u64::MAX, _)) => Some(Err(TransferError::Abandoned)),
             Some((_, sequence, _)) if sequence == chunk.sequence && !chunk.last => Some(Ok(false)),
             _ => None,
         };
         while began.elapsed() < CHUNK_TIMEOUT {
             self.check_following()?;
             if self.server.member.status().raft.term > chunk.term {
-                return Err("its sender's term has ended".to_owned());
+                return Err(TransferError::TermEnded);
             }
             self.server.member.receive_from_etcd([Input::Snapshot(chunk.clone())]);
             let _ = tokio::time::timeout(REPEAT_INTERVAL, acknowledged.wait_for(|it| outcome(it).is_some())).await;
@@ -206,14 +204,14 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
                 return outcome;
             }
         }
-        Err(format!("chunk {} was not stored within {CHUNK_TIMEOUT:?}", chunk.sequence))
+        Err(TransferError::NotStored { sequence: chunk.sequence, timeout: CHUNK_TIMEOUT })
     }
 
     /// Fails if the adapter ignores snapshots.
-    fn check_following(&self) -> Result<(), String> {
+    fn check_following(&self) -> Result<(), TransferError> {
         let status = self.server.migration.status();
         match status.is_switched || status.halted.is_some() {
-            true => Err("this member no longer follows etcd".to_owned()),
+            true => Err(LinkError::NotFollowing.into()),
             false => Ok(()),
         }
     }

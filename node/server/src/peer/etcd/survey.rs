@@ -88,7 +88,7 @@ impl Surveyor {
     pub(crate) async fn is_downgrading(&self, witnesses: &[Witness]) -> bool {
         let etcds = witnesses.iter().filter(|witness| witness.is_etcd());
         let downgrades = etcds.map(|it| self.client.ask(&it.url, it.cluster, Question::Downgrade, DOWNGRADE_TIMEOUT));
-        join_all(downgrades).await.contains(&Ok(Answer::Downgrade(true)))
+        join_all(downgrades).await.iter().any(|answer| matches!(answer, Ok(Answer::Downgrade(true))))
     }
 }
 

@@ -80,11 +80,13 @@ impl LogOutput {
 
 /// Why a log output cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum OpenError {
+pub(crate) enum OpenError {
     #[error("cannot open the log output {path}: {error}")]
     File { path: PathBuf, error: io::Error },
     #[error("can't find journal ({path}: {0})", path = Journal::PATH)]
     Journal(io::Error),
+    #[error("cannot start the thread for the log output: {0}")]
+    Thread(io::Error),
 }
 
 /// An open output.
