@@ -53,10 +53,15 @@ impl fmt::Display for Line {
     }
 }
 
-impl FromStr for Line {
-    type Err = String;
+/// A line that cannot be parsed.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0:?} is no line of a ledger of this version: name another file")]
+struct InvalidLine(String);
 
-    fn from_str(line: &str) -> Result<Self, String> {
+impl FromStr for Line {
+    type Err = InvalidLine;
+
+    fn from_str(line: &str) -> Result<Self, InvalidLine> {
         fn read<T: FromStr>(word: &str) -> Option<T> {
             word.parse().ok()
         }
@@ -77,7 +82,7 @@ impl FromStr for Line {
             let build = u64::from_str_radix(build, 16).ok()?;
             Some(Self { build, from: read(from)?, cpu_seconds_max: seconds(cpu_seconds_max)?, made })
         };
-        read_words().ok_or_else(|| format!("{line:?} is no line of a ledger of this version: name another file"))
+        read_words().ok_or_else(|| InvalidLine(line.to_owned()))
     }
 }
 
@@ -108,7 +113,8 @@ impl Ledger {
         let text = text_file::read(&file, LEDGER_BYTES_MAX)?;
         // Lines are written as a whole. One without its end is what an interrupted write has left.
         let (whole, torn) = text.split_at(text.rfind('\n').map_or(0, |end| end + 1));
-        let mut lines = whole.lines().map(str::parse).collect::<Result<Vec<Line>, _>>().map_err(no_ledger)?;
+        let lines: Result<Vec<Line>, _> = whole.lines().map(str::parse).collect();
+        let mut lines = lines.map_err(|error| no_ledger(error.to_string()))?;
         // Without a whole line, only the ID of this build shows that the file is a ledger, and may be truncated.
         let is_of_a_ledger = match whole {
             "" => torn.bytes().zip(format!("{build:016x} ").bytes()).all(|(found, expected)| found == expected),

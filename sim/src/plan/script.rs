@@ -215,10 +215,39 @@ impl fmt::Display for ClientAction {
     }
 }
 
+/// Why a line is not a client action.
+#[derive(Debug, thiserror::Error)]
+enum ParseError {
+    #[error("expected name=value, found {0}")]
+    NoValue(String),
+    #[error("{0} is not {1}")]
+    Invalid(String, &'static str),
+    #[error("{0} is not a valid {1:?} request")]
+    Request(String, Rpc),
+    #[error("{word}: {reason}")]
+    Watch { word: String, reason: String },
+    #[error("{word}: a simulated client would send {sent} instead")]
+    Changed { word: String, sent: String },
+    #[error("{verb} has no {name}=")]
+    UnknownName { verb: String, name: String },
+    #[error("unknown client action {0}")]
+    UnknownVerb(String),
+    #[error("{0}= is given twice")]
+    Twice(String),
+    #[error("no {0}")]
+    Missing(&'static str),
+}
+
 impl FromStr for ClientAction {
     type Err = String;
 
     fn from_str(line: &str) -> Result<Self, String> {
+        Self::parse(line).map_err(|error| error.to_string())
+    }
+}
+
+impl ClientAction {
+    fn parse(line: &str) -> Result<Self, ParseError> {
         // A comment begins with a word. Inside a word, `#` is an error.
         let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         let at = span(words.next().unwrap_or_default())?;
@@ -226,47 +255,49 @@ impl FromStr for ClientAction {
         let (mut client, mut member, mut patience, mut request, mut new) = (None, None, None, None, Vec::new());
         let (mut token_choice, mut id) = (None, None);
         for word in words {
-            let (name, value) = word.split_once('=').ok_or_else(|| format!("expected name=value, found {word}"))?;
-            let number = || value.parse::<usize>().map_err(|_| format!("{word} is not a number"));
+            let (name, value) = word.split_once('=').ok_or_else(|| ParseError::NoValue(word.into()))?;
+            let number = || value.parse::<usize>().map_err(|_| ParseError::Invalid(word.into(), "a number"));
             let twice = match name {
                 "client" => client.replace(number()?).is_some(),
                 "member" if matches!(verb, "ask" | "watch") => member.replace(number()?).is_some(),
                 "patience" if verb == "ask" => patience.replace(span(value)?).is_some(),
                 "token" if verb == "ask" && value == "own" => token_choice.replace(TokenChoice::Latest).is_some(),
                 "token" if verb == "ask" => {
-                    let token =
-                        String::from_utf8(unhex(value)?.to_vec()).map_err(|_| format!("{value} is not UTF-8 text"))?;
+                    let token = String::from_utf8(unhex(value)?.to_vec())
+                        .map_err(|_| ParseError::Invalid(value.into(), "UTF-8 text"))?;
                     token_choice.replace(TokenChoice::Fixed(token.into())).is_some()
                 }
                 "id" if verb == "cancel-watch" => {
-                    id.replace(value.parse().map_err(|_| format!("{word} is not a number"))?).is_some()
+                    id.replace(value.parse().map_err(|_| ParseError::Invalid(word.into(), "a number"))?).is_some()
                 }
                 "new" if matches!(verb, "watch" | "watch-more") => {
                     let create = unhex(value)?;
-                    let watcher = Watcher::from_create(create.clone()).map_err(|error| format!("{word}: {error}"))?;
+                    let watcher = Watcher::from_create(create.clone())
+                        .map_err(|error| ParseError::Watch { word: word.into(), reason: error.to_string() })?;
                     check_unchanged(word, &create, &watcher.create().encode_to_vec())?;
                     new.push(create);
                     false
                 }
                 _ => {
                     let method = METHODS.iter().find(|method| verb == "ask" && format!("{method:?}") == name);
-                    let rpc = method.ok_or_else(|| format!("{verb} has no {name}="))?;
+                    let rpc = method.ok_or_else(|| ParseError::UnknownName { verb: verb.into(), name: name.into() })?;
                     let bytes = unhex(value)?;
                     let decoded =
-                        decode_request(*rpc, &bytes).ok_or_else(|| format!("{value} is not a valid {name} request"))?;
+                        decode_request(*rpc, &bytes).ok_or_else(|| ParseError::Request(value.into(), *rpc))?;
                     check_unchanged(word, &bytes, &decoded.encode())?;
                     request.replace((*rpc, bytes)).is_some()
                 }
             };
             if twice {
-                return Err(format!("{name}= is given twice"));
+                return Err(ParseError::Twice(name.into()));
             }
         }
-        let client = client.ok_or("no client=")?;
+        let client = client.ok_or(ParseError::Missing("client="))?;
         let kind = match verb {
             "ask" => {
-                let (rpc, bytes) = request.ok_or("no request")?;
-                let (member, patience) = (member.ok_or("no member=")?, patience.ok_or("no patience=")?);
+                let (rpc, bytes) = request.ok_or(ParseError::Missing("request"))?;
+                let (member, patience) =
+                    (member.ok_or(ParseError::Missing("member="))?, patience.ok_or(ParseError::Missing("patience="))?);
                 ActionKind::Request {
                     member,
                     patience,
@@ -275,11 +306,11 @@ impl FromStr for ClientAction {
                     bytes,
                 }
             }
-            "watch" => ActionKind::Watch { member: member.ok_or("no member=")?, new },
+            "watch" => ActionKind::Watch { member: member.ok_or(ParseError::Missing("member="))?, new },
             "watch-more" => ActionKind::WatchMore { new },
-            "cancel-watch" => ActionKind::CancelWatch { id: id.ok_or("no id=")? },
+            "cancel-watch" => ActionKind::CancelWatch { id: id.ok_or(ParseError::Missing("id="))? },
             "progress" => ActionKind::Progress,
-            other => return Err(format!("unknown client action {other}")),
+            other => return Err(ParseError::UnknownVerb(other.into())),
         };
         Ok(Self { at, client, kind })
     }
@@ -303,15 +334,15 @@ pub fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
 }
 
 /// Checks that a scripted request survives being decoded and encoded again, which clients do before they send it.
-fn check_unchanged(word: &str, written: &[u8], sent: &[u8]) -> Result<(), String> {
-    if written == sent { Ok(()) } else { Err(format!("{word}: a simulated client would send {} instead", Hex(sent))) }
+fn check_unchanged(word: &str, written: &[u8], sent: &[u8]) -> Result<(), ParseError> {
+    if written == sent { Ok(()) } else { Err(ParseError::Changed { word: word.into(), sent: Hex(sent).to_string() }) }
 }
 
-fn span(text: &str) -> Result<Nanos, String> {
+fn span(text: &str) -> Result<Nanos, ParseError> {
     let micros = text.strip_suffix("us").and_then(|digits| digits.parse::<Nanos>().ok());
     micros
         .and_then(|micros| micros.checked_mul(MICRO))
-        .ok_or_else(|| format!("{text} is not a duration in microseconds, such as 500us"))
+        .ok_or_else(|| ParseError::Invalid(text.into(), "a duration in microseconds, such as 500us"))
 }
 
 struct Hex<'a>(&'a [u8]);
@@ -322,7 +353,7 @@ impl fmt::Display for Hex<'_> {
     }
 }
 
-fn unhex(text: &str) -> Result<Bytes, String> {
+fn unhex(text: &str) -> Result<Bytes, ParseError> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let pair = |pair: &[u8]| match pair {
         [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
@@ -333,7 +364,7 @@ fn unhex(text: &str) -> Result<Bytes, String> {
         .map(pair)
         .collect::<Option<Vec<u8>>>()
         .map(Bytes::from)
-        .ok_or(format!("{text} is not hex"))
+        .ok_or(ParseError::Invalid(text.into(), "hex"))
 }
 
 /// A request as text, as close as possible to a command line of etcdctl.

@@ -1,6 +1,7 @@
 //! A range of seeds, written as `A..B`.
 
 use std::fmt;
+use std::num::ParseIntError;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -44,14 +45,25 @@ impl fmt::Display for Seeds {
     }
 }
 
+/// Why a text is not a range of seeds.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SeedsError {
+    #[error("write it as A..B, for example 0..200")]
+    Syntax,
+    #[error("{0:?} is not a seed: {1}")]
+    Seed(String, ParseIntError),
+    #[error("the range {0} is empty")]
+    Empty(Seeds),
+}
+
 /// Parses a command-line value. clap prints the error.
 impl FromStr for Seeds {
-    type Err = String;
+    type Err = SeedsError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (from, to) = text.split_once("..").ok_or("write it as A..B, for example 0..200")?;
-        let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?} is not a seed: {error}"));
+    fn from_str(text: &str) -> Result<Self, SeedsError> {
+        let (from, to) = text.split_once("..").ok_or(SeedsError::Syntax)?;
+        let number = |text: &str| text.parse::<u64>().map_err(|error| SeedsError::Seed(text.into(), error));
         let seeds = Self { from: number(from)?, to: number(to)? };
-        if seeds.from < seeds.to { Ok(seeds) } else { Err(format!("the range {seeds} is empty")) }
+        if seeds.from < seeds.to { Ok(seeds) } else { Err(SeedsError::Empty(seeds)) }
     }
 }

@@ -82,12 +82,15 @@ impl Load {
 
     async fn put(self: Arc<Self>, number: u64) {
         let sent = Instant::now();
-        let error = timeout(TIMEOUT, self.send(number)).await.unwrap_or_else(|_| Err("timed out".to_owned())).err();
+        let error = match timeout(TIMEOUT, self.send(number)).await {
+            Ok(result) => result.err().map(|status| status.message().to_owned()),
+            Err(_) => Some("timed out".to_owned()),
+        };
         let mut puts = self.puts.lock().expect("no holder panics");
         puts.push(Put { sent, ended: Instant::now(), error });
     }
 
-    async fn send(&self, number: u64) -> Result<(), String> {
+    async fn send(&self, number: u64) -> Result<(), tonic::Status> {
         let put = pb::PutRequest { key: format!("load/{}", number % KEYS).into(), value: VALUE, ..Default::default() };
         let request = Bytes::from(put.encode_to_vec());
         loop {
@@ -102,7 +105,7 @@ impl Load {
                 is_connected.store(false, Ordering::Relaxed);
             }
             if !was_never_sent(&status) {
-                return Err(status.message().to_owned());
+                return Err(status);
             }
             // Another member is tried at once, but the same member only after a pause.
             if is_connected.load(Ordering::Relaxed) {
