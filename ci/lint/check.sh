@@ -67,6 +67,9 @@ forbid() {
   echo "$package: $(wc -l <<<"$tree") packages, none of $names"
 }
 
+step "module cycles"
+ci/lint/module-cycles.py
+
 step "forbidden dependencies"
 # The core is deterministic, so it must not use randomness, clocks or threads.
 forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
