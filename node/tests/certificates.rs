@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_core::rng::Rng;
-use quorate_launcher::Process;
+use quorate_launcher::{Process, programs};
 use quorate_tls::{Connector, Files, Options, TlsVersion, Trust};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
@@ -14,7 +14,7 @@ use rcgen::{
 use tower_service::Service as _;
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port, real_etcd};
+use crate::process::{Node, cluster_of, free_port};
 
 /// Whether a server on this port completes a handshake with `connector`. In TLS 1.2 it verifies the client before that.
 async fn is_accepted(port: u16, mut connector: Connector) -> Result<(), String> {
@@ -209,11 +209,9 @@ fn any_chain(rng: &mut Rng, case: usize, folder: &Path) -> (Files, String, Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn certificates_are_judged_as_by_etcd() {
-    let Some(etcd) = real_etcd("etcd") else {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcd in QUORATE_ETCD");
-        return eprintln!("skipped: no etcd in QUORATE_ETCD");
-    };
+    let etcd = programs::etcd("etcd");
     let cases = std::env::var("CASES").map_or(400, |text| text.parse().unwrap());
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_launcher::programs;
 use quorate_server::config::{Config, Invocation};
 use serde_json::Value;
 
-use crate::process::{cluster, real_etcd, run};
+use crate::process::{cluster, run};
 
 /// How a setting reaches the server.
 #[derive(Clone, Copy, Debug)]
@@ -256,10 +257,7 @@ fn the_proxies_accept_every_flag() {
 
 /// The etcd that `QUORATE_ETCD` names, and the other versions in the directories next to it.
 fn real_etcds() -> BTreeSet<PathBuf> {
-    let Some(etcd) = real_etcd("etcd") else {
-        assert!(std::env::var("QUORATE_CI").as_deref() != Ok("1"), "QUORATE_ETCD names no etcd");
-        return BTreeSet::new();
-    };
+    let etcd = programs::etcd("etcd");
     let others = ["3.4", "3.5", "3.6", "3.7"].map(|version| etcd.with_file_name("..").join(version).join("etcd"));
     others.into_iter().chain([etcd]).filter_map(|path| path.canonicalize().ok()).collect()
 }
@@ -276,6 +274,7 @@ fn help(etcd: &Path, command: &[&str]) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn every_flag_in_the_help_of_a_real_etcd_is_accepted_with_its_default() {
     let (flags, keys) = (listed("flag"), listed("key"));
     let mut failures = Vec::new();

@@ -1,15 +1,15 @@
-//! Tests legitimate clients that h2 and hyper reject by default. Each test runs against Quorate and, if available,
-//! against etcd.
+//! Tests legitimate clients that h2 and hyper reject by default. Most tests also run against etcd.
 //!
 //! `QUORATE_HEADER_SEEDS=n` sets the number of connections with random header blocks.
 
 use std::io::{Read as _, Write as _};
+use std::path::Path;
 
 use quorate_core::rng::Rng;
 use rustix::process::Signal;
 
 use crate::http2::{ACK, Client, DATA, END_STREAM, Encoder, PING, RST_STREAM, call, frame, message, open};
-use crate::listening::{Listening, VALUE, programs, quorate};
+use crate::listening::{Listening, VALUE, quorate, test_both_servers};
 use crate::process::free_port;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -70,88 +70,77 @@ async fn send_random_headers(server: &Listening, seed: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn any_authority_is_served_however_it_is_encoded() {
+test_both_servers!(any_authority_is_served_however_it_is_encoded);
+async fn any_authority_is_served_however_it_is_encoded(program: &Path) {
     let seeds = std::env::var("QUORATE_HEADER_SEEDS").map_or(10, |count| count.parse().unwrap());
-    for program in programs() {
-        for server in &Listening::member_and_proxy(&program, &[]).await {
-            for seed in 0..seeds {
-                send_random_headers(server, seed).await;
-            }
+    for server in &Listening::member_and_proxy(program, &[]).await {
+        for seed in 0..seeds {
+            send_random_headers(server, seed).await;
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_outlives_a_burst_of_cancelled_calls() {
+test_both_servers!(a_connection_outlives_a_burst_of_cancelled_calls);
+async fn a_connection_outlives_a_burst_of_cancelled_calls(program: &Path) {
     const CALLS: u32 = 5000;
-    for program in programs() {
-        for server in &Listening::member_and_proxy(&program, &[]).await {
-            let mut client = Client::new(server.connect().await).await;
-            let cancelled = |stream| [open(stream, RANGE), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat();
-            server.signal(Signal::STOP);
-            client.send((0..CALLS).flat_map(|number| cancelled(2 * number + 1)).collect());
-            server.signal(Signal::CONT);
-            assert_serves(&mut client, 2 * CALLS + 1, server).await;
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_outlives_data_for_calls_that_have_failed() {
-    const CALLS: u32 = 1500;
-    for program in programs() {
-        let server = Listening::member(&program, "http", &[]).await;
-        let (mut client, streams) =
-            (Client::new(server.connect().await).await, (0..CALLS).map(|number| 2 * number + 1));
-        client.send(streams.clone().flat_map(|stream| open(stream, "/etcdserverpb.KV/Nope")).collect());
-        let mut reset = 0;
-        while reset < CALLS {
-            reset += u32::from(client.next().await.unwrap().kind == RST_STREAM);
-        }
-        // On a slow network, the requests are under way before the client learns that.
-        client.send(streams.flat_map(|stream| message(stream, END_STREAM, GET)).collect());
-        assert_serves(&mut client, 2 * CALLS + 1, &server).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_outlives_calls_beyond_the_stream_limit() {
-    const CALLS: u32 = 1500;
-    for program in programs() {
-        let server = Listening::member(&program, "http", &["--max-concurrent-streams=2"]).await;
+    for server in &Listening::member_and_proxy(program, &[]).await {
         let mut client = Client::new(server.connect().await).await;
-        client.send((0..CALLS).flat_map(|number| open(2 * number + 1, RANGE)).collect());
-        client.send(message(1, END_STREAM, GET));
-        assert_eq!(client.response(1).await.map(|data| has_value(&data)), Ok(true), "{}", server.name);
+        let cancelled = |stream| [open(stream, RANGE), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat();
+        server.signal(Signal::STOP);
+        client.send((0..CALLS).flat_map(|number| cancelled(2 * number + 1)).collect());
+        server.signal(Signal::CONT);
+        assert_serves(&mut client, 2 * CALLS + 1, server).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_may_arrive_in_small_and_empty_frames() {
+test_both_servers!(a_connection_outlives_data_for_calls_that_have_failed);
+async fn a_connection_outlives_data_for_calls_that_have_failed(program: &Path) {
+    const CALLS: u32 = 1500;
+    let server = Listening::member(program, "http", &[]).await;
+    let (mut client, streams) = (Client::new(server.connect().await).await, (0..CALLS).map(|number| 2 * number + 1));
+    client.send(streams.clone().flat_map(|stream| open(stream, "/etcdserverpb.KV/Nope")).collect());
+    let mut reset = 0;
+    while reset < CALLS {
+        reset += u32::from(client.next().await.unwrap().kind == RST_STREAM);
+    }
+    // On a slow network, the requests are under way before the client learns that.
+    client.send(streams.flat_map(|stream| message(stream, END_STREAM, GET)).collect());
+    assert_serves(&mut client, 2 * CALLS + 1, &server).await;
+}
+
+test_both_servers!(a_connection_outlives_calls_beyond_the_stream_limit);
+async fn a_connection_outlives_calls_beyond_the_stream_limit(program: &Path) {
+    const CALLS: u32 = 1500;
+    let server = Listening::member(program, "http", &["--max-concurrent-streams=2"]).await;
+    let mut client = Client::new(server.connect().await).await;
+    client.send((0..CALLS).flat_map(|number| open(2 * number + 1, RANGE)).collect());
+    client.send(message(1, END_STREAM, GET));
+    assert_eq!(client.response(1).await.map(|data| has_value(&data)), Ok(true), "{}", server.name);
+}
+
+test_both_servers!(requests_may_arrive_in_small_and_empty_frames);
+async fn requests_may_arrive_in_small_and_empty_frames(program: &Path) {
     /// With two streams this is more than h2 keeps, and it fits into Go's initial window.
     const KEY_BYTES: usize = 30_000;
-    for program in programs() {
-        for server in &Listening::member_and_proxy(&program, &[]).await {
-            let mut client = Client::new(server.connect().await).await;
-            // The keys from `k` to `lll...`.
-            let mut range = [GET, &[0x12]].concat();
-            prost::encoding::encode_varint(KEY_BYTES as u64, &mut range);
-            range.extend([b'l'; KEY_BYTES]);
-            let mut burst = [open(1, RANGE), open(3, RANGE), frame(DATA, 0, 1, &[]).repeat(500)].concat();
-            // The last byte is withheld, because etcd would answer both requests at once and in any order.
-            let request = message(1, 0, &range);
-            let (last, bytes) = request[9..].split_last().unwrap();
-            for byte in bytes {
-                burst.extend([1, 3].into_iter().flat_map(|stream| frame(DATA, 0, stream, &[*byte])));
-            }
-            server.signal(Signal::STOP);
-            client.send(burst);
-            server.signal(Signal::CONT);
-            for stream in [1, 3] {
-                client.send(frame(DATA, END_STREAM, stream, &[*last]));
-                assert_eq!(client.response(stream).await.map(|data| has_value(&data)), Ok(true), "{}", server.name);
-            }
+    for server in &Listening::member_and_proxy(program, &[]).await {
+        let mut client = Client::new(server.connect().await).await;
+        // The keys from `k` to `lll...`.
+        let mut range = [GET, &[0x12]].concat();
+        prost::encoding::encode_varint(KEY_BYTES as u64, &mut range);
+        range.extend([b'l'; KEY_BYTES]);
+        let mut burst = [open(1, RANGE), open(3, RANGE), frame(DATA, 0, 1, &[]).repeat(500)].concat();
+        // The last byte is withheld, because etcd would answer both requests at once and in any order.
+        let request = message(1, 0, &range);
+        let (last, bytes) = request[9..].split_last().unwrap();
+        for byte in bytes {
+            burst.extend([1, 3].into_iter().flat_map(|stream| frame(DATA, 0, stream, &[*byte])));
+        }
+        server.signal(Signal::STOP);
+        client.send(burst);
+        server.signal(Signal::CONT);
+        for stream in [1, 3] {
+            client.send(frame(DATA, END_STREAM, stream, &[*last]));
+            assert_eq!(client.response(stream).await.map(|data| has_value(&data)), Ok(true), "{}", server.name);
         }
     }
 }
@@ -179,34 +168,30 @@ async fn ping_while_idle(server: &Listening) -> Result<(), String> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn pings_are_limited_except_on_a_tls_port_that_also_serves_http() {
-    for program in programs() {
-        let shared = Listening::member(&program, "https", &[]).await;
-        assert_eq!(ping_while_idle(&shared).await, Ok(()), "{}", shared.name);
-        for server in &Listening::member_and_proxy(&program, &[]).await {
-            assert_eq!(ping_while_idle(server).await, Err("GOAWAY 11 too_many_pings".into()), "{}", server.name);
-        }
-        let http = format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port());
-        let grpc_only = Listening::member(&program, "https", &[&http]).await;
-        assert_eq!(ping_while_idle(&grpc_only).await, Err("GOAWAY 11 too_many_pings".into()), "{}", grpc_only.name);
+test_both_servers!(pings_are_limited_except_on_a_tls_port_that_also_serves_http);
+async fn pings_are_limited_except_on_a_tls_port_that_also_serves_http(program: &Path) {
+    let shared = Listening::member(program, "https", &[]).await;
+    assert_eq!(ping_while_idle(&shared).await, Ok(()), "{}", shared.name);
+    for server in &Listening::member_and_proxy(program, &[]).await {
+        assert_eq!(ping_while_idle(server).await, Err("GOAWAY 11 too_many_pings".into()), "{}", server.name);
     }
+    let http = format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port());
+    let grpc_only = Listening::member(program, "https", &[&http]).await;
+    assert_eq!(ping_while_idle(&grpc_only).await, Err("GOAWAY 11 too_many_pings".into()), "{}", grpc_only.name);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_probe_may_close_its_sending_side_after_the_request() {
-    for program in programs() {
-        let server = Listening::member(&program, "http", &[]).await;
-        // hyper drops the request only if the end arrives at an unlucky moment.
-        for request in ["GET /metrics HTTP/1.0\r\n\r\n", "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"].repeat(20) {
-            let mut stream = std::net::TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-            stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
-            stream.write_all(request.as_bytes()).unwrap();
-            stream.shutdown(std::net::Shutdown::Write).unwrap();
-            let mut response = String::new();
-            stream.read_to_string(&mut response).unwrap();
-            assert!(response.contains(" 200 OK") && response.contains("etcd"), "{response:?}: {}", server.name);
-        }
+test_both_servers!(a_probe_may_close_its_sending_side_after_the_request);
+async fn a_probe_may_close_its_sending_side_after_the_request(program: &Path) {
+    let server = Listening::member(program, "http", &[]).await;
+    // hyper drops the request only if the end arrives at an unlucky moment.
+    for request in ["GET /metrics HTTP/1.0\r\n\r\n", "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"].repeat(20) {
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.contains(" 200 OK") && response.contains("etcd"), "{response:?}: {}", server.name);
     }
 }
 

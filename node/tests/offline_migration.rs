@@ -16,11 +16,12 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::request_op::Request as Op;
 use quorate_core::rng::Rng;
+use quorate_launcher::programs;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::etcd::Etcd;
-use crate::process::{Node, cluster, real_etcd, released, unpack};
+use crate::process::{Node, cluster, released, unpack};
 
 /// The members of these directories are at the same addresses.
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -255,11 +256,9 @@ async fn damaged_directories_are_refused_and_left_as_they_are() {
 
 /// What `etcdutl snapshot restore` makes for each of three members; two of them are enough to begin.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdutl"]
 async fn directories_that_etcdutl_restored_begin_with_a_majority() {
-    let Some(etcdutl) = real_etcd("etcdutl") else {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcdutl in QUORATE_ETCD");
-        return eprintln!("skipped: no etcdutl in QUORATE_ETCD");
-    };
+    let etcdutl = programs::etcd("etcdutl");
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup.db");
     unpack("etcd/etcd-3.7.1.tar.xz", folder.path());
@@ -290,11 +289,9 @@ async fn directories_that_etcdutl_restored_begin_with_a_majority() {
 /// The cluster was converted from etcd, and `etcdutl` restores two of its members. The incarnations of the third one
 /// follow from the IDs, which are the same as before.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdutl"]
 async fn a_member_that_was_converted_before_a_restore_stays_out() {
-    let Some(etcdutl) = real_etcd("etcdutl") else {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcdutl in QUORATE_ETCD");
-        return eprintln!("skipped: no etcdutl in QUORATE_ETCD");
-    };
+    let etcdutl = programs::etcd("etcdutl");
     let _addresses = ADDRESSES.lock().await;
     let folder = tempfile::tempdir().unwrap();
     unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
@@ -469,11 +466,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Random changes, the last ones in the write-ahead log alone: a start of etcd and one of Quorate make the same of them.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn etcd_and_quorate_make_the_same_of_a_killed_server() {
-    if real_etcd("etcd").is_none() || real_etcd("etcdctl").is_none() {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcd and etcdctl in QUORATE_ETCD");
-        return eprintln!("skipped: no etcd and etcdctl in QUORATE_ETCD");
-    }
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
     for seed in seed.map_or(0..3, |seed| seed..seed + 1) {
         let mut rng = Rng::new(seed);

@@ -1,7 +1,6 @@
 //! Quorate members in a running cluster of real etcd members.
 //!
-//! The tests use the etcd in `QUORATE_ETCD`, which may be version 3.5, 3.6 or 3.7. Without one they are skipped, or fail
-//! if `QUORATE_CI` is set.
+//! The tests use the etcd in `QUORATE_ETCD`, which may be version 3.5, 3.6 or 3.7.
 
 mod calls;
 mod canary;

@@ -14,12 +14,13 @@ use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
+use quorate_launcher::programs;
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use rcgen::{DistinguishedName, date_time_ymd};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port, http_get, joiner_of, real_etcd, run, wait_for};
+use crate::process::{Node, cluster_of, free_port, http_get, joiner_of, run, wait_for};
 
 fn endpoint(scheme: &str, port: u16) -> Endpoint {
     let endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).unwrap();
@@ -45,16 +46,22 @@ async fn rejected(node: &Node, port: u16, reason: &str) {
     }
 }
 
+/// Starts three members that require certificates from clients and peers.
+fn start_with_mutual_tls(folder: &Path, server: &Files) -> Vec<Node> {
+    let more = [flags("", server, true), flags("peer-", server, true)].concat();
+    let mut nodes = cluster_of(folder, 3, "https", &more);
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    nodes
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_rejects_clients_and_peers_without_a_valid_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new(folder.path(), "ours");
     let theirs = Authority::new(folder.path(), "theirs");
     let server = ours.sign("server", |_| {});
-    let more = [flags("", &server, true), flags("peer-", &server, true)].concat();
-    let mut nodes = cluster_of(folder.path(), 3, "https", &more);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let nodes = start_with_mutual_tls(folder.path(), &server);
 
     let client = ours.sign("client", |_| {});
     put(&nodes[0], connector(&client)).await.unwrap();
@@ -101,16 +108,15 @@ async fn mutual_tls_rejects_clients_and_peers_without_a_valid_certificate() {
     assert_eq!(answer, "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n");
     rejected(&nodes[0], nodes[0].client_port, "the client speaks HTTP without TLS").await;
     put(&nodes[0], connector(&client)).await.unwrap();
-
-    etcdctl_works(&nodes, &ours, &client);
 }
 
-/// etcdctl's flags for TLS, where there is an etcdctl.
-fn etcdctl_works(nodes: &[Node], ours: &Authority, client: &Files) {
-    let Some(etcdctl) = real_etcd("etcdctl") else {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcdctl in QUORATE_ETCD");
-        return eprintln!("skipped: no etcdctl in QUORATE_ETCD");
-    };
+#[test]
+#[ignore = "needs etcdctl"]
+fn the_tls_flags_of_etcdctl_work() {
+    let (etcdctl, folder) = (programs::etcd("etcdctl"), tempfile::tempdir().unwrap());
+    let ours = Authority::new(folder.path(), "ours");
+    let nodes = start_with_mutual_tls(folder.path(), &ours.sign("server", |_| {}));
+    let client = ours.sign("client", |_| {});
     let endpoints = nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect::<Vec<_>>().join(",");
     let text = |path: &Option<PathBuf>| path.as_ref().unwrap().display().to_string();
     let ca = ours.folder.join("ca.pem").display().to_string();

@@ -3,13 +3,14 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 
 use quorate_api::etcdserverpb as pb;
 use serde_json::Value;
 
 use crate::auth::{secured, unary};
 use crate::etcd::tool;
-use crate::process::{Node, TIMEOUT, cluster, real_etcd, wait_for};
+use crate::process::{Node, TIMEOUT, cluster, wait_for};
 use crate::snapshot::{restored, save, started};
 
 /// Sends a request such as `PUT /v2/keys/a`. HTTP/1.0 makes the response's body end with the connection.
@@ -53,10 +54,10 @@ async fn keys_events_and_timers_survive_a_crash_of_all_members() {
     assert_eq!(events.next(), None, "a stop ends the stream");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_has_the_v2_data() {
-    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let [mut original, mut ours, mut theirs] = folders.each_ref().map(|it| with_v2(cluster(it.path(), 1), &[]));
+/// Saves a backup with v2 data, and checks the member whose directory `restore` creates from that file.
+async fn check_backup(restore: impl FnOnce(&[Node], &Path)) {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut original, mut nodes] = folders.each_ref().map(|it| with_v2(cluster(it.path(), 1), &[]));
     started(&mut original, 1);
     for number in 0..5 {
         keys(&original[0], &format!("PUT /d/{number}"), &format!("value={}", "x".repeat(50_000)));
@@ -65,23 +66,29 @@ async fn a_backup_has_the_v2_data() {
     let (listing, file) = (keys(&original[0], "GET /?recursive=true", ""), folders[0].path().join("backup.db"));
     assert_eq!(listing["node"]["nodes"][0]["nodes"].as_array().unwrap().len(), 5);
     save(&original[0], &file).await;
-    let check = |nodes: &mut [Node]| {
-        started(nodes, 1);
-        assert_eq!(keys(&nodes[0], "GET /?recursive=true", ""), listing);
-        assert!((4900..=5000).contains(&keys(&nodes[0], "GET /_hidden", "")["node"]["ttl"].as_u64().unwrap()));
-        assert_eq!(keys(&nodes[0], "PUT /next", "")["node"]["createdIndex"], 10);
-    };
-    restored(&ours, &file);
-    check(&mut ours);
+    restore(&nodes, &file);
+    started(&mut nodes, 1);
+    assert_eq!(keys(&nodes[0], "GET /?recursive=true", ""), listing);
+    assert!((4900..=5000).contains(&keys(&nodes[0], "GET /_hidden", "")["node"]["ttl"].as_u64().unwrap()));
+    assert_eq!(keys(&nodes[0], "PUT /next", "")["node"]["createdIndex"], 10);
+}
 
-    if real_etcd("etcdutl").is_some() {
-        let (node, file) = (&theirs[0], file.to_str().unwrap());
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_the_v2_data() {
+    check_backup(|nodes, file| _ = restored(nodes, file)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdutl"]
+async fn etcdutl_restores_the_v2_data_of_a_backup() {
+    check_backup(|nodes, file| {
+        let (node, file) = (&nodes[0], file.to_str().unwrap());
         let (data_dir, name, url) = (node.data_dir().display().to_string(), &node.name, node.peer_url());
         let flags = format!("--name={name} --initial-cluster={name}={url} --initial-advertise-peer-urls={url}");
         let words = ["snapshot", "restore", file, "--data-dir", &data_dir].into_iter().chain(flags.split(' '));
         assert!(tool("etcdutl", &["snapshot", "status", file]).0 && tool("etcdutl", &words.collect::<Vec<_>>()).0);
-        check(&mut theirs);
-    }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! The JSON gateway over WebSocket. Where Quorate does not differ on purpose, the tests also run against real etcd.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -16,7 +17,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 
-use crate::listening::{Listening, programs, quorate};
+use crate::listening::{Listening, quorate, test_both_servers};
 use crate::process::http_get;
 
 /// The key of RFC 6455's example.
@@ -68,77 +69,71 @@ impl Socket {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn watches_and_keep_alives_are_streams_in_both_directions() {
-    for program in programs() {
-        let server = Listening::member(&program, "http", &[]).await;
-        let mut watch = Socket::open(&server, "/v3/watch", "Origin: http://elsewhere.example\r\n").await;
-        assert_eq!(watch.ask(WATCH_K).await["result"]["created"], true);
-        // A reply that is larger than every buffer on its way.
-        let put = pb::PutRequest { key: "k".into(), value: vec![0; 900_000].into(), ..Default::default() };
-        KvClient::new(server.channel()).put(put).await.unwrap();
-        assert_eq!(watch.reply().await["result"]["events"][0]["kv"]["value"], "A".repeat(1_200_000));
-        watch.0.send(Message::Ping("there?".into())).await.unwrap();
-        assert_eq!(watch.next().await, Message::Pong("there?".into()));
-        // A request may be binary, span frames or messages, or share a message with another request.
-        assert_eq!(watch.ask(br#"{"progress_request":{}}"#.to_vec()).await["result"]["watch_id"], "-1");
-        watch.0.send(Message::Frame(Frame::message(&WATCH_K[..5], OpCode::Data(Data::Text), false))).await.unwrap();
-        let rest = Frame::message(&WATCH_K[5..], OpCode::Data(Data::Continue), true);
-        assert_eq!(watch.ask(Message::Frame(rest)).await["result"]["watch_id"], "1");
-        watch.0.send(r#"{"cancel_request":"#.into()).await.unwrap();
-        assert_eq!(watch.ask(format!(r#"{{"watch_id":1}}}} {WATCH_K}"#)).await["result"]["canceled"], true);
-        assert_eq!(watch.reply().await["result"]["watch_id"], "2");
+test_both_servers!(watches_and_keep_alives_are_streams_in_both_directions);
+async fn watches_and_keep_alives_are_streams_in_both_directions(program: &Path) {
+    let server = Listening::member(program, "http", &[]).await;
+    let mut watch = Socket::open(&server, "/v3/watch", "Origin: http://elsewhere.example\r\n").await;
+    assert_eq!(watch.ask(WATCH_K).await["result"]["created"], true);
+    // A reply that is larger than every buffer on its way.
+    let put = pb::PutRequest { key: "k".into(), value: vec![0; 900_000].into(), ..Default::default() };
+    KvClient::new(server.channel()).put(put).await.unwrap();
+    assert_eq!(watch.reply().await["result"]["events"][0]["kv"]["value"], "A".repeat(1_200_000));
+    watch.0.send(Message::Ping("there?".into())).await.unwrap();
+    assert_eq!(watch.next().await, Message::Pong("there?".into()));
+    // A request may be binary, span frames or messages, or share a message with another request.
+    assert_eq!(watch.ask(br#"{"progress_request":{}}"#.to_vec()).await["result"]["watch_id"], "-1");
+    watch.0.send(Message::Frame(Frame::message(&WATCH_K[..5], OpCode::Data(Data::Text), false))).await.unwrap();
+    let rest = Frame::message(&WATCH_K[5..], OpCode::Data(Data::Continue), true);
+    assert_eq!(watch.ask(Message::Frame(rest)).await["result"]["watch_id"], "1");
+    watch.0.send(r#"{"cancel_request":"#.into()).await.unwrap();
+    assert_eq!(watch.ask(format!(r#"{{"watch_id":1}}}} {WATCH_K}"#)).await["result"]["canceled"], true);
+    assert_eq!(watch.reply().await["result"]["watch_id"], "2");
 
-        LeaseClient::new(server.channel()).lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
-        let mut lease = Socket::open(&server, "/v3beta/lease/keepalive?method=GET", "").await;
-        for _ in 0..3 {
-            assert_eq!(lease.ask(r#"{"ID":7}"#).await["result"]["TTL"], "600");
+    LeaseClient::new(server.channel()).lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    let mut lease = Socket::open(&server, "/v3beta/lease/keepalive?method=GET", "").await;
+    for _ in 0..3 {
+        assert_eq!(lease.ask(r#"{"ID":7}"#).await["result"]["TTL"], "600");
+    }
+    assert_eq!(Socket::open(&server, "/v3/nope", "").await.reply().await["code"], 5);
+}
+
+test_both_servers!(a_token_is_taken_from_the_subprotocol_or_the_cookie);
+async fn a_token_is_taken_from_the_subprotocol_or_the_cookie(program: &Path) {
+    let server = Listening::member(program, "http", &[]).await;
+    let (mut auth, name) = (AuthClient::new(server.channel()), || "root".to_owned());
+    auth.user_add(pb::AuthUserAddRequest { name: name(), password: name(), ..Default::default() }).await.unwrap();
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    let token = auth.authenticate(pb::AuthenticateRequest { name: name(), password: name() }).await.unwrap();
+    let token = token.into_inner().token;
+    for (headers, is_accepted) in [
+        (format!("Sec-WebSocket-Protocol: Bearer, {token}\r\n"), true),
+        (format!("Sec-WebSocket-Protocol: Bearer,{token}\r\n"), true),
+        (format!("Cookie: a=b; token={token}\r\nSec-WebSocket-Protocol: Bearer, wrong\r\n"), true),
+        (format!("Cookie: token=\"{token}\"\r\n"), true),
+        (format!("Cookie: token=wrong\r\nSec-WebSocket-Protocol: Bearer, {token}\r\n"), false),
+        (format!("Cookie: mytoken={token}\r\n"), false),
+        (String::new(), false),
+    ] {
+        // etcd before 3.6 does not remove the prefix `Bearer` from a token, so it accepts none of these.
+        if is_accepted && ["3.4.", "3.5."].iter().any(|old| http_get(server.port, "/version").contains(old)) {
+            continue;
         }
-        assert_eq!(Socket::open(&server, "/v3/nope", "").await.reply().await["code"], 5);
+        let reply = Socket::open(&server, "/v3/watch", &headers).await.ask(WATCH_K).await;
+        assert_eq!(reply["result"]["canceled"].is_null(), is_accepted, "{headers}{reply}: {}", server.name);
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_token_is_taken_from_the_subprotocol_or_the_cookie() {
-    for program in programs() {
-        let server = Listening::member(&program, "http", &[]).await;
-        let (mut auth, name) = (AuthClient::new(server.channel()), || "root".to_owned());
-        auth.user_add(pb::AuthUserAddRequest { name: name(), password: name(), ..Default::default() }).await.unwrap();
-        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await.unwrap();
-        auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-        let token = auth.authenticate(pb::AuthenticateRequest { name: name(), password: name() }).await.unwrap();
-        let token = token.into_inner().token;
-        for (headers, is_accepted) in [
-            (format!("Sec-WebSocket-Protocol: Bearer, {token}\r\n"), true),
-            (format!("Sec-WebSocket-Protocol: Bearer,{token}\r\n"), true),
-            (format!("Cookie: a=b; token={token}\r\nSec-WebSocket-Protocol: Bearer, wrong\r\n"), true),
-            (format!("Cookie: token=\"{token}\"\r\n"), true),
-            (format!("Cookie: token=wrong\r\nSec-WebSocket-Protocol: Bearer, {token}\r\n"), false),
-            (format!("Cookie: mytoken={token}\r\n"), false),
-            (String::new(), false),
-        ] {
-            // etcd before 3.6 does not remove the prefix `Bearer` from a token, so it accepts none of these.
-            if is_accepted && ["3.4.", "3.5."].iter().any(|old| http_get(server.port, "/version").contains(old)) {
-                continue;
-            }
-            let reply = Socket::open(&server, "/v3/watch", &headers).await.ask(WATCH_K).await;
-            assert_eq!(reply["result"]["canceled"].is_null(), is_accepted, "{headers}{reply}: {}", server.name);
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn invalid_handshakes_are_refused() {
-    for program in programs() {
-        let server = Listening::member(&program, "http", &[]).await;
-        for (request, headers, status) in [
-            ("POST /v3/watch", KEY, "405"),
-            ("GET /v3/watch", &KEY.replace("13", "8"), "400"),
-            ("GET /v3/watch", "Sec-WebSocket-Version: 13\r\n", "400"),
-            ("GET /version", KEY, "200"),
-        ] {
-            assert_eq!(&handshake(&server, request, headers).await.0[9..12], status, "{headers}: {}", server.name);
-        }
+test_both_servers!(invalid_handshakes_are_refused);
+async fn invalid_handshakes_are_refused(program: &Path) {
+    let server = Listening::member(program, "http", &[]).await;
+    for (request, headers, status) in [
+        ("POST /v3/watch", KEY, "405"),
+        ("GET /v3/watch", &KEY.replace("13", "8"), "400"),
+        ("GET /v3/watch", "Sec-WebSocket-Version: 13\r\n", "400"),
+        ("GET /version", KEY, "200"),
+    ] {
+        assert_eq!(&handshake(&server, request, headers).await.0[9..12], status, "{headers}: {}", server.name);
     }
 }
 

@@ -1,7 +1,4 @@
 //! Tests the content and the controls of a run's HTML page in a real browser.
-//!
-//! Without chromium, the test prints a notice and passes. With `QUORATE_CI=1`, chromium is installed, or the test
-//! fails.
 
 use std::fs;
 use std::path::Path;
@@ -105,22 +102,9 @@ results.id = "results"; results.textContent = found.join("\n");
 </script>
 </html>"##;
 
-fn browser() -> Option<&'static str> {
-    let find = || {
-        let names = ["chromium", "chromium-browser", "google-chrome"];
-        names.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok_and(|it| it.status.success()))
-    };
-    let is_required = std::env::var("QUORATE_CI").is_ok_and(|value| value == "1");
-    find().or_else(|| {
-        if !is_required {
-            eprintln!("skipped: no chromium here (apt-get install chromium)");
-            return None;
-        }
-        let install = "apt-get install -y --no-install-recommends chromium";
-        let script = format!("{install} || {{ apt-get update && {install}; }}");
-        let _ = Command::new("sh").args(["-c", &script]).status();
-        Some(find().expect("QUORATE_CI=1 requires chromium, and it cannot be installed"))
-    })
+fn browser() -> &'static str {
+    let runs = |name: &&str| Command::new(name).arg("--version").output().is_ok_and(|it| it.status.success());
+    ["chromium", "chromium-browser", "google-chrome"].into_iter().find(runs).expect("this test needs chromium in PATH")
 }
 
 fn open(browser: &str, path: &Path) -> String {
@@ -139,8 +123,9 @@ fn open(browser: &str, path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn a_browser_shows_the_page_and_its_controls_work() {
-    let Some(browser) = browser() else { return };
+    let browser = browser();
     let setup = Setup::draw_with(4, Some(10 * SECOND));
     let mut report = run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let mut timeline = report.timeline.take().expect("asked for");

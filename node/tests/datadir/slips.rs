@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
+use quorate_launcher::programs;
 use quorate_member::survivor::Condition;
 use quorate_storage::offline::{Reading, Stopped};
 
@@ -140,11 +141,9 @@ async fn a_late_member_gives_a_quorum_only_if_it_has_the_same_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn empty_members_that_replace_etcd_keep_refusing_after_the_last_etcd_has_stopped() {
-    let Some(etcd) = crate::process::real_etcd("etcd") else {
-        assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcd in QUORATE_ETCD");
-        return eprintln!("skipped: no etcd in QUORATE_ETCD");
-    };
+    let etcd = programs::etcd("etcd");
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = cluster(folder.path(), 3);
     nodes.iter_mut().for_each(|node| node.start_etcd(&etcd));

@@ -166,8 +166,9 @@ async fn change_users_and_roles(pair: &mut Pair<'_>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_canary_that_serves_all_calls_answers_as_etcd_does() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let start = || Cluster::start(&program, 1, &SHORT_TIMEOUTS);
     let (cluster, reference) = tokio::join!(start(), start());
     let (canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;

@@ -32,8 +32,9 @@ async fn alarms(etcd: &Node) -> Vec<pb::AlarmMember> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_canary_replays_the_log_and_leaves_no_trace() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let check = program.once_experimental("corrupt-check-time=300ms");
     let cluster = Cluster::start(&program, 1, &[&SHORT_TIMEOUTS[..], &[&check]].concat()).await;
     let etcd = &cluster.nodes[0];
@@ -99,8 +100,9 @@ async fn a_canary_replays_the_log_and_leaves_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_canary_receives_a_snapshot_over_peer_tls() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let catch_up = program.once_experimental("snapshot-catchup-entries=5");
     let cluster = Cluster::start_with_peer_tls(&program, 3, &["--snapshot-count=10", &catch_up]).await;
     let etcd = &cluster.nodes[0];
@@ -135,8 +137,9 @@ async fn assert_only_etcd_serves(etcd: &Node, canary: &Node) {
 
 /// The test changes a value in etcd's database file, which has no checksums. etcd's log keeps the original value.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_canary_does_not_serve_while_its_state_differs() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 1, &SHORT_TIMEOUTS).await;
     let (canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;
     let etcd = &mut cluster.nodes[0];
@@ -171,8 +174,9 @@ async fn a_canary_does_not_serve_while_its_state_differs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_canary_halts_at_an_entry_that_it_cannot_translate() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let cluster = Cluster::start(&program, 1, &[&SHORT_TIMEOUTS[..], &["--max-txn-ops=1000"]].concat()).await;
     let etcd = &cluster.nodes[0];
     let (mut canary, id) = cluster.add_canary(&["--learner-serves-all"]).await;

@@ -11,6 +11,7 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::mvccpb::Event;
 use quorate_etcd::peer::Version;
+use quorate_launcher::programs;
 use quorate_member::service::Method;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -20,7 +21,7 @@ use tonic::{Status, Streaming};
 use crate::auth::{unary, with};
 use crate::authority::{self, Authority};
 use crate::etcd::{etcdctl, tool};
-use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, real_etcd, try_http_get, wait_for};
+use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, try_http_get, wait_for};
 
 /// The timing for a cluster with one voter, which cannot lose its leader however busy the machine is.
 pub(super) const SHORT_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
@@ -33,26 +34,16 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Returns the etcd in `QUORATE_ETCD`, or `None` if the test is to be skipped.
-    pub(super) fn configured() -> Option<Self> {
-        let program = real_etcd("etcd").map(Self::at).filter(|program| program.version.is_followed());
-        if program.is_none() {
-            assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no etcd 3.5 to 3.7 in QUORATE_ETCD");
-            eprintln!("skipped: no etcd 3.5 to 3.7 in QUORATE_ETCD");
-        }
+    /// Returns the etcd in `QUORATE_ETCD`.
+    pub(super) fn configured() -> Self {
+        let program = Self::at(programs::etcd("etcd"));
+        assert!(program.version.is_followed(), "this test needs etcd 3.5 to 3.7 in QUORATE_ETCD");
         program
     }
 
-    /// Returns etcd 3.4 if `QUORATE_CI` is set, because `ci/etcd.sh` may have to download it.
-    pub(super) fn old() -> Option<Self> {
-        if std::env::var_os("QUORATE_CI").is_none() {
-            eprintln!("skipped: etcd 3.4 is fetched only if QUORATE_CI is set");
-            return None;
-        }
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/etcd.sh");
-        let output = Command::new(script).args(["3.4", "etcd"]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        Some(Self::at(Path::new(String::from_utf8(output.stdout).unwrap().trim()).join("etcd")))
+    /// Returns the etcd of one minor version, such as `3.4`.
+    pub(super) fn release(version: &str) -> Self {
+        Self::at(programs::etcd_release(version, "etcd"))
     }
 
     fn at(path: PathBuf) -> Self {
@@ -351,7 +342,7 @@ pub(super) async fn wait_quoratectl(node: &Node, words: &[&str], text: &str) -> 
     let program = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("quoratectl");
     let (endpoint, until) = (format!("--endpoints=127.0.0.1:{}", node.client_port), Instant::now() + TIMEOUT);
     loop {
-        let output = Command::new(&program).env_clear().args([&endpoint, "--write-out=json"]).args(words).output();
+        let output = Command::new(&program).args([&endpoint, "--write-out=json"]).args(words).output();
         let output = output.expect("this test needs `cargo build --bin quoratectl`");
         let json = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         if json.contains(text) {

@@ -7,8 +7,9 @@ use super::cluster::{
 /// The etcd lacks entries from before the conversion, which only the replaced etcd's log has, and entries from after
 /// it, which fill more than one file of the archive.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn entries_are_passed_on_from_disk_after_a_conversion_and_a_crash() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let [quorate, follower, leader] = &mut cluster.nodes[..] else { unreachable!() };
     retry(follower, "", get("any")).await;
@@ -32,8 +33,9 @@ async fn entries_are_passed_on_from_disk_after_a_conversion_and_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and a built quoratectl"]
 async fn a_stalemate_is_reported_with_a_way_out_that_works() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let [quorate, follower, leader] = &mut cluster.nodes[..] else { unreachable!() };
     replace(quorate);

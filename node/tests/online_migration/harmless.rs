@@ -24,8 +24,9 @@ async fn fill(cluster: &Cluster, hundreds: usize) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn hashes_take_a_tiny_share_of_etcds_time() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let cluster = Cluster::start(&program, 1, &SHORT_TIMEOUTS).await;
     let (etcd, revision) = (&cluster.nodes[0], fill(&cluster, 100).await);
     let began = Instant::now();
@@ -42,9 +43,10 @@ async fn hashes_take_a_tiny_share_of_etcds_time() {
 
 /// etcd reads a key's value to compare its version, but Quorate does not, so etcd applies these txns much more slowly.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn clients_of_a_canary_build_no_backlog_in_etcd() {
     const CLIENTS: u32 = 2;
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let cluster = Cluster::start(&program, 1, &[]).await;
     let (canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;
     retry(&canary, "", put("large", &"x".repeat(1 << 20))).await;
@@ -75,8 +77,9 @@ async fn clients_of_a_canary_build_no_backlog_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and a built quoratectl"]
 async fn a_forced_canary_stops_no_member_and_keeps_no_etcd_from_joining() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let (mut canary, _) = cluster.add_canary(&[]).await;
     let [quorate, follower, leader] = &mut cluster.nodes[..] else { unreachable!() };
@@ -114,7 +117,7 @@ enum Forgotten {
 
 /// Restores etcd on two members, and forgets the Quorate member on the third.
 async fn restore_beside_quorate(state: Forgotten) {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     write(&cluster.nodes[2], "", "in the backup").await;
     let backup = backup(&cluster.nodes[2]);
@@ -149,16 +152,19 @@ async fn restore_beside_quorate(state: Forgotten) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_forgotten_member_that_has_switched_does_not_stop_a_restored_etcd() {
     restore_beside_quorate(Forgotten::Switched).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_forgotten_follower_does_not_mix_its_history_into_a_restored_etcd() {
     restore_beside_quorate(Forgotten::InLaterTerm).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_forgotten_follower_in_the_same_term_does_not_stop_a_restored_etcd() {
     restore_beside_quorate(Forgotten::InFirstTerm).await;
 }

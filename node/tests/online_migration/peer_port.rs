@@ -78,8 +78,9 @@ pub(super) async fn assert_refuses_etcd(node: &Node, from: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn oversized_and_malformed_requests_do_not_disturb_a_canary() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let cluster = Cluster::start(&program, 1, &SHORT_TIMEOUTS).await;
     let (canary, _) = cluster.add_canary(&[]).await;
     let leader = status(&cluster.nodes[0]).await;

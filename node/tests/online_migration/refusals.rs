@@ -26,8 +26,9 @@ fn assert_refused(node: &mut Node, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_downgrade_in_progress_is_refused() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let (mut learner, _) = cluster.add_learner().await;
     let version = Version::new(3, program.version.minor - 1, 0).to_string();
@@ -48,8 +49,9 @@ async fn a_downgrade_in_progress_is_refused() {
 
 /// Such a member has forgotten its votes and acknowledgements.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn an_empty_member_that_has_run_before_is_refused() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let node = &mut cluster.nodes[0];
     members(node, "").await; // A member serves only once its record has a name.
@@ -62,8 +64,9 @@ async fn an_empty_member_that_has_run_before_is_refused() {
 
 /// The leader would count the copy's acknowledgements for the original, which panics if it lacks a committed entry.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_copy_of_a_running_member_does_not_join() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let folder = tempfile::tempdir().unwrap();
     let (original, mut copy) = (&mut cluster.nodes[0], process::cluster(folder.path(), 1).remove(0));
@@ -89,8 +92,9 @@ async fn a_copy_of_a_running_member_does_not_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn two_voters_are_too_few() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 2, &[]).await;
     let voter = &mut cluster.nodes[0];
     voter.stop_etcd();
@@ -104,8 +108,9 @@ async fn two_voters_are_too_few() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn etcd_3_4_is_not_joined_but_is_converted_one_member_at_a_time() {
-    let Some(program) = Program::old() else { return };
+    let program = Program::release("3.4");
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let (mut learner, id) = cluster.add_learner().await;
     assert_refused(&mut learner, "etcd is too old");
@@ -152,8 +157,9 @@ async fn put_v2(node: &Node, key: &str, value: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.5"]
 async fn a_cluster_with_v2_data_is_not_joined_but_is_converted_one_member_at_a_time() {
-    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let program = Program::release("3.5");
     let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
     let nodes = &mut cluster.nodes;
     put_v2(&nodes[0], "/before", "1").await;
@@ -173,8 +179,9 @@ async fn a_cluster_with_v2_data_is_not_joined_but_is_converted_one_member_at_a_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.5"]
 async fn a_member_with_v2_data_does_not_stop_the_etcds_before_the_switch() {
-    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let program = Program::release("3.5");
     let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
     let nodes = &mut cluster.nodes;
     put_v2(&nodes[0], "/before", "1").await;
@@ -193,8 +200,9 @@ async fn a_member_with_v2_data_does_not_stop_the_etcds_before_the_switch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.5"]
 async fn v2_data_that_appears_during_a_migration_stops_the_next_conversion() {
-    let Some(program) = Program::configured().filter(|program| program.version.minor == 5) else { return };
+    let program = Program::release("3.5");
     let mut cluster = Cluster::start(&program, 3, &["--enable-v2"]).await;
     let nodes = &mut cluster.nodes;
     replace(&mut nodes[0]);

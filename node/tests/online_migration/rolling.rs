@@ -40,8 +40,9 @@ async fn assert_member_changes_name(etcd: &Node, quorate: &Node, token: &str, id
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn revisions_ids_leases_watches_and_tokens_carry_over() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     // With a shorter timeout, a busy machine could stall the last etcd long enough for an unplanned switch.
     let mut cluster = Cluster::start(&program, 3, &["--election-timeout=1000"]).await;
     let nodes = &mut cluster.nodes;
@@ -144,8 +145,9 @@ impl Writers {
 
 /// All calls use one JSON Web Token, which etcd issues before the migration.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn crashes_during_a_migration_lose_no_write_and_force_no_forbidden_switch() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&key, "a secret that is long enough for HS256").unwrap();
     let jwt = format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={}", key.path().display());
@@ -200,8 +202,9 @@ async fn crashes_during_a_migration_lose_no_write_and_force_no_forbidden_switch(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn an_etcd_that_is_left_behind_exits() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let nodes = &mut cluster.nodes;
     let left_behind = status(&nodes[2]).await.header.unwrap();
@@ -238,8 +241,9 @@ async fn an_etcd_that_is_left_behind_exits() {
 
 /// Quorate does not dial etcd's stream for appends, so etcd keeps that of the replaced member until a write to it fails.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn etcd_counts_a_member_as_active_after_its_predecessors_stream_has_failed() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     replace(&mut cluster.nodes[0]);
     let (quorate, etcd) = (&cluster.nodes[0], &cluster.nodes[2]);

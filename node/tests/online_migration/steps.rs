@@ -16,8 +16,9 @@ fn listen_on(node: &mut Node, port: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and a built quoratectl"]
 async fn a_peer_url_that_cannot_be_dialled_holds_up_the_migration() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
     let [first, second, leader] = &mut cluster.nodes[..] else { unreachable!() };
     let expect = async |to: &Node, from: &str| {
@@ -42,8 +43,9 @@ async fn a_peer_url_that_cannot_be_dialled_holds_up_the_migration() {
 
 /// The second bump replaces the mark of the first.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn hashes_agree_after_restores_with_a_bumped_revision() {
-    let Some(program) = Program::configured() else { return };
+    let program = Program::configured();
     let mut cluster = Cluster::start(&program, 1, &SHORT_TIMEOUTS).await;
     for key in ["first", "second"] {
         let etcd = &mut cluster.nodes[0];

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
@@ -23,12 +22,26 @@ pub(crate) fn quorate() -> PathBuf {
     env!("CARGO_BIN_EXE_quorate").into()
 }
 
-/// Returns Quorate's server and, if there is one, etcd 3.7. Older versions of etcd have other HTTP servers.
-pub(crate) fn programs() -> Vec<PathBuf> {
-    [quorate()].into_iter().chain(ETCD.clone()).collect()
-}
+/// Defines the tests `NAME::quorate` and `NAME::etcd`, which pass a server program to the async function `NAME`.
+///
+/// etcd must be version 3.7, because older versions have other HTTP servers.
+macro_rules! test_both_servers {
+    ($name:ident) => {
+        mod $name {
+            #[tokio::test(flavor = "multi_thread")]
+            async fn quorate() {
+                super::$name(&crate::listening::quorate()).await;
+            }
 
-static ETCD: LazyLock<Option<PathBuf>> = LazyLock::new(|| quorate_launcher::etcd::server_3_7().unwrap());
+            #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "needs etcd 3.7"]
+            async fn etcd() {
+                super::$name(&quorate_launcher::programs::etcd_release("3.7", "etcd")).await;
+            }
+        }
+    };
+}
+pub(crate) use test_both_servers;
 
 /// A process that serves clients. Dropping it kills it.
 pub(crate) struct Listening {

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
-pub(crate) use quorate_launcher::etcd::configured as real_etcd;
 use quorate_launcher::{ClusterState, Member, Process, Signal};
 use tonic::transport::{Channel, Endpoint};
 

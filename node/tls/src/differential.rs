@@ -1,9 +1,9 @@
 //! Compares the verifier and the PEM reader with Go's `crypto/x509` and `encoding/pem`, on the generated cases of the
 //! program in `testdata/reference`.
 //!
-//! Without `go` nothing is compared; with `QUORATE_CI=1` that is a failure. `QUORATE_SEEDS=1000..5000` chooses the cases.
+//! `QUORATE_SEEDS=1000..5000` chooses the cases.
 
-use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use rustls::client::danger::ServerCertVerifier as _;
@@ -20,13 +20,7 @@ fn compare(kind: &str, check: impl Fn([&str; 5]) -> Result<bool, String>) {
     let seeds = std::env::var("QUORATE_SEEDS").unwrap_or_else(|_| "0..3000".to_owned());
     let mut go = Command::new("go");
     go.args(["run", ".", kind, &seeds]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/reference"));
-    let mut child = match go.stdout(Stdio::piped()).spawn() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            assert!(std::env::var_os("QUORATE_CI").is_none(), "skipped: no go in PATH");
-            return eprintln!("skipped: no go in PATH");
-        }
-        child => child.unwrap(),
-    };
+    let mut child = go.stdout(Stdio::piped()).spawn().expect("this test needs go in PATH");
     let (mut different, mut count, mut valid) = (Vec::new(), 0, 0);
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
@@ -66,6 +60,7 @@ fn verify(host: &str, chain: &[CertificateDer<'_>], trusted: Vec<CertificateDer<
 }
 
 #[test]
+#[ignore = "needs go"]
 fn chains_get_gos_verdict_and_common_name() {
     compare("chains", |[host, chain, trusted, verdict, detail]| {
         let chain = list(chain);
@@ -80,6 +75,7 @@ fn chains_get_gos_verdict_and_common_name() {
 
 /// Go skips the blocks that it cannot read. We must read all that Go reads, and must not skip any.
 #[test]
+#[ignore = "needs go"]
 fn pem_files_are_read_whole_or_refused() {
     compare("pem", |[text, meant, found_by_go, is_damaged, _]| {
         let (text, meant, found_by_go) = (bytes(text), list(meant), list(found_by_go));

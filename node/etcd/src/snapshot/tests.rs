@@ -258,9 +258,10 @@ fn no_change_is_longer_than_its_bound() {
 
 /// `etcdutl snapshot status` runs bbolt's own check of all pages. `QUORATE_ETCD` names the tool's directory.
 #[test]
+#[ignore = "needs etcdutl"]
 fn etcdutl_accepts_free_pages_and_long_leaves() {
-    let tool = std::env::var_os("QUORATE_ETCD").map(|dir| std::path::Path::new(&dir).join("etcdutl"));
-    let Some(tool) = tool.filter(|tool| tool.exists()) else { return eprintln!("skipped: no etcdutl in QUORATE_ETCD") };
+    let directory = std::env::var_os("QUORATE_ETCD").expect("this test needs etcdutl: set QUORATE_ETCD=$(ci/etcd.sh)");
+    let mut etcdutl = std::process::Command::new(std::path::Path::new(&directory).join("etcdutl"));
     let mut member = Member::new();
     for n in 0..6000 {
         member.put(&format!("k{}", n % 4000), &vec![b'v'; if n < 300 { 2100 } else { 30 }], None);
@@ -270,8 +271,7 @@ fn etcdutl_accepts_free_pages_and_long_leaves() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("backup.db");
     std::fs::write(&path, [&file[..], &checksum].concat()).unwrap();
-    let output =
-        std::process::Command::new(tool).args(["snapshot", "status", "-w", "json"]).arg(path).output().unwrap();
+    let output = etcdutl.env_clear().args(["snapshot", "status", "-w", "json"]).arg(path).output().unwrap();
     let expected = format!("{{\"hash\":{},\"revision\":6001,", status(Bytes::from(file)).unwrap().hash);
     assert!(output.status.success() && output.stdout.starts_with(expected.as_bytes()), "{output:?}");
 }
