@@ -11,12 +11,13 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use quorate_core::rng::Rng;
 use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
+use quorate_launcher::programs;
 use quorate_member::backend::{Backend, Backends, Filling};
 use quorate_storage::fjall::{FjallBackend, FjallBackends, Options};
 
@@ -114,7 +115,7 @@ fn child() {
 
 /// Runs the child for a while and kills it. Gives the last batch that it reported, and the last durable index.
 fn run_child(run: Run, folder: &Path, time: Duration) -> (u64, u64) {
-    let mut child = Command::new(std::env::current_exe().unwrap())
+    let mut child = programs::command(std::env::current_exe().unwrap())
         .args(["backend_crash::child", "--exact", "--nocapture"])
         .env("QUORATE_BACKEND_CHILD", format!("{} {} {}", run.seed, run.round, folder.display()))
         .stdout(Stdio::piped())

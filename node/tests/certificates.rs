@@ -1,7 +1,6 @@
 //! Tests which certificates the flags allow, and that Quorate accepts the same certificates as etcd.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_core::rng::Rng;
@@ -229,7 +228,7 @@ async fn certificates_are_judged_as_by_etcd() {
         "" => flag.to_owned(),
         value => format!("{flag}={value}"),
     });
-    let mut command = Command::new(etcd);
+    let mut command = programs::command(etcd);
     command
         .args(words)
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer])

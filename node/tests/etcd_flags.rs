@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_launcher::programs;
@@ -264,7 +263,7 @@ fn real_etcds() -> BTreeSet<PathBuf> {
 
 /// The flags in the help text of `etcd`, each with the rest of its line.
 fn help(etcd: &Path, command: &[&str]) -> Vec<(String, String)> {
-    let output = Command::new(etcd).args(command).arg("--help").output().unwrap();
+    let output = programs::command(etcd).args(command).arg("--help").output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let lines = text.lines().filter_map(|line| line.trim_start().strip_prefix("--"));
     let split = lines.map(|line| line.split_once([' ', '=']).unwrap_or((line, "")));
@@ -285,7 +284,7 @@ fn every_flag_in_the_help_of_a_real_etcd_is_accepted_with_its_default() {
             let mut errors: Vec<String> = forms.filter_map(|form| accept(form, &name, default).err()).collect();
             errors.extend((!flags.contains_key(&*name)).then(|| "missing from etcd/flags.txt".to_owned()));
             // The help texts contain flags and defaults that etcd itself refuses.
-            let mut version = Command::new(&etcd);
+            let mut version = programs::command(&etcd);
             version.args([&format!("--{name}={default}"), "--version"]);
             if !errors.is_empty() && version.output().unwrap().status.success() {
                 failures.push(format!("{}: --{name}={default}: {errors:?}", etcd.display()));

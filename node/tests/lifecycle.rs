@@ -3,14 +3,13 @@
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_launcher::{Process, Signal};
+use quorate_launcher::{Process, Signal, programs};
 use tokio_stream::StreamExt as _;
 
 use crate::process::{Node, cluster, http_get, joiner};
@@ -53,7 +52,7 @@ fn the_service_manager_is_told_and_the_signal_ends_the_process() {
         // Others may come before.
         while socket.recv(&mut buffer).map(|length| &buffer[..length]).unwrap() != expected.as_bytes() {}
     };
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_quorate"));
     command
         .args(cluster(folder.path(), 1)[0].flags())
         .env("NOTIFY_SOCKET", format!("@{name}"))

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use quorate_launcher::programs;
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ use crate::process::{Node, cluster, free_port, run};
 const READY: &str = "ready to serve client requests";
 
 fn server() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
+    programs::command(env!("CARGO_BIN_EXE_quorate"))
 }
 
 /// Runs `command` with a terminal as its stderr, until the terminal shows `text` or the process exits. Returns all that
@@ -77,7 +78,8 @@ fn tools_get_json_on_a_terminal_too() {
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).unwrap();
     let outputs = format!("--log-outputs=stderr,{}", directory.path().join("log").display());
     let last = format!("{READY}\"}}\n");
-    for (command, more) in [(Command::new(etcd), &[][..]), (server(), &["--log-format=json"]), (server(), &[&outputs])]
+    for (command, more) in
+        [(programs::command(etcd), &[][..]), (server(), &["--log-format=json"]), (server(), &[&outputs])]
     {
         let shown = on_terminal(member(command, &node, more), &last);
         assert!(shown.starts_with("{\"level\"") && shown.contains("\"msg\":\"starting an etcd server\""), "{shown}");

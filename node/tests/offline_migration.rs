@@ -267,7 +267,7 @@ async fn directories_that_etcdutl_restored_begin_with_a_majority() {
     for node in &nodes {
         let flags = node.flags();
         let flag = |name: &str| flags[flags.iter().position(|flag| flag == name).unwrap() + 1].clone();
-        let mut restore = std::process::Command::new(&etcdutl);
+        let mut restore = programs::command(&etcdutl);
         restore.args(["snapshot", "restore", "--skip-hash-check"]).arg(&backup);
         for name in ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"] {
             restore.args([name, &flag(name)]);
@@ -306,7 +306,7 @@ async fn a_member_that_was_converted_before_a_restore_stays_out() {
     for node in &nodes[..2] {
         let data_dir = member(node).parent().unwrap().to_owned();
         fs::remove_dir_all(&data_dir).unwrap();
-        let mut restore = std::process::Command::new(&etcdutl);
+        let mut restore = programs::command(&etcdutl);
         restore.args(["snapshot", "restore", "--skip-hash-check", "--initial-cluster-token", "released"]).arg(&backup);
         restore.args(["--name", &node.name, "--initial-cluster", &peers, "--initial-advertise-peer-urls"]);
         restore.arg(node.peer_url()).arg("--data-dir").arg(&data_dir);

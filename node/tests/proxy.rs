@@ -3,7 +3,6 @@
 mod guarantees;
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
@@ -15,7 +14,7 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::mvccpb::event::EventType;
-use quorate_launcher::Process;
+use quorate_launcher::{Process, programs};
 use quorate_tls::{CipherSuites, Connector, Files, Options, TlsVersion, Trust};
 use rcgen::SerialNumber;
 use tokio::sync::mpsc;
@@ -39,7 +38,7 @@ impl Proxy {
         let port = free_port();
         let log = folder.join(format!("{command}-{port}.log"));
         let address = format!("127.0.0.1:{port}");
-        let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut program = programs::command(env!("CARGO_BIN_EXE_quorate"));
         program.args([command, "start", "--listen-addr", &address, "--endpoints", &endpoints.join(",")]).args(flags);
         let mut process = Process::new(command, log).without_stdout();
         process.start(&mut program).unwrap();

@@ -3,7 +3,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -121,7 +120,7 @@ fn the_tls_flags_of_etcdctl_work() {
     let text = |path: &Option<PathBuf>| path.as_ref().unwrap().display().to_string();
     let ca = ours.folder.join("ca.pem").display().to_string();
     let call = |args: &[&str]| {
-        let output = Command::new(&etcdctl).args(["--endpoints", &endpoints]).args(args).output().unwrap();
+        let output = programs::command(&etcdctl).args(["--endpoints", &endpoints]).args(args).output().unwrap();
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         (output.status.success(), text(&output.stdout), text(&output.stderr))
     };

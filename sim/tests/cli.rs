@@ -8,7 +8,9 @@ use std::process::{Command, Output, Stdio};
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 
 fn simulator() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+    command.env_remove("CLICOLOR_FORCE").env_remove("COLUMNS").env("TERM", "xterm");
+    command
 }
 
 fn run(arguments: &[&str]) -> Output {

@@ -5,9 +5,10 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -39,7 +40,7 @@ impl Dev {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(temporary_directory(&folder)).unwrap();
         let output = File::create(folder.path().join("output")).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        let child = programs::command(env!("CARGO_BIN_EXE_quorate"))
             .arg("dev")
             .args(flags)
             .envs(variables.iter().copied())

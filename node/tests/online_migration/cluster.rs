@@ -1,7 +1,6 @@
 //! A cluster that begins as etcd, and the calls that the tests make on members of either kind.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
@@ -47,7 +46,7 @@ impl Program {
     }
 
     fn at(path: PathBuf) -> Self {
-        let output = String::from_utf8(Command::new(&path).arg("--version").output().unwrap().stdout).unwrap();
+        let output = String::from_utf8(programs::command(&path).arg("--version").output().unwrap().stdout).unwrap();
         let version = output.lines().find_map(|line| Version::parse(line.strip_prefix("etcd Version: ")?));
         Self { path, version: version.unwrap_or_else(|| panic!("no version in {output:?}")) }
     }
@@ -342,7 +341,7 @@ pub(super) async fn wait_quoratectl(node: &Node, words: &[&str], text: &str) -> 
     let program = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("quoratectl");
     let (endpoint, until) = (format!("--endpoints=127.0.0.1:{}", node.client_port), Instant::now() + TIMEOUT);
     loop {
-        let output = Command::new(&program).args([&endpoint, "--write-out=json"]).args(words).output();
+        let output = programs::command(&program).args([&endpoint, "--write-out=json"]).args(words).output();
         let output = output.expect("this test needs `cargo build --bin quoratectl`");
         let json = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         if json.contains(text) {

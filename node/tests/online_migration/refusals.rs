@@ -1,10 +1,10 @@
 //! Quorate names the reason why it cannot join a running etcd cluster, and changes nothing.
 
 use std::fs;
-use std::process::Command;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_etcd::peer::Version;
+use quorate_launcher::programs;
 use serde_json::Value;
 
 use super::cluster::{
@@ -71,7 +71,7 @@ async fn a_copy_of_a_running_member_does_not_join() {
     let folder = tempfile::tempdir().unwrap();
     let (original, mut copy) = (&mut cluster.nodes[0], process::cluster(folder.path(), 1).remove(0));
     original.stop_etcd();
-    assert!(Command::new("cp").arg("-a").args([original.data_dir(), copy.data_dir()]).status().unwrap().success());
+    assert!(programs::command("cp").arg("-a").args([original.data_dir(), copy.data_dir()]).status().unwrap().success());
     original.start_etcd(&program.path);
     write(original, "", "the original runs again").await;
 

@@ -2,7 +2,7 @@
 
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_launcher::{Process, programs};
@@ -19,7 +19,7 @@ impl Etcd {
     pub(crate) fn start(data_dir: &Path) -> Self {
         let (port, peer) = (free_port(), free_port());
         let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer}"));
-        let mut command = Command::new(programs::etcd("etcd"));
+        let mut command = programs::command(programs::etcd("etcd"));
         command.arg("--data-dir").arg(data_dir);
         command.args([
             "--listen-client-urls",
@@ -45,7 +45,7 @@ impl Etcd {
 
 /// Runs one of etcd's tools. Returns whether it succeeded, and its stdout.
 pub(crate) fn tool(name: &str, words: &[&str]) -> (bool, String) {
-    let output = Command::new(programs::etcd(name)).args(words).stderr(Stdio::null()).output().unwrap();
+    let output = programs::command(programs::etcd(name)).args(words).stderr(Stdio::null()).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -2,12 +2,11 @@
 //! from both.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
-use quorate_launcher::{ClusterState, Member, Process, Signal};
+use quorate_launcher::{ClusterState, Member, Process, Signal, programs};
 use quorate_tls::{Connector, Files, Stream, TlsVersion, Trust};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
@@ -78,7 +77,7 @@ impl Listening {
     }
 
     async fn start(program: &Path, words: impl Iterator<Item = &str>, url: String, port: u16) -> Self {
-        let (directory, mut command) = (tempfile::tempdir().unwrap(), Command::new(program));
+        let (directory, mut command) = (tempfile::tempdir().unwrap(), programs::command(program));
         command.args(words).current_dir(&directory);
         let name = format!("{command:?}");
         let mut process = Process::new(&name, directory.path().join("log")).without_stdout();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_launcher::{ClusterState, Member, Process, Signal};
+use quorate_launcher::{ClusterState, Member, Process, Signal, programs};
 use tonic::transport::{Channel, Endpoint};
 
 /// How long tests wait for a member to reach a state.
@@ -107,7 +107,8 @@ pub(crate) fn released(folder: &Path, size: usize, port: u16) -> Vec<Node> {
 
 /// Runs the binary until it exits, and returns its exit code, stdout and stderr.
 pub(crate) fn run(args: &[impl AsRef<std::ffi::OsStr>], env: &[(&str, &str)]) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate")).args(args).envs(env.iter().copied()).output().unwrap();
+    let output =
+        programs::command(env!("CARGO_BIN_EXE_quorate")).args(args).envs(env.iter().copied()).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (output.status.code().expect("not killed"), text(output.stdout), text(output.stderr))
 }
@@ -202,9 +203,9 @@ impl Node {
     /// Starts the process without waiting until it is ready.
     pub(crate) fn start(&mut self) {
         let mut command = match self.files_max {
-            None => Command::new(env!("CARGO_BIN_EXE_quorate")),
+            None => programs::command(env!("CARGO_BIN_EXE_quorate")),
             Some(files) => {
-                let mut shell = Command::new("sh");
+                let mut shell = programs::command("sh");
                 shell.args(["-c", &format!("ulimit -n {files}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_quorate")]);
                 shell
             }
@@ -227,7 +228,7 @@ impl Node {
 
     /// Starts the etcd at `program` instead of Quorate, with the same flags, directory and log file.
     pub(crate) fn start_etcd(&mut self, program: &Path) {
-        self.start_command(Command::new(program));
+        self.start_command(programs::command(program));
     }
 
     /// Loads a shared library into the process at later starts.

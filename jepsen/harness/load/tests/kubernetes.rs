@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::etcdserverpb::kv_client::KvClient;
-use quorate_launcher::{Cluster, test_program};
+use quorate_launcher::{Cluster, programs, test_program};
 use quorate_server::config::Invocation;
 use quorate_server::launch::launch;
 
@@ -20,7 +20,7 @@ async fn member() {
 
 /// Returns a command that simulates 60 nodes, with one round of lists and one compaction. Any latency is accepted.
 fn load(cluster: &Cluster, seconds: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-load"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_quorate-load"));
     command.args(["kubernetes", "--endpoints", &cluster.endpoints().join(",")]);
     command.args(["--nodes", "60", "--seconds", seconds, "--limit-ms", "60000", "--churn", "1000"]);
     command
