@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::io::{BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
@@ -357,32 +357,12 @@ pub(crate) fn try_http_get(port: u16, path: &str) -> io::Result<String> {
     Ok(answer)
 }
 
-/// Unpacks an archive of data directories, `tests/<archive>`, as sparse files, because a log segment is mostly zeros.
+/// Unpacks an archive of data directories, `tests/<archive>`.
+///
+/// A log segment is mostly zeros, so run `fallocate --dig-holes` on it and create the archive with `tar --sparse`.
 pub(crate) fn unpack(archive: &str, into: &Path) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(archive);
     let mut bytes = Vec::new();
     lzma_rs::xz_decompress(&mut BufReader::new(File::open(path).unwrap()), &mut bytes).unwrap();
-    for entry in tar::Archive::new(bytes.as_slice()).entries().unwrap() {
-        let mut entry = entry.unwrap();
-        let path = into.join(entry.path().unwrap());
-        if entry.header().entry_type().is_dir() {
-            std::fs::create_dir_all(path).unwrap();
-            continue;
-        }
-        let mut file = File::create(path).unwrap();
-        let mut block = [0; 4096];
-        let mut length = 0;
-        loop {
-            let read = entry.read(&mut block).unwrap();
-            if read == 0 {
-                break;
-            }
-            if block[..read] != [0; 4096][..read] {
-                file.seek(SeekFrom::Start(length)).unwrap();
-                file.write_all(&block[..read]).unwrap();
-            }
-            length += read as u64;
-        }
-        file.set_len(length).unwrap();
-    }
+    tar::Archive::new(bytes.as_slice()).unpack(into).unwrap();
 }
