@@ -1,10 +1,12 @@
 //! Tests that written files match their plan and can be read back, and that invalid files cause errors and not panics.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
+use quorate_core::rng::Rng;
 
 use super::*;
 
@@ -50,10 +52,18 @@ fn read(file: &Bytes) -> Result<Content, BoltError> {
     Ok(content)
 }
 
+/// Random bytes up to `max`. They come from one seed, because a strategy for each byte takes longer than the tests.
+fn long_bytes(max: u8, lengths: Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+    (lengths, any::<u64>().no_shrink()).prop_map(move |(length, seed)| {
+        let mut rng = Rng::new(seed);
+        (0..length).map(|_| rng.below(u64::from(max) + 1) as u8).collect()
+    })
+}
+
 /// Small values in many pages, long keys for deep trees, values of several pages.
 fn any_content() -> impl Strategy<Value = Content> {
-    let key = prop_oneof![vec(any::<u8>(), 1..20), vec(0_u8..3, 1000..1500), vec(0_u8..2, 3000..5000)];
-    let value = prop_oneof![vec(any::<u8>(), 0..300), vec(any::<u8>(), 4000..9000)];
+    let key = prop_oneof![vec(any::<u8>(), 1..20), long_bytes(2, 1000..1500), long_bytes(1, 3000..5000)];
+    let value = prop_oneof![vec(any::<u8>(), 0..300), long_bytes(u8::MAX, 4000..9000)];
     btree_map(vec(any::<u8>(), 1..9), btree_map(key, value, 0..80), 0..5)
 }
 
