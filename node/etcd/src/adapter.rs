@@ -23,6 +23,8 @@ mod inbound;
 mod outbound;
 mod peers;
 mod relay;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod unrelated;
 

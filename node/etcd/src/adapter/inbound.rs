@@ -60,6 +60,9 @@ impl Adapter {
         if unrelated::contradicts(&message, turn.replica().raft()) {
             return self.halted = Some(unrelated::OTHER_HISTORY.to_owned());
         }
+        if unrelated::suggests_restore(&message, turn.replica().raft(), self.campaign.has_recent_leader(turn.now)) {
+            self.relay.maybe_restored = Some(from);
+        }
         let (index, log_term) = (LogIndex(message.index), Term(message.log_term));
         let (mut term, commit) = (Term(message.term), LogIndex(message.commit));
         let body = match kind {

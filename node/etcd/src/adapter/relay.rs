@@ -11,7 +11,7 @@ use prost::Message as _;
 use quorate_core::raft::Raft;
 use quorate_core::{Instant, LogIndex, NodeId, Term};
 
-use super::{Adapter, Output, Turn, unrelated};
+use super::{Adapter, Output, Turn};
 use crate::archive::{Lookup, Position, Run};
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Kind, Message};
@@ -33,8 +33,8 @@ pub enum Stalemate {
     /// This etcd ignores the entries, because it is in a later term than the last of them.
     #[error("etcd member {:x} lacks entries, but refuses them because it is in a later term", .0.0)]
     LaterTerm(NodeId),
-    /// This etcd has no entry of any leader, so it may have been restored from a backup, and must not get older entries.
-    #[error("etcd member {:x} has no entry of any leader, and may have been restored from a backup", .0.0)]
+    /// This etcd seems to have a new log. The cluster may have been restored from a backup, and must not get older entries.
+    #[error("etcd member {:x} seems to have a new log, and may have been restored from a backup", .0.0)]
     NewLog(NodeId),
     /// All voters run, but no etcd asks for this member's vote, so it cannot find out which entries this etcd lacks.
     #[error("etcd member {:x} asks for no votes, probably because it has not received a change of members", .0.0)]
@@ -59,6 +59,9 @@ pub(super) struct Relay {
     transfers: BTreeMap<NodeId, Transfer>,
     /// The etcd members whose last transfer was impossible.
     pub(super) blocked: BTreeMap<NodeId, Stalemate>,
+    /// An etcd that has shown a sign of a restore, until a leader has committed as much as this member. No etcd gets
+    /// entries meanwhile, because the logs of a restored cluster look like outdated ones once it has had a leader.
+    pub(super) maybe_restored: Option<NodeId>,
 }
 
 /// The transfer to one etcd. It has at most one lookup or one append in flight.
@@ -120,6 +123,9 @@ impl Relay {
     pub(super) fn keep(&mut self, message: Message, raft: &Raft) {
         self.transfers.clear();
         self.blocked.clear();
+        if message.commit >= raft.status().commit.0 {
+            self.maybe_restored = None;
+        }
         let mut run = Run::new(Position::new(message.log_term, message.index), message.entries);
         let Some(last) = run.entries.iter().rposition(|raw| is_in_log(raw, raft)) else { return };
         run.entries.truncate(last + 1);
@@ -133,10 +139,6 @@ impl Relay {
     /// Starts a transfer to the candidate `etcd`, if its log ends at `theirs` and is behind this member's log. `its_term` is
     /// its current term.
     pub(super) fn pass_on(&mut self, (etcd, its_term): (NodeId, Term), theirs: Position, turn: &Turn<'_>) {
-        // Once restored members have elected a leader, their logs no longer look new, but are still unrelated.
-        if self.blocked.values().any(|it| matches!(it, Stalemate::NewLog(_))) {
-            return;
-        }
         let (raft, status) = (turn.replica().raft(), turn.replica().raft().status());
         let Some((index, term)) = raft.last_possible_match(status.last, status.term) else { return };
         let ours = Position::new(term.0, index.0);
@@ -149,8 +151,8 @@ impl Relay {
             self.blocked.insert(etcd, Stalemate::LaterTerm(etcd));
             return;
         }
-        if unrelated::may_be_restored(theirs) {
-            self.blocked.insert(etcd, Stalemate::NewLog(etcd));
+        if let Some(restored) = self.maybe_restored {
+            self.blocked.insert(etcd, Stalemate::NewLog(restored));
             return;
         }
         let pause = |restarts: u32| turn.election_timeout() / 2 * (1 << restarts.min(DOUBLINGS_MAX));

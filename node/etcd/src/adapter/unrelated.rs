@@ -4,8 +4,10 @@
 use quorate_core::NodeId;
 use quorate_core::raft::{self, Raft};
 
-use crate::archive::Position;
 use crate::peer::{Kind, Message};
+
+/// The term of the entries with which etcd begins a new or restored log. Its first leader has a later term.
+const INITIAL_TERM: u64 = 1;
 
 /// The reason for halting at a message that [`contradicts`] the log.
 pub(super) const OTHER_HISTORY: &str = "etcd's leader lacks entries that this member has committed, so etcd was \
@@ -26,10 +28,25 @@ pub(super) fn is_forced(raft: &Raft) -> bool {
     !raft.has_etcds_config() && raft.status().config.members().count() == 1
 }
 
-/// Returns whether a log that ends at `end` may be one that a restore has created. Such a log has the same positions as the
-/// start of the former cluster's log, all in term 1, so that cluster's entries would seem to continue it.
-pub(super) fn may_be_restored(end: Position) -> bool {
-    end.term == 1
+/// Returns whether `message` suggests that its sender was restored from a backup. A restored log has the same positions as
+/// the start of the former cluster's log, so that cluster's entries would seem to continue it.
+///
+/// A restored cluster can elect a leader before this member hears a vote request, so a leader's messages count too.
+pub(super) fn suggests_restore(message: &Message, raft: &Raft, has_recent_leader: bool) -> bool {
+    let status = raft.status();
+    // A leader of a later term is checked by `contradicts`, and messages from the known leader may just be late.
+    let repeats_a_term = || {
+        let committed = raft.last_possible_match(status.commit, status.term);
+        let is_known = has_recent_leader && message.term == status.term.0;
+        !is_known && committed.is_some_and(|(_, term)| message.term <= term.0)
+    };
+    match message.kind() {
+        Kind::PreVote | Kind::Vote => message.log_term == INITIAL_TERM,
+        Kind::Append => message.log_term == INITIAL_TERM && repeats_a_term(),
+        // A heartbeat has no commit index until this member has acknowledged an entry to that leader.
+        Kind::Heartbeat => message.commit == 0 && repeats_a_term(),
+        _ => false,
+    }
 }
 
 /// Returns whether `message` comes from a current leader that lacks a committed entry, which Raft rules out. (Raft §5.4.3)
