@@ -66,6 +66,8 @@ pub(crate) struct Quorate {
     hash_asked: Option<Instant>,
     /// The true time at which the adapter last reported a stalemate.
     pub(crate) stalemate_reported: Option<Nanos>,
+    /// The true time of the last message that a restored etcd could have sent as well.
+    pub(crate) new_log_heard: Option<Nanos>,
     disk: Disk,
     archive: (Writer<SimDisk>, Reader<SimDisk>),
     /// The entries to archive before the next write to the log.
@@ -98,6 +100,7 @@ impl Quorate {
             is_hash_wanted: false,
             hash_asked: None,
             stalemate_reported: None,
+            new_log_heard: None,
             disk: disk.clone(),
             archive: disk.open_archive(),
             runs: Vec::new(),
@@ -108,6 +111,11 @@ impl Quorate {
     /// Returns the adapter's status, until the member refuses etcd's protocol.
     pub(crate) fn following(&self) -> Option<&Status> {
         self.adapter.as_ref().map(Adapter::status).filter(|status| !status.is_switched)
+    }
+
+    /// Returns whether the adapter reports that etcd may have been restored.
+    pub(crate) fn suspects_restore(&self) -> bool {
+        matches!(self.adapter.as_ref().and_then(Adapter::stalemate), Some(adapter::Stalemate::NewLog(_)))
     }
 
     fn flush_archive(&mut self) {
@@ -145,7 +153,12 @@ impl Quorate {
             _ if !follows_etcd => cx.send(from, Packet::Gone),
             Packet::Dial => {}
             Packet::Etcd(bytes) => {
-                return Some(adapter::Input::Message(Message::decode(bytes).expect("the sender has encoded it")));
+                let message = Message::decode(bytes).expect("the sender has encoded it");
+                let is_unacknowledged = message.kind() == peer::Kind::Heartbeat && message.commit == 0;
+                if message.log_term == 1 || (is_unacknowledged && message.term <= self.log_position().0) {
+                    self.new_log_heard = Some(cx.now);
+                }
+                return Some(adapter::Input::Message(message));
             }
             Packet::Snapshot(message, _) if cx.oracles.log.is_untranslatable_through(message.index) => {
                 return Some(adapter::Input::Unsupported("the snapshot has keys of API version 2".into()));

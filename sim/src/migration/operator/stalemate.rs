@@ -57,8 +57,11 @@ impl World {
         for id in voters {
             let Software::Quorate(quorate, disk) = &self.machine(*id).software else { continue };
             let ours @ (last_term, _) = quorate.log_position();
+            // The member may have missed the last messages of the leader, which would have ended its suspicion.
+            let has_heard_new_log = quorate.new_log_heard.is_some_and(|at| at + SECOND > self.oracles.last_commit.0);
             let has_cause = their_term > last_term
                 || theirs.0 == 1
+                || (has_heard_new_log && quorate.suspects_restore())
                 || !etcd.asks_for_vote(*id)
                 || theirs < disk.originals_after.get()
                 || self.oracles.log.is_of_quorate(Term(last_term));
