@@ -355,6 +355,16 @@ mod tests {
         assert!(network.send(1, 0, 1, Lane::Frames, 60_000).first.unwrap() < SECOND);
     }
 
+    /// The `replication` oracle excuses a leader while its link is busy.
+    #[test]
+    fn only_a_link_with_limited_bandwidth_is_busy() {
+        let mut network = network(Quality { delay_min: 5 * SECOND, ..Quality::HEALTHY });
+        network.degrade(LinkSelector { from: Some(1), to: None }, Quality { bandwidth: 1_000, ..Quality::PERFECT });
+        network.send(0, 0, 1, Lane::Frames, 60_000);
+        network.send(0, 1, 0, Lane::Frames, 60_000);
+        assert_eq!((network.busy_until(0, 1), network.busy_until(1, 0)), (0, 60 * SECOND));
+    }
+
     #[test]
     fn bandwidth_delays_later_messages_of_the_same_lane() {
         let mut network = network(Quality { bandwidth: 1_000_000, delay_tail: 0, ..Quality::HEALTHY });

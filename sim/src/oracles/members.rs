@@ -46,7 +46,7 @@ impl Oracles {
                     self.terms.check_message(to, raft.status(), sender, message)?;
                 }
                 if raft.status().role == Role::Leader {
-                    // Heartbeats overtake the entries that are queued on a slow link.
+                    // Heartbeats overtake the entries that are queued for bandwidth. A link without a limit is never busy.
                     let soon = now + env.setup.knobs.heartbeat;
                     let is_sending = env.machine_of(sender).is_some_and(|it| env.network.busy_until(to, it) > soon);
                     let is_ready = !is_sending && !process.can_apply() && !machine.damage.is_unreliable();
