@@ -5,14 +5,18 @@ use quorate_sim::migration::{Count, Counts, run};
 #[test]
 fn a_few_seeds_pass_and_reach_every_important_situation() {
     let mut counts = Counts::default();
-    for seed in 0..50 {
+    let mut missed = Count::ALL.to_vec();
+    missed.retain(|it| ![Count::Stalemates, Count::Undecided].contains(it));
+    for seed in 0..200 {
         let report = run(seed, false);
         assert_eq!(report.violation, None, "seed {seed}");
         counts.merge(&report.counts);
+        missed.retain(|it| counts.get(*it) == 0);
+        if seed >= 50 && missed.is_empty() {
+            return;
+        }
     }
-    let rare = [Count::Stalemates, Count::Undecided];
-    let missed: Vec<_> = Count::ALL.iter().filter(|it| counts.get(**it) == 0 && !rare.contains(it)).collect();
-    assert!(missed.is_empty(), "{missed:?} were never reached:\n{counts}");
+    panic!("{missed:?} were never reached:\n{counts}");
 }
 
 #[test]

@@ -16,15 +16,27 @@ fn run_without_violation(setup: Setup) -> Totals {
     report.totals
 }
 
+/// Returns the runs of all seeds, with a duration of this many seconds.
+fn setups(seconds: u64) -> impl Iterator<Item = Setup> {
+    (0..).map(move |seed| Setup::draw_with(seed, Some(seconds * SECOND)))
+}
+
+/// Runs `count` setups, and up to four times as many until their totals are enough. Any change to the simulated code can
+/// move a rare event to another seed.
+fn run_until(setups: impl Iterator<Item = Setup>, count: usize, is_enough: impl Fn(&Totals) -> bool) {
+    let mut totals = Totals::default();
+    for (done, setup) in (1..=4 * count).zip(setups) {
+        totals.add(&run_without_violation(setup));
+        if done >= count && is_enough(&totals) {
+            return;
+        }
+    }
+    panic!("these seeds test too little:\n{totals}");
+}
+
 #[test]
 fn a_few_seeds_keep_every_promise() {
-    let mut totals = Totals::default();
-    for seed in 0..12 {
-        totals.add(&run_without_violation(Setup::draw_with(seed, Some(20 * SECOND))));
-    }
-    for (label, count) in totals.rare() {
-        assert!(count > 0, "no {label} in these seeds:\n{totals}");
-    }
+    run_until(setups(20), 12, |totals| totals.rare().into_iter().all(|(_, count)| count > 0));
 }
 
 #[test]
@@ -40,17 +52,15 @@ fn without_faults_most_requests_succeed_and_the_leader_stays() {
 
 #[test]
 fn a_control_plane_lists_watches_and_writes_conditionally() {
-    let planes = (0..).map(|seed| Setup::draw_with(seed, Some(20 * SECOND))).filter(|it| it.controllers() > 0);
-    let mut totals = Totals::default();
-    planes.take(4).for_each(|setup| totals.add(&run_without_violation(setup)));
-    let caches = totals.caches;
-    assert!(caches.lists > 0 && caches.pages > caches.lists, "{totals}");
-    assert!(caches.writes_won > 100 && caches.writes_lost > 0 && caches.caches_compared > 1_000, "{totals}");
+    run_until(setups(20).filter(|it| it.controllers() > 0), 4, |Totals { caches, .. }| {
+        let has_listed = caches.lists > 0 && caches.pages > caches.lists;
+        has_listed && caches.writes_won > 100 && caches.writes_lost > 0 && caches.caches_compared > 1_000
+    });
 }
 
 /// The first seed that `is_wanted`, for a run of this many seconds.
 fn first(seconds: u64, is_wanted: impl Fn(&Setup) -> bool) -> Setup {
-    (0..).map(|seed| Setup::draw_with(seed, Some(seconds * SECOND))).find(is_wanted).expect("one in many")
+    setups(seconds).find(is_wanted).expect("one in many")
 }
 
 /// The leader sends one entry at a time, so it must keep the others until the follower has them.
@@ -77,16 +87,12 @@ fn every_kind_of_call_succeeds_on_a_healed_cluster() {
 
 #[test]
 fn the_corrupt_alarm_of_an_operator_stops_writes() {
-    let mut setup = first(30, |it| CorruptAlarms::draw(it).until > 0 && !it.policies.auth);
-    setup.schedule.clear();
-    let totals = run_without_violation(setup);
-    assert!(totals.corrupt_refusals > 0, "{totals}");
+    let alarmed = setups(30).filter(|it| CorruptAlarms::draw(it).until > 0 && !it.policies.auth);
+    run_until(alarmed.map(|it| Setup { schedule: Vec::new(), ..it }), 1, |totals| totals.corrupt_refusals > 0);
 }
 
 #[test]
 fn clients_send_long_keys_and_large_values() {
-    let totals = run_without_violation(first(10, |it| {
-        Extremes::draw(it).has_large_requests && !it.policies.restricts_clients()
-    }));
-    assert!(totals.extreme_requests > 0, "{totals}");
+    let extreme = setups(10).filter(|it| Extremes::draw(it).has_large_requests && !it.policies.restricts_clients());
+    run_until(extreme, 1, |totals| totals.extreme_requests > 0);
 }
