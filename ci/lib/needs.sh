@@ -50,6 +50,13 @@ need() {
         ;;
       helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
       docker-compose) from_conda docker-compose==5.5.1 ;;
+      llvm-tools)
+        # Only the tools of rustc's own LLVM version can read its coverage profiles. rustup may have installed them.
+        local bin
+        bin=$(rustc --print target-libdir)/../bin
+        PATH=$bin:$PATH
+        [ -x "$bin/llvm-cov" ] || from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
+        ;;
       actionlint) from_conda actionlint==1.7.12 ;;
       coredns==* | postgresql==* | traefik==* | vault==*) from_conda "$name" ;;
       patroni==*) from_pypi patroni --constraint ci/apps/scenarios/constraints.txt "patroni[etcd3,psycopg3]==${name#*==}" ;;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the simulator and runs a campaign: every seed of a range once, and a tenth of them again to check determinism.
-# Before that, it simulates a fixed set of moves from etcd, and runs a fixed set of seeds of the liveness mode.
+# Before that, it simulates a fixed set of migrations from etcd, and runs a fixed set of seeds of the liveness mode.
 #   ci/sim/campaign.sh [A..B] [--shard I/N] [--minutes M] [--ledger DIR] [--require-marks]
 # The arguments are those of `quorate-sim campaign`, which docs/reference/quorate-sim.md describes.
 #   JOBS: the number of seeds that run in parallel (default: one per core)
@@ -16,7 +16,7 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 # Counting marks is almost free: a seed takes a third of a second, and hits only a few thousand marks.
 need quorate-sim-marks || exit 3
-"$SIM_BIN" move --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
+"$SIM_BIN" migration --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
 "$SIM_BIN" liveness --seeds 0..64 --jobs "${JOBS:-$(nproc)}"
 
 defaults=(--ledger "$target/sim" --jobs "${JOBS:-$(nproc)}")
