@@ -132,3 +132,31 @@ fn large_proposals_are_rejected_while_one_that_has_timed_out_is_still_on_its_way
     cluster.run(100 * MILLI);
     assert!(matches!(cluster.answer(follower, accepted), Some(Ok(_))));
 }
+
+#[test]
+fn a_leader_limits_its_uncommitted_entries_while_the_disks_of_a_quorum_hang() {
+    for is_forwarded in [false, true] {
+        let small = |id| Config { raft: raft::Config { inflight_bytes_max: 1000, ..config(id).raft }, ..config(id) };
+        let mut cluster = Cluster::with(3, small, &Arc::default()).elected();
+        let leader = cluster.leader();
+        let called = if is_forwarded { cluster.follower() } else { leader };
+        cluster.members.iter_mut().for_each(|(id, member)| member.slow_disk = *id != leader);
+        for _ in 0..30 {
+            cluster.ask(called, large_put());
+            cluster.run(100 * MILLI);
+        }
+        let status = cluster.members[&leader].replica.raft().status();
+        assert_eq!(status.last.0 - status.commit.0, 4, "four entries exceed 64 windows");
+        let rejected = cluster.ask(leader, large_put());
+        assert_eq!(cluster.answer(leader, rejected), Some(&Err(Error::TooManyRequests)));
+
+        for id in [1, 2, 3].map(NodeId) {
+            member(&mut cluster, id).slow_disk = false;
+            cluster.write(id);
+        }
+        cluster.run(1000 * MILLI);
+        let accepted = cluster.ask(called, large_put());
+        cluster.run(100 * MILLI);
+        assert!(matches!(cluster.answer(called, accepted), Some(Ok(_))));
+    }
+}

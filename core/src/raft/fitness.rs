@@ -9,7 +9,8 @@ use crate::{LogIndex, NodeId};
 /// may be slow too, or may lack entries.
 const SKIPPED_CAMPAIGNS_MAX: u32 = 3;
 
-/// The limit on a follower's committed but unapplied entries, as a multiple of [`super::Config::inflight_bytes_max`].
+/// The limit on a follower's committed but unapplied entries, and on a leader's uncommitted entries, as a multiple of
+/// [`super::Config::inflight_bytes_max`].
 const BACKLOG_WINDOWS_MAX: u64 = 64;
 
 /// How suitable this member is as a leader.
@@ -43,6 +44,13 @@ impl Raft {
         self.backlog_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
             && !self.is_state_damaged
             && self.etcd_incarnation.is_none()
+    }
+
+    /// Returns whether this member is a leader with too many entries that are not committed, or not on its own disk. If
+    /// a quorum answers heartbeats but cannot sync, every retry of a client would otherwise stay in memory.
+    pub(crate) fn is_log_full(&self) -> bool {
+        let waiting_bytes = self.log.unapplied_bytes() - self.backlog_bytes;
+        self.leader.is_some() && waiting_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
     }
 
     /// Returns the recently active voters to which this leader can transfer its leadership, with their match indexes.

@@ -42,6 +42,8 @@ pub(super) struct Log {
     applied: LogIndex,
     /// The total [`cost`] of the entries `start + 1 ..= applied`.
     applied_bytes: u64,
+    /// The total [`cost`] of all entries.
+    bytes: u64,
 }
 
 impl Log {
@@ -57,6 +59,7 @@ impl Log {
             unpersisted: VecDeque::new(),
             applied: start,
             applied_bytes: 0,
+            bytes: 0,
         };
         for entry in entries {
             log.append(entry, WriteId(0));
@@ -93,6 +96,11 @@ impl Log {
     /// Returns the total [`cost`] of the applied entries that are still in memory.
     pub(super) fn applied_bytes(&self) -> u64 {
         self.applied_bytes
+    }
+
+    /// Returns the total [`cost`] of the entries after the applied index.
+    pub(super) fn unapplied_bytes(&self) -> u64 {
+        self.bytes - self.applied_bytes
     }
 
     /// Returns the latest configuration. A configuration is active as soon as it is appended, even before it is
@@ -196,6 +204,7 @@ impl Log {
             Some((last, to)) if *last == write => *to = entry.index,
             _ => self.unpersisted.push_back((write, entry.index)),
         }
+        self.bytes += cost(&entry);
         self.entries.push_back(entry);
     }
 
@@ -204,7 +213,9 @@ impl Log {
     pub(super) fn truncate(&mut self, from: LogIndex) {
         assert!(from > self.applied, "truncated at {from}, but {} is applied", self.applied);
         let keep = LogIndex(from.0 - 1);
-        self.entries.truncate(usize::try_from(keep.0 - self.start.0).expect("an index in memory fits"));
+        while self.last() > keep {
+            self.bytes -= cost(&self.entries.pop_back().expect("unapplied entries are in memory"));
+        }
         while self.runs.back().is_some_and(|(_, first)| *first > keep) {
             self.runs.pop_back();
         }
@@ -281,6 +292,7 @@ impl Log {
         while self.start < index {
             let entry = self.entries.pop_front().expect("applied entries are in memory");
             self.applied_bytes -= cost(&entry);
+            self.bytes -= cost(&entry);
             self.start = entry.index;
         }
         self.start_term = term;
@@ -300,6 +312,7 @@ impl Log {
     /// Asserts that the entries are contiguous and that the fields derived from them are consistent. This takes O(n)
     /// time.
     pub(super) fn check_deep(&self) {
+        assert_eq!(self.bytes, self.entries.iter().map(cost).sum::<u64>(), "the size of the entries");
         let mut last = (self.start_term, self.start);
         let mut runs = Vec::new();
         let mut configs = 1;

@@ -339,7 +339,8 @@ impl Replica {
             return self.respond(id, Err(error), out);
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
-        if lag > self.config.apply_lag_max || !self.proposals.has_room(codec::encoded_len(&command)) {
+        let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full();
+        if is_behind || !self.proposals.has_room(codec::encoded_len(&command)) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
@@ -398,14 +399,14 @@ impl Replica {
         !self.proposals.is_refused
     }
 
-    /// Handles [`PeerMessage::Forward`] by queueing the commands. Drops them if the queue is full, or if this member is
-    /// not the leader and cannot relay them.
+    /// Handles [`PeerMessage::Forward`] by queueing the commands. Drops them if the queue or the log is full, or if this
+    /// member is not the leader and cannot relay them.
     pub(super) fn on_forward(&mut self, from: NodeId, commands: Vec<Blob>, hops: u8) {
         let is_for_another = !self.leads();
         let has_no_way = self.status.leader.is_none_or(|leader| leader == from) || hops >= HOPS_MAX;
         let held_bytes = self.proposals.held_bytes;
         let is_full = if is_for_another { self.proposals.is_full() } else { held_bytes >= WAITING_BYTES_MAX };
-        if is_full || is_for_another && has_no_way {
+        if is_full || self.raft.is_log_full() || is_for_another && has_no_way {
             reach!(ForwardDropped);
             return; // The proposer is not notified, so its requests time out unless it resubmits them.
         }
