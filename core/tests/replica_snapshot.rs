@@ -49,6 +49,17 @@ fn left_behind() -> (Cluster, NodeId, NodeId) {
 }
 
 #[test]
+fn a_leader_that_cannot_read_a_snapshot_hands_over_to_a_member_that_can() {
+    let (mut cluster, leader, lagging) = left_behind();
+    cluster.members.get_mut(&leader).unwrap().hung_reads = true;
+    cluster.run(55_000 * MILLI);
+    assert_eq!((cluster.leader(), cluster.members[&lagging].restored), (leader, 0));
+    cluster.run(15_000 * MILLI);
+    assert_ne!(cluster.leader(), leader);
+    assert_eq!(cluster.members[&lagging].restored, 1);
+}
+
+#[test]
 fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     // A former bug: the log was compacted beyond the snapshot, and the transfer began again with a newer one, for ever.
     let (mut cluster, leader, lagging) = left_behind();

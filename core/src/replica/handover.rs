@@ -2,7 +2,7 @@
 //!
 //! Heartbeats wait for neither the disk nor the applier, so no follower would replace such a leader. Yet only the leader
 //! expires leases, compacts and changes the membership, and all of that needs its applied state. The leader therefore
-//! compares itself with the others in three stages, one for each [`HandoverReason`]. `lag.rs` has the measurement.
+//! compares itself with the others in three stages: syncing, committing and applying. `lag.rs` has the measurement.
 //!
 //! Match indexes show what the followers have synced, and state hashes show what they have applied. A leader whose
 //! applier is late asks for their latest hashes. Earlier releases ignore that request, but send a hash every
@@ -36,6 +36,8 @@ pub enum HandoverReason {
     SlowApply,
     /// Too few of the voters that the leader reaches are syncing entries. A follower may reach more of them.
     NoCommit,
+    /// A follower needs a snapshot, but the leader's disk does not return its rows.
+    SlowRead,
 }
 
 impl fmt::Display for HandoverReason {
@@ -44,6 +46,7 @@ impl fmt::Display for HandoverReason {
             Self::SlowLog => "this member syncs its log much more slowly than the others; check its disk",
             Self::SlowApply => "this member applies entries much more slowly than the others; check its disk and CPU",
             Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
+            Self::SlowRead => "this member cannot read the snapshot that a follower needs; check its disk",
         })
     }
 }
@@ -143,7 +146,8 @@ impl Replica {
             false => Fitness::Fit,
         });
 
-        if waited.max(pace.commit.waited(now)) >= heartbeat && now >= pace.next_comparison && self.leads() {
+        let is_late = waited.max(pace.commit.waited(now)) >= heartbeat || self.is_snapshot_read_stuck();
+        if is_late && now >= self.pace.next_comparison && self.leads() {
             self.pace.next_comparison = now + heartbeat;
             self.observe_followers(out);
             if let Some(reason) = self.handover_reason().filter(|_| now >= self.pace.next_attempt) {
@@ -185,6 +189,8 @@ impl Replica {
             Some(HandoverReason::SlowLog)
         } else if pace.apply.sustained(self.now, late) >= lag_max {
             Some(HandoverReason::SlowApply)
+        } else if self.is_snapshot_read_stuck() {
+            Some(HandoverReason::SlowRead)
         } else {
             // Slow commits are not enough, because the successor may well find no quorum.
             let is_stuck = pace.commit.current(self.now) >= lag_max;

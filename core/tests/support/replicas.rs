@@ -26,6 +26,8 @@ pub(crate) struct Member {
     /// Writes under way; persisted at once unless `slow_disk`.
     pub(crate) writes: VecDeque<WriteId>,
     pub(crate) slow_disk: bool,
+    /// Reads of a snapshot's rows never finish.
+    pub(crate) hung_reads: bool,
     /// The entries that wait for the applier while it is stalled.
     pub(crate) stalled_applier: Option<Vec<Entry>>,
     pub(crate) responses: BTreeMap<RequestId, Result<Response, Error>>,
@@ -138,6 +140,7 @@ impl Member {
             rows,
             writes,
             slow_disk: false,
+            hung_reads: false,
             stalled_applier: None,
             responses,
             snapshots: BTreeMap::new(),
@@ -258,6 +261,7 @@ impl Cluster {
                 Output::Diverged { .. } => member.diverged = Some(self.now),
                 Output::Repaired => member.diverged = None,
                 Output::Excluded => member.excluded = Some(self.now),
+                Output::ReadSnapshot { .. } if member.hung_reads => {}
                 Output::ReadSnapshot { snapshot, to } => {
                     let input = member.read_snapshot(snapshot, to);
                     self.step(at, input);

@@ -20,6 +20,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// to a follower that answers no heartbeats. Raft requests a new snapshot when it hears from the follower again.
 const FAILURES_MAX: u32 = 15;
 
+/// A leader hands over if its disk has not returned a chunk's rows after this time. It cannot cancel the read, so a retry
+/// would only queue behind it.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The size of the first chunk with rows, and the size to which chunks shrink on a slow link.
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 
@@ -41,6 +45,8 @@ pub(in crate::replica) struct SnapshotSender {
     is_read: bool,
     /// The chunk that is waiting for an acknowledgement, or `None` while rows are being read.
     in_flight: Option<InFlight>,
+    /// When rows were last requested.
+    read_began: Instant,
     /// A chunk takes no further row once it has this many bytes.
     chunk_bytes: usize,
     /// The shortest time in which a chunk was acknowledged.
@@ -58,7 +64,7 @@ struct InFlight {
 }
 
 impl SnapshotSender {
-    fn new(id: SnapshotId) -> Self {
+    fn new(id: SnapshotId, now: Instant) -> Self {
         Self {
             id,
             probe: None,
@@ -66,6 +72,7 @@ impl SnapshotSender {
             rows: VecDeque::new(),
             is_read: false,
             in_flight: None,
+            read_began: now,
             chunk_bytes: CHUNK_BYTES_MIN,
             round_trip: CHUNK_TIMEOUT,
         }
@@ -78,6 +85,7 @@ impl SnapshotSender {
     /// Returns the output that sends the next chunk, or that reads its rows.
     fn advance(&mut self, to: NodeId, now: Instant) -> Output {
         let Some(mut chunk) = self.probe.clone().filter(|_| self.is_read || !self.rows.is_empty()) else {
+            self.read_began = now;
             return Output::ReadSnapshot { snapshot: self.id, to };
         };
         if self.sequence > 0 {
@@ -120,8 +128,13 @@ impl Replica {
         }
         self.snapshots_sent += 1;
         let id = SnapshotId { member: self.member, boot_id: self.config.boot_id, number: self.snapshots_sent };
-        self.senders.insert(to, SnapshotSender::new(id));
+        self.senders.insert(to, SnapshotSender::new(id, self.now));
         out.push(Output::ReadSnapshot { snapshot: id, to });
+    }
+
+    /// Returns whether a transfer has been waiting for this member's disk for [`READ_TIMEOUT`].
+    pub(in crate::replica) fn is_snapshot_read_stuck(&self) -> bool {
+        self.senders.values().any(|sender| sender.in_flight.is_none() && self.now >= sender.read_began + READ_TIMEOUT)
     }
 
     /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
