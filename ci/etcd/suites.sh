@@ -37,6 +37,10 @@ one() {
     "$build/$suite.test" -test.run="^$test\$" -test.v -test.timeout=150s -bin-dir="$out/bin") >"$log" 2>&1 </dev/null || true
   rm -rf "$room"
   verdict=$(sed -n "s/^--- \(PASS\|FAIL\|SKIP\): $test .*/\1/p" "$log")
+  # Some tests delete the data directory without waiting for the server, which writes its log stamp when it stops. Such a
+  # test has passed if it reports nothing else.
+  local cleanup='TempDir RemoveAll cleanup: .*/member: directory not empty$'
+  if grep -q "$cleanup" "$log" && ! grep -qvE "^(=== RUN|--- FAIL|FAIL$)|$cleanup" "$log"; then verdict=PASS; fi
   echo "${verdict:-FAIL} $suite $test" | tee -a "$out/results"
 }
 export -f one
