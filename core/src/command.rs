@@ -1,12 +1,14 @@
-//! The commands that log entries carry to the store, and their results.
+//! The commands of the v3 API, and their results. These enums are complete: a new kind of change is a new variant of
+//! [`Operation`](crate::operation::Operation).
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bincode::{Decode, Encode};
 
-use crate::auth::{AuthCommand, Author};
+use crate::auth::AuthCommand;
 use crate::blob::Source;
+pub use crate::compat::Envelope;
 use crate::request::{
     Alarm, DeleteRangeRequest, DeleteRangeResult, Lease, Member, MemberChange, PutRequest, PutResult, TxnRequest,
     TxnResult,
@@ -30,56 +32,13 @@ impl Origin {
     pub fn boot_id(self) -> BootId {
         BootId::from_field(self.incarnation)
     }
-
-    /// Returns the origin for the entry at `index` of a log that etcd wrote before the cluster migrated to Quorate.
-    ///
-    /// Such an entry was proposed only once, so it is not deduplicated. It does not change the state hash, because one
-    /// member's state may already include it at the conversion while another member still has to apply it.
-    #[must_use]
-    pub fn in_etcd(index: LogIndex) -> Self {
-        Self { member: NodeId(0), incarnation: Incarnation(0), sequence: index.0 }
-    }
-
-    /// Returns the origin for the entry at `index` that a member has received from an etcd leader. `proposal` is the
-    /// boot ID and the sequence number of the Quorate process that proposed it, unless an etcd did.
-    #[must_use]
-    pub fn followed(index: LogIndex, proposal: Option<(BootId, u64)>) -> Self {
-        let (boot_id, sequence) = proposal.unwrap_or((BootId(u64::MAX), index.0));
-        Self { member: NodeId(0), incarnation: boot_id.to_field(), sequence }
-    }
-
-    /// Whether this origin was created by [`Origin::followed`].
-    #[must_use]
-    pub fn is_followed(self) -> bool {
-        self.is_in_etcd() && self.incarnation != Incarnation(0)
-    }
-
-    /// Whether this origin was created by [`Origin::in_etcd`] or [`Origin::followed`]. Such origins have member ID 0,
-    /// which no real member has.
-    #[must_use]
-    pub fn is_in_etcd(self) -> bool {
-        self.member == NodeId(0)
-    }
 }
 
-/// A command with its origin and author. A [`Payload::Command`](crate::entry::Payload::Command) contains an encoded
-/// envelope.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[bincode(decode_context = "Source")]
-pub struct Envelope {
-    /// The ID of the proposal.
-    pub origin: Origin,
-    /// The command.
-    pub command: Command,
-    /// The identity whose permissions are checked when the command is applied.
-    pub author: Author,
-}
-
-/// A change to the replicated state.
+/// A change to the replicated state of the v3 API.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
 pub enum Command {
-    /// Writes one key. (etcd: Put) A put of the empty key [carries a v2 command](Command::to_v2) instead.
+    /// Writes one key. (etcd: Put)
     Put(PutRequest),
     /// Deletes a range of keys. (etcd: DeleteRange)
     DeleteRange(DeleteRangeRequest),
@@ -118,35 +77,6 @@ pub enum Command {
     Members(MemberChange),
 }
 
-impl Command {
-    /// Returns the feature level that the cluster must have before this command may be proposed.
-    ///
-    /// The commands of the first build have level 0, which every cluster starts with. A new kind of command, or the use
-    /// of a new field in an existing command, needs a new level. That level then becomes
-    /// [`FEATURE_LEVEL`](crate::entry::FEATURE_LEVEL).
-    #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Put(_) if self.is_v2() => crate::v2::LEVEL,
-            Self::Put(_)
-            | Self::DeleteRange(_)
-            | Self::Txn(_)
-            | Self::Compact { .. }
-            | Self::LeaseGrant(_)
-            | Self::LeaseRevoke(_)
-            | Self::LeaseExpire(_)
-            | Self::LeaseCheckpoint(_)
-            | Self::Publish(_)
-            | Self::RaiseFeatureLevel(_)
-            | Self::RaiseAlarm(_)
-            | Self::ClearAlarm(_)
-            | Self::Downgrade(_)
-            | Self::Auth(_)
-            | Self::Members(_) => FeatureLevel(0),
-        }
-    }
-}
-
 /// The result of a successful [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]
@@ -165,8 +95,7 @@ pub enum Outcome {
     /// The result of [`Command::LeaseRevoke`]: the store's revision after the lease's keys were deleted.
     LeaseRevoke(Revision),
     /// The result of a command that returns no data: a change to users or roles, a downgrade, or a command that members
-    /// propose on their own. It also replaces the result of a write that was applied, if that result exceeds the
-    /// [limits](crate::store::Store::limit_replies).
+    /// propose on their own.
     Done,
     /// The alarm that [`Command::RaiseAlarm`] raised, or the alarms that [`Command::ClearAlarm`] cleared.
     Alarms(Vec<Alarm>),

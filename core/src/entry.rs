@@ -27,7 +27,7 @@ pub struct Entry {
 pub enum Payload {
     /// A no-op, which a new leader appends as its first entry. (Raft §8)
     Empty,
-    /// An encoded [`Envelope`](crate::command::Envelope). Raft does not interpret it.
+    /// An encoded [`Proposal`](crate::operation::Proposal). Raft does not interpret it.
     Command(Blob),
     /// A new cluster configuration. It takes effect as soon as it is appended. (Raft §6)
     Config(Configuration),
@@ -180,5 +180,5 @@ pub struct Recovered {
 pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 
 /// The highest feature level that this build supports. Increment it when you add a command or a peer message, or change
-/// the meaning of one. See [`Command::level`](crate::command::Command::level).
+/// the meaning of one. See [`Operation::level`](crate::operation::Operation::level).
 pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(4);

@@ -12,14 +12,14 @@
 //! | [`watch::WatchHub`] | Delivers the store's events to watchers, exactly once, in order and with bounded memory. |
 //! | [`v2::State`] | The data of etcd's v2 API, which is a part of the store. |
 //!
-//! [`request`] and [`command`] define the operations, [`rows`] is the interface to the storage engine, and
-//! [`format`](mod@format) contains the write-ahead log format and the codec for stored and sent values.
+//! [`operation`], [`command`] and [`request`] define the operations, [`rows`] is the interface to the storage engine,
+//! and [`format`](mod@format) contains the write-ahead log format and the codec for stored and sent values.
 //!
 //! # Example: the driver loop
 //!
 //! This driver runs a one-member cluster in memory. The member elects itself, commits a put and serves a linearizable
-//! read. Each [`Output`](replica::Output) asks the driver to do something, and the driver reports completion with an
-//! [`Input`](replica::Input). A put takes three steps:
+//! read. Each [`Output`](replica::io::Output) asks the driver to do something, and the driver reports completion with an
+//! [`Input`](replica::io::Input). A put takes three steps:
 //!
 //! | Input | Resulting output | What the driver does |
 //! |---|---|---|
@@ -34,8 +34,10 @@
 //! use quorate_core::command::{Command, Outcome};
 //! use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Record, Recovered, RecoveryState};
 //! use quorate_core::error::Error;
+//! use quorate_core::operation::OperationResult;
 //! use quorate_core::raft::{self, Role};
-//! use quorate_core::replica::{Config, Input, Output, Replica, Request, Response};
+//! use quorate_core::replica::io::{Input, Output, Request, Response};
+//! use quorate_core::replica::{Config, Replica};
 //! use quorate_core::request::{KeyRange, PutRequest, PutResult, RangeRequest};
 //! use quorate_core::rows::MemRows;
 //! use quorate_core::store::Store;
@@ -55,7 +57,7 @@
 //!         let mut inputs = VecDeque::from([input]);
 //!         let mut outputs = Vec::new();
 //!         while let Some(input) = inputs.pop_front() {
-//!             self.replica.step(now, input, &mut outputs);
+//!             self.replica.handle(now, input, &mut outputs);
 //!             for output in outputs.drain(..) {
 //!                 match output {
 //!                     Output::Persist { write, records } => {
@@ -63,7 +65,7 @@
 //!                         inputs.push_back(Input::Persisted { write });
 //!                     }
 //!                     Output::Apply { entries } => {
-//!                         let batch = self.store.apply(&entries, &self.rows);
+//!                         let batch = self.store.execute(&entries, &self.rows);
 //!                         self.rows.write(&batch.writes);
 //!                         let durable = batch.applied.index;
 //!                         inputs.push_back(Input::Applied { applied: batch.applied, durable });
@@ -133,9 +135,9 @@
 //!     ignore_value: false,
 //!     ignore_lease: false,
 //! };
-//! driver.run(now, Input::Requests(vec![(RequestId(1), Request::Command(Command::Put(put)))]));
+//! driver.run(now, Input::Requests(vec![(RequestId(1), Request::Command(Command::Put(put).into()))]));
 //! let result = PutResult { revision: Revision(2), prev_kv: None };
-//! assert_eq!(driver.responses[&RequestId(1)], Ok(Response::Outcome(Outcome::Put(result))));
+//! assert_eq!(driver.responses[&RequestId(1)], Ok(Response::Outcome(OperationResult::V3(Outcome::Put(result)))));
 //! let (applied, _) = driver.store.applied();
 //! assert!(driver.wal.iter().any(|record| matches!(record, Record::Entry(entry) if entry.index == applied)));
 //!
@@ -161,11 +163,13 @@ mod macros;
 pub mod auth;
 pub mod blob;
 pub mod command;
+mod compat;
 pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]
 pub mod format;
 pub mod mutant;
+pub mod operation;
 pub mod parallel;
 #[cfg(not(feature = "mutants"))]
 pub mod raft;
@@ -173,6 +177,7 @@ pub mod reach;
 #[cfg(not(feature = "mutants"))]
 pub mod replica;
 pub mod request;
+mod reserved;
 pub mod rng;
 pub mod rows;
 #[cfg(not(feature = "mutants"))]

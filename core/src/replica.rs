@@ -1,8 +1,8 @@
 //! The member logic on top of Raft: client requests, linearizable reads, lease expiry, snapshot transfer and state hash
 //! comparison.
 //!
-//! A [`Replica`] is a state machine without I/O. Its caller, the *driver*, passes [`Input`]s to [`Replica::step`] and
-//! executes the resulting [`Output`]s. A step never accesses stored values and never runs for long. Work that is slow
+//! A [`Replica`] is a state machine without I/O. Its caller, the *driver*, passes [`io::Input`]s to [`Replica::handle`] and
+//! executes the resulting [`io::Output`]s. A step never accesses stored values and never runs for long. Work that is slow
 //! or needs the store is delegated to the *applier*, which owns the store: the replica emits an output, and the result
 //! returns as an input.
 //!
@@ -16,16 +16,16 @@ use core::time::Duration;
 
 use crate::auth::Author;
 use crate::command::{Command, Outcome};
-use crate::entry::{Entry, Record, Recovered};
+use crate::entry::Recovered;
 use crate::error::Error;
+use crate::operation::{Operation, OperationResult};
 use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
-use crate::store::{Applied, LeaseRecord, Members};
-use crate::{
-    Blob, BootId, FeatureLevel, Generation, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term,
-    Ttl, WriteId,
-};
+use crate::store::io::Applied;
+use crate::store::{LeaseRecord, Members};
+use crate::{BootId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision};
 
+pub mod io;
 pub mod lease_expiry;
 
 mod compactor;
@@ -48,9 +48,10 @@ mod state_hash;
 mod traffic;
 mod waiting;
 
+pub use crate::compat::{Input, Output, Request, Response};
 pub use compactor::AutoCompaction;
 pub use handover::{Handover, HandoverReason};
-pub use peer::{LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
+pub use peer::{ChunkAck, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;
 pub use traffic::Traffic;
 
@@ -118,228 +119,6 @@ impl Config {
     }
 }
 
-/// A client request that involves consensus.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Replicates and applies a command. The response is [`Response::Outcome`].
-    Command(Command),
-    /// Replicates and applies a command on behalf of a user. The response is [`Response::Outcome`]. While
-    /// authentication is enabled, most commands fail without a user.
-    CommandBy(Author, Command),
-    /// Waits until this member has applied every write that any member acknowledged before this request. The response
-    /// is [`Response::Readable`].
-    ReadIndex,
-    /// Renews a lease. The leader performs the renewal after a quorum has confirmed its leadership. It waits for the
-    /// applier only if an unapplied entry grants or revokes this lease. The response is [`Response::KeptAlive`].
-    KeepAlive(LeaseId),
-    /// Queries the remaining TTL of a lease, as measured by the leader's clock. This member responds with
-    /// [`Response::TimeToLive`] once it has reached the applied index that the leader had when it answered.
-    TimeToLive(LeaseId),
-    /// Transfers leadership to the given member. The response is [`Response::Transferred`], sent once the new leader is
-    /// known. The request fails if this member is not the leader.
-    Transfer(NodeId),
-}
-
-/// The response to a successful [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Response {
-    /// The result of a [`Request::Command`] or [`Request::CommandBy`].
-    Outcome(Outcome),
-    /// The response to [`Request::ReadIndex`]. The published view of the store is now recent enough for a linearizable
-    /// read.
-    Readable,
-    /// The response to [`Request::KeepAlive`]. It contains the granted TTL, or `None` if the lease does not exist.
-    KeptAlive(Option<Ttl>),
-    /// The response to [`Request::TimeToLive`]. It contains the granted and the remaining TTL, or `None` if the lease
-    /// does not exist.
-    TimeToLive(Option<(Ttl, Ttl)>),
-    /// The response to [`Request::Transfer`]. The requested member is now the leader.
-    Transferred,
-}
-
-/// An event that the driver passes to [`Replica::step`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// A message arrived from a peer. Messages can be delayed, duplicated or reordered, but never altered.
-    Receive {
-        /// The sender.
-        from: NodeId,
-        /// The message.
-        message: PeerMessage,
-    },
-    /// A peer opened a stream to this member.
-    PeerConnected {
-        /// The peer.
-        from: NodeId,
-    },
-    /// Client requests arrived. The replica answers each with exactly one [`Output::Respond`].
-    Requests(Vec<(RequestId, Request)>),
-    /// All writes up to and including `write` are on stable storage.
-    Persisted {
-        /// The latest durable write.
-        write: WriteId,
-    },
-    /// The applier has applied entries and published the resulting state to readers.
-    Applied {
-        /// The effects of the entries.
-        applied: Applied,
-        /// The applied index that would survive a crash at this moment.
-        durable: LogIndex,
-    },
-    /// The applier has published the snapshot's state, as requested by [`Output::Restore`].
-    Restored {
-        /// The snapshot's applied index.
-        index: LogIndex,
-        /// The leases in the snapshot.
-        leases: Vec<LeaseRecord>,
-        /// The snapshot's state hash.
-        hash: u64,
-        /// The snapshot's store revision.
-        revision: Revision,
-        /// The alarms that are active in the snapshot.
-        alarms: Vec<Alarm>,
-        /// The member records in the snapshot.
-        members: Arc<Members>,
-        /// The cluster's feature level in the snapshot.
-        level: FeatureLevel,
-    },
-    /// The applier has read the next chunk of a snapshot, as requested by [`Output::ReadSnapshot`].
-    SnapshotRead {
-        /// The snapshot that was read.
-        snapshot: SnapshotId,
-        /// The follower that will receive the chunk.
-        to: NodeId,
-        /// The last log index that the snapshot includes.
-        index: LogIndex,
-        /// The term of the entry at `index`.
-        term: Term,
-        /// The snapshot's next rows, in key order.
-        rows: Vec<(Blob, Blob)>,
-        /// Whether this is the final chunk.
-        last: bool,
-    },
-    /// A chunk has been stored, as requested by [`Output::WriteSnapshot`]. If it was the final chunk, the whole
-    /// snapshot is durable.
-    SnapshotWritten {
-        /// The snapshot that the chunk belongs to.
-        snapshot: SnapshotId,
-        /// The chunk's sequence number.
-        sequence: u64,
-        /// The directory that holds the snapshot's rows.
-        generation: Generation,
-    },
-    /// This member is about to stop. If it is the leader, it transfers leadership to the voter that is furthest
-    /// ahead.
-    StepDown,
-    /// The applied state is damaged on disk. The member reports the damage to the leader, which excludes this
-    /// incarnation once the other voters form a quorum without it.
-    Damaged,
-    /// A timer is due, because `now` has reached [`Replica::deadline`].
-    Wake,
-}
-
-/// An action that the driver must perform, or an event that it must know about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Send a message to a peer, at most once. The driver may delay or drop it.
-    Send {
-        /// The receiver.
-        to: NodeId,
-        /// The message. See [`PeerMessage::is_bulk`] for how to send large messages.
-        message: PeerMessage,
-    },
-    /// Write records durably, in the order of `write`, and then report [`Input::Persisted`].
-    Persist {
-        /// The ID of this write. IDs are ascending.
-        write: WriteId,
-        /// The records to append to the write-ahead log.
-        records: Vec<Record>,
-    },
-    /// Apply entries in order, and then report [`Input::Applied`].
-    Apply {
-        /// Consecutive entries that are committed, and durable on this member.
-        entries: Vec<Entry>,
-    },
-    /// Replace the applied state with the snapshot in `generation`, and then report [`Input::Restored`].
-    Restore {
-        /// The last log index that the snapshot includes.
-        index: LogIndex,
-        /// The directory that holds the snapshot's rows.
-        generation: Generation,
-    },
-    /// Read the next rows of a snapshot of the applied state, and then report [`Input::SnapshotRead`].
-    ///
-    /// The first request with a new ID takes the snapshot. Release the snapshot after its final rows, or on
-    /// [`Output::DropSnapshot`].
-    ReadSnapshot {
-        /// The snapshot to read.
-        snapshot: SnapshotId,
-        /// The follower that will receive the rows.
-        to: NodeId,
-    },
-    /// Release a snapshot that [`Output::ReadSnapshot`] took.
-    DropSnapshot {
-        /// The snapshot to release.
-        snapshot: SnapshotId,
-    },
-    /// Store a chunk of an incoming snapshot, and then report [`Input::SnapshotWritten`]. Each snapshot is stored in
-    /// its own directory, which starts empty at chunk 0.
-    WriteSnapshot {
-        /// The snapshot that the chunk belongs to.
-        snapshot: SnapshotId,
-        /// The chunk's sequence number. Numbers start at 0 and have no gaps.
-        sequence: u64,
-        /// The chunk's rows, in key order.
-        rows: Vec<(Blob, Blob)>,
-        /// Whether this is the final chunk. If so, make the whole snapshot durable before reporting.
-        last: bool,
-    },
-    /// Delete the stored chunks of an incoming snapshot, because it is incomplete or no longer needed.
-    AbandonSnapshot {
-        /// The snapshot to delete.
-        snapshot: SnapshotId,
-    },
-    /// Respond to a client request.
-    Respond {
-        /// The request's ID, as given in [`Input::Requests`].
-        id: RequestId,
-        /// The response or error.
-        result: Result<Response, Error>,
-    },
-    /// The role, term, leader, recovery state or Raft configuration changed.
-    Changed(raft::Status),
-    /// The member records changed. From now on, the driver must also be able to send messages to these members.
-    Members(Arc<Members>),
-    /// The given member was removed and is no longer in any Raft configuration. The driver should soon stop sending
-    /// messages to it and accepting messages from it.
-    MemberRemoved(NodeId),
-    /// This member's own removal from the cluster has been committed.
-    Removed,
-    /// This member's applied state differs from the majority's, so the replica now rejects all client requests. The
-    /// driver must also reject reads of the published state, because those do not pass through the replica.
-    Diverged {
-        /// The log index at which the state hashes were compared.
-        index: LogIndex,
-        /// This member's state hash.
-        ours: u64,
-        /// The majority's state hash.
-        theirs: u64,
-    },
-    /// A snapshot has replaced the diverged or lost state, so this member serves clients again.
-    Repaired,
-    /// The cluster has excluded this incarnation, or Raft requires it to start over ([`raft::Output::StartOver`]), for
-    /// example because a restored cluster started without it. The replica is now inactive. Restart the member as if it
-    /// had lost its disk.
-    Excluded,
-    /// The other members belong to a different cluster than this member's data (see [`raft::Output::OtherCluster`]).
-    /// The replica is now inactive. Leave its data untouched, because an administrator must decide which of the two
-    /// clusters to keep.
-    OtherCluster {
-        /// The leader of the other cluster.
-        leader: NodeId,
-    },
-}
-
 /// The state machine of one cluster member. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Replica {
@@ -370,7 +149,7 @@ pub struct Replica {
     hashes: StateHashes,
     exclusion: Exclusion,
     pace: Pace,
-    /// Whether the replica is inactive, after [`Output::Excluded`] or [`Output::OtherCluster`].
+    /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
     revision: Revision,
@@ -378,7 +157,7 @@ pub struct Replica {
     level: ClusterLevel,
     /// Set until a member that follows etcd has applied the switch.
     following: Option<Following>,
-    /// See [`Replica::set_fenced`].
+    /// See [`Replica::fence`].
     is_fenced: bool,
     traffic: Traffic,
 }
@@ -447,7 +226,7 @@ impl Replica {
     ///
     /// Such a member still votes and acknowledges entries, but transfers leadership away if it is elected. It rejects
     /// client requests and reports to the leader that it should be excluded. The driver must not answer
-    /// [`Output::Apply`] or [`Output::ReadSnapshot`] until it has received an [`Output::Restore`].
+    /// [`io::Output::Apply`] or [`io::Output::ReadSnapshot`] until it has received an [`io::Output::Restore`].
     #[must_use]
     pub fn without_state(mut self) -> Self {
         self.exclusion.state_lost();
@@ -477,7 +256,7 @@ impl Replica {
     ///
     /// # Panics
     /// If `now` is earlier than in the previous step, or if an invariant is violated.
-    pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
+    pub fn handle(&mut self, now: Instant, input: io::Input, out: &mut Vec<io::Output>) {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
         if self.is_excluded {
@@ -485,34 +264,34 @@ impl Replica {
             return;
         }
         match input {
-            Input::Receive { from, message } => self.receive(from, message, out),
-            Input::Requests(requests) => {
+            io::Input::Receive { from, message } => self.receive(from, message, out),
+            io::Input::Requests(requests) => {
                 for (id, request) in requests {
                     self.request(id, request, out);
                 }
             }
-            Input::Persisted { write } => self.consensus(raft::Input::Persisted { write }, out),
-            Input::Applied { applied, durable } => self.applied(applied, durable, out),
-            Input::Restored { index, leases, hash, revision, alarms, members, level } => {
+            io::Input::Persisted { write } => self.consensus(raft::Input::Persisted { write }, out),
+            io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
+            io::Input::Restored { index, leases, hash, revision, alarms, members, level } => {
                 self.revision = revision;
                 self.level.applied(level);
                 self.state_replaced(alarms, out);
                 self.restored(index, &leases, members, out);
                 self.followed_snapshot_restored(hash);
             }
-            Input::SnapshotRead { snapshot, to, index, term, rows, last } => {
+            io::Input::SnapshotRead { snapshot, to, index, term, rows, last } => {
                 self.snapshot_read(snapshot, to, (index, term), rows, last, out);
             }
-            Input::SnapshotWritten { snapshot, sequence, generation } => {
+            io::Input::SnapshotWritten { snapshot, sequence, generation } => {
                 self.snapshot_written(snapshot, sequence, generation, out);
             }
-            Input::StepDown => {
+            io::Input::StepDown => {
                 let to = self.ranked_successors().first().copied();
                 self.consensus(raft::Input::Transfer { to }, out);
             }
-            Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
-            Input::Damaged => self.damage_found(),
-            Input::Wake => {}
+            io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
+            io::Input::Damaged => self.damage_found(),
+            io::Input::Wake => {}
         }
         self.tick(out);
         self.run_membership(out);
@@ -542,7 +321,7 @@ impl Replica {
         self.leader_requests.leader_changed();
     }
 
-    /// Returns the time at which the driver must send [`Input::Wake`], unless another input arrives first.
+    /// Returns the time at which the driver must send [`io::Input::Wake`], unless another input arrives first.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.is_excluded {
@@ -586,7 +365,7 @@ impl Replica {
         &self.config
     }
 
-    /// Returns Raft's status as of the last [`Output::Changed`]. Its log indexes can be out of date. Use
+    /// Returns Raft's status as of the last [`io::Output::Changed`]. Its log indexes can be out of date. Use
     /// [`Replica::raft`] for the current indexes.
     #[must_use]
     pub fn status(&self) -> &raft::Status {
@@ -638,7 +417,7 @@ impl Replica {
         self.status.leader.filter(|&leader| leader != self.member)
     }
 
-    fn receive(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
+    fn receive(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<io::Output>) {
         // Messages from a removed member are answered with `Removed`. That message itself gets no answer. Otherwise two
         // removed members would reply to each other forever.
         if message != PeerMessage::Removed && self.reject_removed(from, out) {
@@ -675,13 +454,13 @@ impl Replica {
             }
             PeerMessage::Snapshot(chunk) => self.on_snapshot_chunk(from, chunk, out),
             PeerMessage::SnapshotAck { snapshot, sequence, installed } => {
-                self.on_snapshot_ack(from, snapshot, sequence, installed, out);
+                self.on_snapshot_ack(from, snapshot, sequence.into(), installed, out);
             }
             PeerMessage::Removed => self.on_removed(out),
         }
     }
 
-    fn request(&mut self, id: RequestId, request: Request, out: &mut Vec<Output>) {
+    fn request(&mut self, id: RequestId, request: io::Request, out: &mut Vec<io::Output>) {
         if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
         }
@@ -691,38 +470,43 @@ impl Replica {
         self.waiting.insert(id, self.now, self.now + self.config.request_timeout);
         let client = Requester::Client(id);
         match request {
-            Request::Command(Command::Members(change)) => self.change_members(id, Author::Nobody, change, out),
-            Request::CommandBy(author, Command::Members(change)) => self.change_members(id, author, change, out),
-            Request::Command(command) => self.propose(id, Author::Nobody, command, out),
-            Request::CommandBy(author, command) => self.propose(id, author, command, out),
-            Request::ReadIndex => self.reads.queue(id),
-            Request::KeepAlive(lease) => self.on_leader_request(client, LeaderRequest::KeepAlive(lease), out),
-            Request::TimeToLive(lease) => self.on_leader_request(client, LeaderRequest::TimeToLive(lease), out),
-            Request::Transfer(to) => self.start_transfer(id, to, out),
+            io::Request::Command(operation) => self.submit(id, Author::Nobody, operation, out),
+            io::Request::CommandBy(author, operation) => self.submit(id, author, operation, out),
+            io::Request::ReadIndex => self.reads.queue(id),
+            io::Request::KeepAlive(lease) => self.on_leader_request(client, LeaderRequest::KeepAlive(lease), out),
+            io::Request::TimeToLive(lease) => self.on_leader_request(client, LeaderRequest::TimeToLive(lease), out),
+            io::Request::Transfer(to) => self.start_transfer(id, to, out),
+        }
+    }
+
+    fn submit(&mut self, id: RequestId, author: Author, operation: Operation, out: &mut Vec<io::Output>) {
+        match operation {
+            Operation::V3(Command::Members(change)) => self.change_members(id, author, change, out),
+            operation => self.propose(id, author, operation, out),
         }
     }
 
     /// Responds to a client request, unless it has already been answered or has timed out.
-    fn respond(&mut self, id: RequestId, result: Result<Response, Error>, out: &mut Vec<Output>) {
+    fn respond(&mut self, id: RequestId, result: Result<io::Response, Error>, out: &mut Vec<io::Output>) {
         self.membership.forget(id);
         if self.waiting.remove(id) {
-            out.push(Output::Respond { id, result });
+            out.push(io::Output::Respond { id, result });
         }
     }
 
     /// Steps Raft with one input and handles its outputs.
-    fn consensus(&mut self, input: raft::Input, out: &mut Vec<Output>) {
+    fn consensus(&mut self, input: raft::Input, out: &mut Vec<io::Output>) {
         let mut outputs = core::mem::take(&mut self.raft_outputs);
         self.raft.step(self.now, input, &mut outputs);
         for output in outputs.drain(..) {
             match output {
                 raft::Output::Send { to, message } => {
                     self.traffic.count_sent(&message.body);
-                    out.push(Output::Send { to, message: PeerMessage::Raft(message) });
+                    out.push(io::Output::Send { to, message: PeerMessage::Raft(message) });
                 }
-                raft::Output::Persist { write, records } => out.push(Output::Persist { write, records }),
-                raft::Output::Commit { entries } => out.push(Output::Apply { entries }),
-                raft::Output::Restore { index, generation } => out.push(Output::Restore { index, generation }),
+                raft::Output::Persist { write, records } => out.push(io::Output::Persist { write, records }),
+                raft::Output::Commit { entries } => out.push(io::Output::Apply { entries }),
+                raft::Output::Restore { index, generation } => out.push(io::Output::Restore { index, generation }),
                 raft::Output::DiscardSnapshot { .. } => self.abandon_snapshot(out),
                 raft::Output::ReadReady { read, index } => self.read_ready(read, index, out),
                 raft::Output::ReadLost { read } => self.read_lost(read, out),
@@ -740,7 +524,7 @@ impl Replica {
 
     /// Handles [`raft::Output::Changed`]. Resubmits requests if the leader or term changed, and stops leader-only work
     /// if this member stepped down.
-    fn changed(&mut self, status: raft::Status, out: &mut Vec<Output>) {
+    fn changed(&mut self, status: raft::Status, out: &mut Vec<io::Output>) {
         let before = core::mem::replace(&mut self.status, status.clone());
         if before.leader != status.leader || before.term != status.term {
             if before.leader.is_some() && status.leader != before.leader {
@@ -749,7 +533,8 @@ impl Replica {
             self.resubmit_requests();
             if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
                 self.transfer = None;
-                let result = if leader == to { Ok(Response::Transferred) } else { Err(Error::TimeoutLeaderTransfer) };
+                let result =
+                    if leader == to { Ok(io::Response::Transferred) } else { Err(Error::TimeoutLeaderTransfer) };
                 self.respond(id, result, out);
             }
         }
@@ -762,19 +547,21 @@ impl Replica {
         if (before.role == Role::Leader) != self.leads() {
             self.restart_pace();
         }
-        out.push(Output::Changed(status));
+        out.push(io::Output::Changed(status));
     }
 
-    /// Handles [`Input::Applied`]. Responds to the requests that waited for the applied entries, and passes their
+    /// Handles [`io::Input::Applied`]. Responds to the requests that waited for the applied entries, and passes their
     /// effects to the replica's components.
-    fn applied(&mut self, applied: Applied, durable: LogIndex, out: &mut Vec<Output>) {
+    fn applied(&mut self, applied: Applied, durable: LogIndex, out: &mut Vec<io::Output>) {
         assert!(applied.index >= self.applied, "applied {} after {}", applied.index, self.applied);
         self.applied = applied.index;
         self.revision = applied.revision;
-        for (origin, result) in applied.results {
-            match (self.proposals.applied(&origin), result) {
-                (Some(id), Ok(Outcome::Members(members))) => self.membership.change_applied(id, members),
-                (Some(id), result) => self.respond(id, result.map(Response::Outcome), out),
+        for (provenance, result) in applied.results {
+            match (self.proposals.applied(provenance), result) {
+                (Some(id), Ok(OperationResult::V3(Outcome::Members(members)))) => {
+                    self.membership.change_applied(id, members)
+                }
+                (Some(id), result) => self.respond(id, result.map(io::Response::Outcome), out),
                 (None, _) => {}
             }
         }
@@ -799,8 +586,8 @@ impl Replica {
         self.send_hashes(hashes, false, out);
     }
 
-    /// Handles the part of [`Input::Restored`] that adopts the snapshot's index, leases and member records.
-    fn restored(&mut self, index: LogIndex, leases: &[LeaseRecord], members: Arc<Members>, out: &mut Vec<Output>) {
+    /// Handles the part of [`io::Input::Restored`] that adopts the snapshot's index, leases and member records.
+    fn restored(&mut self, index: LogIndex, leases: &[LeaseRecord], members: Arc<Members>, out: &mut Vec<io::Output>) {
         assert!(index >= self.applied, "restored {index} after {}", self.applied);
         self.applied = index;
         self.leases.restore(leases);
@@ -823,18 +610,18 @@ impl Replica {
 
     /// Handles an input while the replica is inactive. Client requests fail with [`Error::Stopped`], and all other
     /// inputs are ignored.
-    fn refuse(&mut self, input: Input, out: &mut Vec<Output>) {
-        if let Input::Requests(requests) = input {
+    fn refuse(&mut self, input: io::Input, out: &mut Vec<io::Output>) {
+        if let io::Input::Requests(requests) = input {
             out.extend(requests.into_iter().map(|(id, _)| refusal(id, Error::Stopped)));
         }
     }
 
-    /// Handles [`Request::Transfer`]. Only one client's transfer can be in progress at a time.
-    fn start_transfer(&mut self, id: RequestId, to: NodeId, out: &mut Vec<Output>) {
+    /// Handles [`io::Request::Transfer`]. Only one client's transfer can be in progress at a time.
+    fn start_transfer(&mut self, id: RequestId, to: NodeId, out: &mut Vec<io::Output>) {
         let refused = if !self.leads() {
             Some(Err(Error::NotLeader))
         } else if to == self.member {
-            Some(Ok(Response::Transferred))
+            Some(Ok(io::Response::Transferred))
         } else if !self.status.config.voters.contains_key(&to) {
             Some(Err(Error::BadLeaderTransferee))
         } else if self.transfer.is_some() {
@@ -852,7 +639,7 @@ impl Replica {
     }
 
     /// Runs the timeouts, retries and periodic work that are due.
-    fn tick(&mut self, out: &mut Vec<Output>) {
+    fn tick(&mut self, out: &mut Vec<io::Output>) {
         if self.now >= self.raft.deadline() {
             self.consensus(raft::Input::Wake, out);
         }
@@ -892,6 +679,6 @@ impl Replica {
     }
 }
 
-fn refusal(id: RequestId, error: Error) -> Output {
-    Output::Respond { id, result: Err(error) }
+fn refusal(id: RequestId, error: Error) -> io::Output {
+    io::Output::Respond { id, result: Err(error) }
 }

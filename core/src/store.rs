@@ -1,7 +1,7 @@
 //! The replicated state machine: keys with their history, leases, members, users and alarms. Members that have applied
 //! the same log entries have the same state.
 //!
-//! [`Store::apply`] turns committed entries into a [`Batch`], which contains the rows to write, the results for clients
+//! [`Store::execute`] turns committed entries into a [`io::Batch`], which contains the rows to write, the results for clients
 //! and the events for watchers. The driver commits the rows atomically and then publishes [`Store::view`], so readers
 //! never see a partly applied batch.
 //!
@@ -37,10 +37,12 @@ mod hash_kv;
 mod history;
 mod import;
 mod index;
+pub mod io;
 mod kv;
 mod lease;
 mod load;
 mod members;
+mod operation;
 mod quota;
 mod range;
 mod records;
@@ -57,14 +59,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use crate::auth::SessionChange;
+pub use crate::compat::{Applied, Batch};
 pub use allowance::{Allowance, PAIR_BYTES, ReplyLimits, Shortfall};
 pub use auth::{Auth, AuthState, Need, User};
+pub use hash::StateHash;
 pub use hash_kv::KvHash;
 pub use members::Members;
 
-use crate::command::{Origin, Outcome};
 use crate::entry::{Entry, FEATURE_LEVEL};
-use crate::error::Error;
+use crate::operation::Provenance;
 use crate::parallel::{Parallel, Sequential};
 use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
@@ -72,35 +75,6 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
-
-/// The effects of a batch of entries that the [`Replica`](crate::replica::Replica) needs to know about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// The index of the last applied entry.
-    pub index: LogIndex,
-    /// The term of the last applied entry.
-    pub term: Term,
-    /// The store's revision after the batch.
-    pub revision: Revision,
-    /// The compacted revision after the batch, or -1 before the first compaction.
-    pub compacted: Revision,
-    /// The state hash after each entry of the batch.
-    pub hashes: Vec<(LogIndex, u64)>,
-    /// The state hash after the last applied entry.
-    pub hash: u64,
-    /// The results of this member's own proposals, in log order. A duplicate of an applied proposal has no result.
-    pub results: Vec<(Origin, Result<Outcome, Error>)>,
-    /// The changes to leases, in log order.
-    pub leases: Vec<LeaseChange>,
-    /// The number of leases that were revoked because they expired.
-    pub leases_expired: u64,
-    /// All active alarms, if the batch raised or cleared an alarm.
-    pub alarms: Option<Vec<Alarm>>,
-    /// The membership after the batch, if the batch changed it.
-    pub members: Option<Arc<Members>>,
-    /// The cluster's feature level after the batch.
-    pub level: FeatureLevel,
-}
 
 /// Members compare their state hashes at log indexes that are multiples of this number.
 pub const HASH_INTERVAL: u64 = 128;
@@ -153,22 +127,6 @@ pub struct RevisionEvents {
     pub events: Vec<Event>,
 }
 
-/// The result of [`Store::apply`]. The driver passes each field to the component that needs it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Batch {
-    /// The summary for the [`Replica`](crate::replica::Replica).
-    pub applied: Applied,
-    /// The events for the [`WatchHub`](crate::watch::WatchHub), in revision order.
-    pub events: Vec<RevisionEvents>,
-    /// The writes to commit atomically to the backend. If a row is written more than once, the last write wins.
-    pub writes: Vec<RowWrite>,
-    /// The changes for [`Sessions`](crate::auth::Sessions), in log order.
-    pub sessions: Vec<SessionChange>,
-    /// Set if an entry raises the feature level above the level that this build supports. That entry and all later ones
-    /// were not applied, and the member must stop.
-    pub too_new: Option<TooNew>,
-}
-
 /// One step of physical compaction, which deletes the rows that no readable revision needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompactionSlice {
@@ -206,8 +164,8 @@ pub enum LoadError {
 /// One member's copy of the replicated state. It applies committed entries and produces a [`View`] for readers.
 #[derive(Debug)]
 pub struct Store {
-    /// This member's ID. The store returns results only for this member's proposals.
-    member: NodeId,
+    /// The member for whose proposals the store returns results, if any.
+    member: Option<NodeId>,
     /// The boot ID of the running process, if results are limited to its proposals. See [`Store::answer_only`].
     boot_id: Option<BootId>,
     /// See [`Store::limit_replies`].
@@ -216,8 +174,6 @@ pub struct Store {
     view: View,
     /// The index and term of the last applied entry.
     applied: (LogIndex, Term),
-    /// The running state hash.
-    hash: u64,
     /// The highest feature level that this build supports.
     supported: FeatureLevel,
     logical_size: quota::LogicalSize,
@@ -240,6 +196,7 @@ pub struct View {
     logical_bytes: u64,
     feature_level: FeatureLevel,
     v2: Arc<crate::v2::State>,
+    state_hash: StateHash,
 }
 
 /// Returns the key-value pair that represents a delete of `key` at revision `main`.
@@ -277,10 +234,19 @@ impl Store {
         rows: &(dyn Rows + Sync),
         parallel: &impl Parallel,
     ) -> Result<Self, LoadError> {
-        load::load(member, supported, rows, parallel)
+        load::load(Some(member), supported, rows, parallel)
     }
 
-    fn empty(member: NodeId, supported: FeatureLevel) -> Self {
+    /// Loads the store from `rows` for a caller that is not a member, and needs no results.
+    ///
+    /// # Errors
+    /// See [`Store::load`].
+    #[doc(hidden)]
+    pub fn load_offline(rows: &(dyn Rows + Sync)) -> Result<Self, LoadError> {
+        load::load(None, FEATURE_LEVEL, rows, &Sequential)
+    }
+
+    fn empty(member: Option<NodeId>, supported: FeatureLevel) -> Self {
         let view = View {
             index: index::Index::default(),
             leases: lease::Leases::default(),
@@ -293,6 +259,7 @@ impl Store {
             logical_bytes: 0,
             feature_level: FeatureLevel(0),
             v2: Arc::default(),
+            state_hash: StateHash::NotStarted,
         };
         Self {
             member,
@@ -300,7 +267,6 @@ impl Store {
             reply_limits: ReplyLimits::NONE,
             view,
             applied: (LogIndex(0), Term(0)),
-            hash: 0,
             supported,
             logical_size: quota::LogicalSize::default(),
             dedup: dedup::Dedup::default(),
@@ -321,24 +287,29 @@ impl Store {
     /// Limits the size of the results of the following batches. By default, there is no limit.
     ///
     /// A put, delete or txn whose result exceeds the limits is applied exactly as it is on every other member, but its
-    /// result is [`Outcome::Done`].
+    /// result is [`TooLarge`](crate::operation::OperationResult::TooLarge).
     pub fn limit_replies(&mut self, limits: ReplyLimits) {
         self.reply_limits = limits;
     }
 
     /// Whether a client of this process may be waiting for the result of this proposal.
-    fn answers(&self, origin: Origin) -> bool {
-        let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id());
-        let is_own = origin.member == self.member && !origin.is_in_etcd();
-        (is_own && is_this_process) || (origin.is_followed() && self.boot_id == Some(origin.boot_id()))
+    fn answers(&self, provenance: Provenance) -> bool {
+        match provenance {
+            Provenance::Quorate(origin) => {
+                let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id());
+                self.member == Some(origin.member) && is_this_process
+            }
+            Provenance::ViaEtcd { boot_id, .. } => self.boot_id == Some(boot_id),
+            Provenance::Followed(_) | Provenance::Converted(_) => false,
+        }
     }
 
     /// Applies committed `entries` in order. Stops before an entry that this build does not support (see
-    /// [`Batch::too_new`]). `rows` must include the writes of all earlier batches.
+    /// [`io::Batch::too_new`]). `rows` must include the writes of all earlier batches.
     ///
     /// # Panics
     /// If the entries do not directly follow the applied index, or if an entry cannot be decoded.
-    pub fn apply(&mut self, entries: &[Entry], rows: &dyn Rows) -> Batch {
+    pub fn execute(&mut self, entries: &[Entry], rows: &dyn Rows) -> io::Batch {
         apply::apply(self, entries, rows)
     }
 
@@ -358,7 +329,7 @@ impl Store {
     /// Returns the state hash: a running hash over the effects of all applied entries.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        self.hash
+        self.view.state_hash.into()
     }
 
     /// Returns all leases, ordered by ID.

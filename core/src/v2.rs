@@ -8,7 +8,6 @@
 //! by which keys expire, and [`Watchers`] holds the watches that wait for an event.
 
 mod auth;
-mod carrier;
 mod error;
 mod expiry;
 mod history;

@@ -6,12 +6,12 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::command::Envelope;
 use quorate_core::entry::{
     Configuration, Entry, FEATURE_LEVEL, HardState, Identity, Payload, Record, Recovered, RecoveryState,
 };
 use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, SalvagedLog, Segment};
+use quorate_core::operation::Proposal;
 use quorate_core::replica::{self, Input, Output, PeerMessage, Replica};
 use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 
@@ -92,8 +92,8 @@ pub fn peer(bytes: &[u8]) {
 
 /// Treats `bytes` as a command from the log. It must be rejected, or decode to a command that survives a round trip.
 pub fn command(bytes: &[u8]) {
-    if let Ok(command) = codec::decode::<Envelope>(Bytes::copy_from_slice(bytes)) {
-        assert_eq!(codec::decode_copying::<Envelope>(&codec::encode(&command)).as_ref(), Ok(&command));
+    if let Ok(command) = codec::decode::<Proposal>(Bytes::copy_from_slice(bytes)) {
+        assert_eq!(codec::decode_copying::<Proposal>(&codec::encode(&command)).as_ref(), Ok(&command));
     }
 }
 

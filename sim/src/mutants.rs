@@ -61,7 +61,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     (
         "A07",
-        "what is applied is a core/src/command.rs::Envelope, which does not depend on a waiting client: \
+        "what is applied is a core/src/operation.rs::Proposal, which does not depend on a waiting client: \
          core/tests/replica_proposals.rs::a_put_that_nobody_waits_for_any_more_is_applied_all_the_same",
     ),
     (

@@ -154,7 +154,7 @@ use super::quorum::is_quorum;
 use super::restored::placeholder_of;
 use super::{Body, Input, Message, Output, Raft};
 use crate::entry::{Configuration, Identity, Payload, RESTORED_LOG_START, Record, RecoveryState};
-use crate::{Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
+use crate::{Incarnation, Instant, LogIndex, NodeId, WriteId};
 
 /// The minimum time for which a single initial member listens for peers before it bootstraps a cluster. Members of an
 /// existing cluster try to reach it several times within this period.

@@ -7,7 +7,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Output, Replica};
+use super::Replica;
+use super::io::Output;
 use crate::command::Command;
 use crate::{Instant, Revision};
 

@@ -2,7 +2,7 @@
 //! and its safety argument, and `quorate_etcd::adapter` speaks etcd's protocol.
 //!
 //! The *switch* is the first entry that a Quorate leader commits. A member *follows etcd* until it has applied that
-//! entry. etcd's entries do not change the state hash, so a state is from before the switch as long as its hash is 0.
+//! entry. etcd's entries do not change the state hash, so a state is from before the switch until its hash starts.
 //!
 //! Until the switch, a proposal goes only to an etcd leader, and only once, because etcd would apply a duplicate. A
 //! member that applies the switch knows that none of its unanswered proposals can still commit in etcd's log, so it
@@ -10,13 +10,15 @@
 
 use alloc::vec::Vec;
 
-use super::{Output, Replica};
-use crate::command::{Command, Envelope};
+use super::Replica;
+use super::io::Output;
+use crate::command::Command;
 use crate::entry::{Configuration, Entry, Payload, RecoveryState};
 use crate::format::codec;
+use crate::operation::{Operation, Proposal};
 use crate::raft::DeriveIncarnation;
 use crate::request::MemberChange;
-use crate::store::Members;
+use crate::store::{Members, StateHash};
 use crate::{Blob, ClusterId, Instant, LogIndex, NodeId, v2};
 
 /// The state of a member that has not applied the switch yet.
@@ -45,11 +47,12 @@ impl Replica {
     /// switch. `state_hash` is the hash of its applied state.
     ///
     /// A member with v2 data never follows etcd, because it could not translate the entries that change this data.
-    pub fn follow_etcd(&mut self, state_hash: u64, derive: DeriveIncarnation) {
+    #[doc(hidden)]
+    pub fn start_following(&mut self, state_hash: StateHash, derive: DeriveIncarnation) {
         let identity = self.raft.identity();
         let is_from_etcd = identity.incarnation == derive(identity.cluster, identity.member)
             && identity.recovery_state == RecoveryState::Normal;
-        if !is_from_etcd || state_hash != 0 || self.is_switch_in_log() || self.has_v2_data() {
+        if !is_from_etcd || state_hash.has_started() || self.is_switch_in_log() || self.has_v2_data() {
             return;
         }
         self.following = Some(Following { derive, forwarded: 0 });
@@ -80,7 +83,7 @@ impl Replica {
         &self.membership.records
     }
 
-    /// Removes and returns the encoded [`Envelope`]s to send to an etcd leader. Each proposal is returned only once.
+    /// Removes and returns the encoded [`Proposal`]s to send to an etcd leader. Each proposal is returned only once.
     pub fn take_proposals_for_etcd(&mut self) -> Vec<Blob> {
         match &mut self.following {
             Some(following) => self.proposals.take_own_after(&mut following.forwarded),
@@ -92,8 +95,9 @@ impl Replica {
     ///
     /// Returns false and does nothing while a committed change of members is not applied. The configuration could then
     /// be two changes behind that of an etcd, and their quorums would not have to overlap.
-    pub fn campaign_for_switch(&mut self, now: Instant, is_transfer: bool, out: &mut Vec<Output>) -> bool {
-        self.step(now, super::Input::Wake, out);
+    #[doc(hidden)]
+    pub fn try_switch(&mut self, now: Instant, is_transfer: bool, out: &mut Vec<Output>) -> bool {
+        self.handle(now, super::io::Input::Wake, out);
         let is_config_recent = match self.unapplied_member_changes()[..] {
             [] => true,
             [index] => index > self.raft.status().commit,
@@ -107,7 +111,8 @@ impl Replica {
     }
 
     /// Sets whether this member refuses clients because it cannot vouch for its state. A snapshot ends the refusal.
-    pub fn set_fenced(&mut self, is_fenced: bool, out: &mut Vec<Output>) {
+    #[doc(hidden)]
+    pub fn fence(&mut self, is_fenced: bool, out: &mut Vec<Output>) {
         if is_fenced && !self.is_fenced {
             self.refuse_waiting(out);
         }
@@ -115,15 +120,15 @@ impl Replica {
     }
 
     /// Handles a new applied state with the hash `state_hash`. `has_new_members` is whether its records have changed.
-    pub(super) fn followed_entries_applied(&mut self, state_hash: u64, has_new_members: bool) {
+    pub(super) fn followed_entries_applied(&mut self, state_hash: StateHash, has_new_members: bool) {
         if self.following.is_none() {
             return;
         }
-        if has_new_members && (state_hash == 0 || self.raft.has_etcds_config()) {
+        if has_new_members && (!state_hash.has_started() || self.raft.has_etcds_config()) {
             // The second case needs a leader of a build from before this feature, whose first entry is empty.
             self.adopt_records();
         }
-        if state_hash != 0 {
+        if state_hash.has_started() {
             self.following = None;
             self.raft.follow_etcd(None);
             self.proposals.resubmit_own(self.status.leader);
@@ -133,13 +138,13 @@ impl Replica {
 
     /// Handles a snapshot with the hash `state_hash`. The proposals that went to etcd are left to time out, because the
     /// snapshot may contain their effects.
-    pub(super) fn followed_snapshot_restored(&mut self, state_hash: u64) {
+    pub(super) fn followed_snapshot_restored(&mut self, state_hash: StateHash) {
         self.is_fenced = false;
         if let Some(following) = &self.following {
             self.proposals.forget_through(following.forwarded);
         }
         // A snapshot from after the switch has brought its own configuration, which its records need not match.
-        self.followed_entries_applied(state_hash, state_hash == 0);
+        self.followed_entries_applied(state_hash, !state_hash.has_started());
     }
 
     /// Returns whether the log shows that the switch is committed. No entry of etcd follows one of Quorate.
@@ -148,7 +153,7 @@ impl Replica {
     /// of builds from before this feature accept a command before the switch.
     fn is_switch_in_log(&self) -> bool {
         let status = self.raft.status();
-        let is_etcds = |entry| envelope(entry).map(|envelope| envelope.origin.is_in_etcd());
+        let is_etcds = |entry| proposal(entry).map(|proposal| proposal.provenance.is_in_etcd());
         self.raft.entry(status.commit).is_some_and(|entry| is_etcds(entry) != Some(true))
             || (self.is_state_lost()
                 && self.raft.entry(status.last).is_some_and(|entry| is_etcds(entry) == Some(false)))
@@ -166,31 +171,33 @@ impl Replica {
     #[must_use]
     pub fn has_unapplied_removal(&self, member: NodeId) -> bool {
         let is_removal =
-            |it: &Command| matches!(it, Command::Members(MemberChange::Remove { id, .. }) if *id == member);
-        self.unapplied().any(|(_, envelope)| is_removal(&envelope.command))
+            |it| matches!(it, Operation::V3(Command::Members(MemberChange::Remove { id, .. })) if id == member);
+        self.unapplied().any(|(_, proposal)| is_removal(proposal.operation))
     }
 
     /// Returns the indexes of etcd's changes of members that are in the log and not applied, in ascending order.
     fn unapplied_member_changes(&self) -> Vec<LogIndex> {
-        let is_change = |it: &Envelope| it.origin.is_in_etcd() && matches!(it.command, Command::Members(_));
-        self.unapplied().filter(|(_, envelope)| is_change(envelope)).map(|(index, _)| index).collect()
+        let is_change =
+            |it: &Proposal| it.provenance.is_in_etcd() && matches!(it.operation, Operation::V3(Command::Members(_)));
+        self.unapplied().filter(|(_, proposal)| is_change(proposal)).map(|(index, _)| index).collect()
     }
 
     /// Returns whether a state from before the switch has v2 data, or an entry of the log adds some. Only such data raises
     /// the feature level before the switch.
     #[must_use]
     pub fn has_v2_data(&self) -> bool {
-        self.level.active() >= v2::LEVEL || self.unapplied().any(|(_, envelope)| envelope.command.is_v2())
+        self.level.active() >= v2::LEVEL
+            || self.unapplied().any(|(_, proposal)| matches!(proposal.operation, Operation::V2(_)))
     }
 
     /// Returns the commands that are in the log and not applied, with their indexes.
-    fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Envelope)> {
+    fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Proposal)> {
         let indexes = (self.applied.max(self.raft.log_start()).0 + 1..).map(LogIndex);
-        indexes.map_while(|index| self.raft.entry(index)).filter_map(|entry| Some((entry.index, envelope(entry)?)))
+        indexes.map_while(|index| self.raft.entry(index)).filter_map(|entry| Some((entry.index, proposal(entry)?)))
     }
 }
 
-fn envelope(entry: &Entry) -> Option<Envelope> {
+fn proposal(entry: &Entry) -> Option<Proposal> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     codec::decode(bytes.0.clone()).ok()
 }

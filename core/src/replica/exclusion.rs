@@ -52,8 +52,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::io::Output;
 use super::state_hash::{Divergence, Hashes};
-use super::{Output, PeerMessage, Replica, raft, refusal};
+use super::{PeerMessage, Replica, raft, refusal};
 use crate::command::Command;
 use crate::entry::RecoveryState;
 use crate::error::Error;
@@ -235,7 +236,7 @@ impl Replica {
         }
     }
 
-    /// Handles [`super::Input::Damaged`]. From now on, Raft reports the damage in its heartbeat replies.
+    /// Handles [`super::io::Input::Damaged`]. From now on, Raft reports the damage in its heartbeat replies.
     pub(super) fn damage_found(&mut self) {
         self.exclusion.is_damaged = true;
         self.raft.set_state_damaged(true);

@@ -1,7 +1,7 @@
 //! Raising the cluster's feature level, which enables the commands of newer builds.
 //!
 //! During a rolling upgrade, members run different builds. They use only the features of the oldest build, because no
-//! member proposes a command above the active level ([`Command::level`]). Members report their highest supported level
+//! member proposes a command above the active level ([`Operation::level`]). Members report their highest supported level
 //! in heartbeat replies. Once all of them support a higher level, the leader proposes an entry that raises the active
 //! level.
 //!
@@ -10,10 +10,12 @@
 
 use alloc::vec::Vec;
 
-use super::{Output, Replica};
-use crate::command::{Command, Envelope};
+use super::Replica;
+use super::io::Output;
+use crate::command::Command;
 use crate::error::Error;
 use crate::format::codec;
+use crate::operation::{Operation, Proposal};
 use crate::{Blob, FeatureLevel, Term};
 
 /// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
@@ -50,12 +52,12 @@ impl ClusterLevel {
         self.active >= FOLLOWERS_READ_INDEX
     }
 
-    /// Checks that the active feature level allows `command`.
+    /// Checks that the active feature level allows `operation`.
     ///
     /// # Errors
     /// [`Error::FeatureLevelTooLow`] if some member might not support the command.
-    pub(super) fn check(&self, command: &Command) -> Result<(), Error> {
-        if command.level() > self.active { Err(Error::FeatureLevelTooLow) } else { Ok(()) }
+    pub(super) fn check(&self, operation: &Operation) -> Result<(), Error> {
+        if operation.level() > self.active { Err(Error::FeatureLevelTooLow) } else { Ok(()) }
     }
 
     /// Checks that every member can handle the size of the encoded `command`.
@@ -66,7 +68,7 @@ impl ClusterLevel {
     pub(super) fn check_encoded(&self, command: &Blob) -> Result<(), Error> {
         let is_short = command.len() <= SHORT_BYTES_MAX;
         // Decoding does not copy values, so it is slow only for a txn with very many operations.
-        let is_decoded = || codec::decode::<Envelope>(command.0.clone()).is_ok();
+        let is_decoded = || codec::decode::<Proposal>(command.0.clone()).is_ok();
         if is_short || self.active >= LONG_COMMANDS && is_decoded() { Ok(()) } else { Err(Error::RequestTooLarge) }
     }
 }

@@ -14,8 +14,9 @@ use core::cmp::Reverse;
 use core::fmt;
 use core::time::Duration;
 
+use super::io::Output;
 use super::lag::Lag;
-use super::{Output, PeerMessage, Replica};
+use super::{PeerMessage, Replica};
 use crate::raft::{self, Fitness};
 use crate::{Instant, LogIndex, NodeId};
 

@@ -19,11 +19,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use super::io::Output;
 use super::leader_request::Requester;
 use super::lease::LEASES_PER_PROPOSAL;
 use super::lease_expiry::Renewal;
 use super::lease_log::Intent;
-use super::{LeaderReply, LeaderRequest, Output, Replica};
+use super::{LeaderReply, LeaderRequest, Replica};
 use crate::command::Command;
 use crate::{Instant, LeaseId, LogIndex, Ttl};
 

@@ -10,7 +10,8 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::{LeaderReply, LeaderRequest, Output, PeerMessage, Replica, Response};
+use super::io::{Output, Response};
+use super::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
 /// The pause between the retries of a request doubles after this many of them.

@@ -4,9 +4,10 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use super::io::Output;
 use super::lease_expiry::{self, LeaseExpiry};
 use super::lease_log::{Intent, LeaseLog, intents};
-use super::{Config, LeaderReply, Output, Replica};
+use super::{Config, LeaderReply, Replica};
 use crate::command::Command;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId};

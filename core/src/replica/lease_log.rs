@@ -8,14 +8,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::command::{Command, Envelope, Origin};
+use crate::command::Command;
 use crate::entry::Payload;
 use crate::format::codec;
+use crate::operation::encoding::is_about_leases;
+use crate::operation::{Operation, Proposal};
 use crate::raft::Raft;
 use crate::{Blob, LeaseId, LogIndex};
-
-/// The encoded variant numbers of the commands from [`Command::LeaseGrant`] to [`Command::LeaseCheckpoint`].
-const LEASE_VARIANTS: core::ops::RangeInclusive<u32> = 4..=7;
 
 /// The effect that a command has on a lease if it succeeds. The store may still reject a grant or a revocation, for
 /// example because of an alarm, a missing permission, or because it is a duplicate.
@@ -89,15 +88,13 @@ impl LeaseLog {
 
 /// Returns the leases that an encoded command concerns. Other commands are not decoded, because they can be large.
 pub(super) fn intents(command: &Blob) -> Vec<(LeaseId, Intent)> {
-    let variant = codec::decode_prefix::<(Origin, u32)>(command).map(|(_, variant)| variant);
-    let envelope = variant
-        .filter(|variant| LEASE_VARIANTS.contains(variant))
-        .and_then(|_| codec::decode::<Envelope>(command.0.clone()).ok());
-    match envelope.map(|envelope| envelope.command) {
-        Some(Command::LeaseGrant(lease)) => vec![(lease.id, Intent::Grant)],
-        Some(Command::LeaseRevoke(id)) => vec![(id, Intent::Revoke)],
-        Some(Command::LeaseExpire(ids)) => ids.into_iter().map(|id| (id, Intent::Revoke)).collect(),
-        Some(Command::LeaseCheckpoint(checkpoints)) => checkpoints
+    let proposal = is_about_leases(command).then(|| codec::decode(command.0.clone()));
+    let Some(Ok(Proposal { operation: Operation::V3(command), .. })) = proposal else { return Vec::new() };
+    match command {
+        Command::LeaseGrant(lease) => vec![(lease.id, Intent::Grant)],
+        Command::LeaseRevoke(id) => vec![(id, Intent::Revoke)],
+        Command::LeaseExpire(ids) => ids.into_iter().map(|id| (id, Intent::Revoke)).collect(),
+        Command::LeaseCheckpoint(checkpoints) => checkpoints
             .into_iter()
             .map(|(id, left)| (id, if left.is_some() { Intent::SetCheckpoint } else { Intent::ClearCheckpoint }))
             .collect(),
@@ -109,6 +106,7 @@ pub(super) fn intents(command: &Blob) -> Vec<(LeaseId, Intent)> {
 mod tests {
     use super::*;
     use crate::auth::Author;
+    use crate::command::{Envelope, Origin};
     use crate::request::Lease;
     use crate::{Incarnation, NodeId, Revision, Ttl};
 

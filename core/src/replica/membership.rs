@@ -12,11 +12,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::io::{Output, Response};
 use super::leader_request::Requester;
-use super::{LeaderRequest, MembersReport, Output, PeerMessage, Replica, Response, raft};
+use super::{LeaderRequest, MembersReport, PeerMessage, Replica, raft};
 use crate::auth::Author;
 use crate::command::{Command, Outcome};
 use crate::error::Error;
+use crate::operation::OperationResult;
 use crate::request::{Member, MemberChange};
 use crate::store::Members;
 use crate::{Instant, NodeId, RequestId, Term};
@@ -104,7 +106,7 @@ impl Replica {
         if is_promotion || change.is_strict() {
             return self.on_leader_request(Requester::Client(id), LeaderRequest::Members, out);
         }
-        self.propose(id, author, Command::Members(change), out);
+        self.propose(id, author, Command::Members(change).into(), out);
     }
 
     /// Returns this leader's report of which members are reachable and which learners are in sync.
@@ -136,7 +138,7 @@ impl Replica {
             let has_settled = self.now >= self.membership.started + HEALTH_INTERVAL;
             match check_health(&self.membership.records, &change, &report, has_settled) {
                 Err(error) => self.respond(id, Err(error), out),
-                Ok(()) => self.propose(id, author, Command::Members(change), out),
+                Ok(()) => self.propose(id, author, Command::Members(change).into(), out),
             }
         }
     }
@@ -159,7 +161,7 @@ impl Replica {
             for (id, members) in core::mem::take(&mut self.membership.applied) {
                 let Some((_, change)) = self.membership.requested.get(&id) else { continue };
                 if self.is_complete(change) {
-                    self.respond(id, Ok(Response::Outcome(Outcome::Members(members))), out);
+                    self.respond(id, Ok(Response::Outcome(OperationResult::V3(Outcome::Members(members)))), out);
                 } else {
                     self.membership.applied.push((id, members));
                 }

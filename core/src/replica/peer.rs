@@ -16,7 +16,7 @@ pub enum PeerMessage {
     Raft(raft::Message),
     /// Proposals that are forwarded to the leader.
     Forward {
-        /// Encoded [`crate::command::Envelope`]s.
+        /// Encoded [`crate::operation::Proposal`]s.
         commands: Vec<Blob>,
         /// The number of times that a non-leader has relayed these proposals. The count is limited, because two members
         /// that each consider the other the leader would otherwise relay them forever.
@@ -73,8 +73,7 @@ pub enum PeerMessage {
     SnapshotAck {
         /// The snapshot that is being transferred.
         snapshot: SnapshotId,
-        /// The sequence number of the stored chunk, or `u64::MAX` if the follower needs the transfer to restart from
-        /// the beginning.
+        /// A [`ChunkAck`], converted to a number.
         sequence: u64,
         /// If set, the follower durably has the state at this index and needs no more chunks. The index is the
         /// snapshot's or a later one.
@@ -147,6 +146,16 @@ pub struct MembersReport {
     /// The leader's applied index. The receiver uses the report only after it has applied this index, so that its
     /// member records are at least as recent as the leader's.
     pub index: LogIndex,
+}
+
+/// A follower's answer to a snapshot chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ChunkAck {
+    /// The chunk with this sequence number is stored.
+    Stored(u64),
+    /// The follower lacks the earlier chunks, for example after a restart, so the transfer must start again.
+    StartOver,
 }
 
 /// Identifies one snapshot transfer. It is unique across members and restarts.

@@ -9,11 +9,13 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Config, Output, PeerMessage, Replica, raft};
+use super::io::Output;
+use super::{Config, PeerMessage, Replica, raft};
 use crate::auth::Author;
-use crate::command::{Command, Envelope, Origin};
+use crate::command::{Command, Origin};
 use crate::error::Error;
 use crate::format::codec;
+use crate::operation::{Operation, Proposal, Provenance};
 use crate::request::Lease;
 use crate::rng::Rng;
 use crate::{Blob, BootId, Instant, LeaseId, NodeId, RequestId, Ttl};
@@ -135,17 +137,17 @@ impl Proposals {
         }
     }
 
-    /// Assigns the next sequence number to a command. Returns that number and the encoded envelope.
-    fn encode(&mut self, author: Author, command: Command) -> (u64, Blob) {
+    /// Assigns the next sequence number to an operation. Returns that number and the encoded proposal.
+    fn encode(&mut self, author: Author, operation: Operation) -> (u64, Blob) {
         self.sequence += 1;
         let origin = Origin { member: self.member, incarnation: self.boot_id.to_field(), sequence: self.sequence };
-        (self.sequence, codec::encode(&Envelope { origin, command, author }))
+        (self.sequence, codec::encode(&Proposal { provenance: Provenance::Quorate(origin), operation, author }))
     }
 
     /// Queues a command on behalf of this member itself, to be submitted to the current leader. No client waits for the
     /// result.
-    pub(super) fn propose_via_leader(&mut self, command: Command) {
-        let (sequence, bytes) = self.encode(Author::Member, command);
+    pub(super) fn propose_via_leader(&mut self, operation: impl Into<Operation>) {
+        let (sequence, bytes) = self.encode(Author::Member, operation.into());
         self.hold(bytes, Meta::own(sequence));
     }
 
@@ -164,14 +166,19 @@ impl Proposals {
         self.waiting_bytes + self.held_bytes
     }
 
-    /// Removes the applied proposal `origin` and returns its client request. Returns `None` if another process proposed
+    /// Removes an applied proposal and returns its client request. Returns `None` if another process proposed
     /// it, or if its client has stopped waiting.
-    pub(super) fn applied(&mut self, origin: &Origin) -> Option<RequestId> {
-        if (origin.member != self.member && !origin.is_followed()) || origin.boot_id() != self.boot_id {
+    pub(super) fn applied(&mut self, provenance: Provenance) -> Option<RequestId> {
+        let (boot_id, applied) = match provenance {
+            Provenance::Quorate(origin) if origin.member == self.member => (origin.boot_id(), origin.sequence),
+            Provenance::ViaEtcd { boot_id, sequence } => (boot_id, sequence),
+            Provenance::Quorate(_) | Provenance::Followed(_) | Provenance::Converted(_) => return None,
+        };
+        if boot_id != self.boot_id {
             return None;
         }
-        self.stuck.take_if(|(sequence, _)| *sequence <= origin.sequence);
-        let (id, command) = self.waiting.remove(&origin.sequence)?;
+        self.stuck.take_if(|(sequence, _)| *sequence <= applied);
+        let (id, command) = self.waiting.remove(&applied)?;
         self.waiting_bytes -= command.len() as u64;
         self.sequences.remove(&id);
         Some(id)
@@ -328,27 +335,30 @@ pub fn ttl_min(election_timeout: Duration) -> Ttl {
 impl Replica {
     /// Queues a client's command as a proposal, or responds with an error if the command is not allowed or a limit is
     /// reached.
-    pub(super) fn propose(&mut self, id: RequestId, author: Author, mut command: Command, out: &mut Vec<Output>) {
-        if let Command::LeaseGrant(lease) = &mut command {
+    pub(super) fn propose(&mut self, id: RequestId, author: Author, mut operation: Operation, out: &mut Vec<Output>) {
+        if let Err(error) = operation.validate() {
+            return self.respond(id, Err(error), out);
+        }
+        if let Operation::V3(Command::LeaseGrant(lease)) = &mut operation {
             if lease.ttl > LEASE_TTL_MAX {
                 return self.respond(id, Err(Error::LeaseTtlTooLarge), out);
             }
             *lease = self.complete_lease(*lease);
         }
-        if let Err(error) = self.level.check(&command) {
+        if let Err(error) = self.level.check(&operation) {
             return self.respond(id, Err(error), out);
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
         let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full();
-        if is_behind || !self.proposals.has_room(codec::encoded_len(&command)) {
+        if is_behind || !self.proposals.has_room(codec::encoded_len(&operation)) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
-            && codec::encoded_len(&command) > SMALL_COMMAND_BYTES
+            && codec::encoded_len(&operation) > SMALL_COMMAND_BYTES
         {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
-        let (sequence, bytes) = self.proposals.encode(author, command);
+        let (sequence, bytes) = self.proposals.encode(author, operation);
         if let Err(error) = self.level.check_encoded(&bytes) {
             return self.respond(id, Err(error), out);
         }
@@ -383,12 +393,13 @@ impl Replica {
     /// member's own log and is never forwarded.
     ///
     /// Returns false if the command was rejected, in which case it will never take effect.
-    pub(super) fn propose_here(&mut self, command: Command, out: &mut Vec<Output>) -> bool {
+    pub(super) fn propose_here(&mut self, operation: impl Into<Operation>, out: &mut Vec<Output>) -> bool {
         assert!(self.leads(), "only a leader proposes for itself");
-        if self.level.check(&command).is_err() || self.follows_etcd() {
+        let operation = operation.into();
+        if self.level.check(&operation).is_err() || self.follows_etcd() {
             return false;
         }
-        let (sequence, bytes) = self.proposals.encode(Author::Member, command);
+        let (sequence, bytes) = self.proposals.encode(Author::Member, operation);
         self.proposals.hold(bytes, Meta::own(sequence));
         self.propose_held(out);
         // A rejected command is back at the end of the queue, unless this member also lost leadership in the same step.

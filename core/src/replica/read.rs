@@ -11,8 +11,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::io::{Output, Response};
 use super::leader_request::Requester;
-use super::{Config, LeaderRequest, Output, PeerMessage, Replica, Response, raft};
+use super::{Config, LeaderRequest, PeerMessage, Replica, raft};
 use crate::entry::RecoveryState;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 

@@ -7,7 +7,8 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Output, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
+use super::io::Output;
+use super::{ChunkAck, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
 use crate::entry::{Configuration, RecoveryState};
 use crate::{Generation, Instant, LogIndex, NodeId, Term};
 
@@ -21,10 +22,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The time that a receiver waits for the next chunk if the sender is no longer its leader.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The sequence number that a receiver acknowledges if it lacks the earlier chunks, for example after a restart. It
-/// makes the sender start over. Older builds ignore it, because no chunk has this number.
-const START_OVER: u64 = u64::MAX;
 
 /// The state of an incoming snapshot transfer.
 #[derive(Debug)]
@@ -100,8 +97,11 @@ impl Replica {
                 return;
             }
             if chunk.sequence != 0 {
-                let message =
-                    PeerMessage::SnapshotAck { snapshot: chunk.snapshot, sequence: START_OVER, installed: None };
+                let message = PeerMessage::SnapshotAck {
+                    snapshot: chunk.snapshot,
+                    sequence: ChunkAck::StartOver.into(),
+                    installed: None,
+                };
                 return out.push(Output::Send { to: from, message });
             }
             reach!(SnapshotReplaced if self.receiver.is_some());
@@ -136,12 +136,16 @@ impl Replica {
             });
         } else {
             // This member has lost the earlier chunks, and a probe has started the transfer again.
-            let message = PeerMessage::SnapshotAck { snapshot: receiver.id, sequence: START_OVER, installed: None };
+            let message = PeerMessage::SnapshotAck {
+                snapshot: receiver.id,
+                sequence: ChunkAck::StartOver.into(),
+                installed: None,
+            };
             out.push(Output::Send { to: from, message });
         }
     }
 
-    /// Handles [`super::Input::SnapshotWritten`] by acknowledging the chunk. After the final chunk, asks Raft to
+    /// Handles [`super::io::Input::SnapshotWritten`] by acknowledging the chunk. After the final chunk, asks Raft to
     /// install the snapshot.
     pub(super) fn snapshot_written(
         &mut self,

@@ -2,7 +2,7 @@
 //! active alarms after any entry.
 //!
 //! - **NOSPACE** is raised by a member when a write would exceed its quota. Every member then rejects puts, txns that
-//!   contain a put, and lease grants.
+//!   contain a put, lease grants, and v2 commands that add data.
 //! - **CORRUPT** is raised when members' states differ and no majority agrees, or when a member's state is damaged and
 //!   the other members do not form a quorum. Every member then rejects all changes to keys and leases, and leases do
 //!   not expire.
@@ -10,8 +10,8 @@
 //!   (see `replica::exclusion`). That member stops serving and is rebuilt, while the other members continue. Clients
 //!   see this alarm as CORRUPT.
 //!
-//! No alarm blocks reads, or changes to alarms, members, users and roles. NOSPACE and CORRUPT stay active until an
-//! operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
+//! No alarm blocks reads, or changes to alarms, members, and v3 users and roles. NOSPACE and CORRUPT stay active until
+//! an operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,6 +22,7 @@ use super::{View, rows};
 use crate::command::Command;
 use crate::error::Error;
 use crate::format::codec;
+use crate::operation::Operation;
 use crate::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
 use crate::{Incarnation, NodeId};
 
@@ -43,26 +44,12 @@ impl View {
         self.alarms.contains(&Alarm::excluding(member, incarnation))
     }
 
-    /// Returns an error if an active alarm blocks `command`. The module documentation lists the rules.
-    pub(super) fn check_alarms(&self, command: &Command) -> Result<(), Error> {
+    /// Returns an error if an active alarm blocks `operation`. The module documentation lists the rules.
+    pub(super) fn check_alarms(&self, operation: &Operation) -> Result<(), Error> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        let (changes, grows) = match command {
-            Command::Put(_) | Command::LeaseGrant(_) => (true, true),
-            Command::Txn(txn) => (true, may_put(txn)),
-            Command::DeleteRange(_) | Command::Compact { .. } | Command::LeaseRevoke(_) | Command::LeaseExpire(_) => {
-                (true, false)
-            }
-            Command::LeaseCheckpoint(_)
-            | Command::Publish(_)
-            | Command::RaiseFeatureLevel(_)
-            | Command::RaiseAlarm(_)
-            | Command::ClearAlarm(_)
-            | Command::Downgrade(_)
-            | Command::Auth(_)
-            | Command::Members(_) => (false, false),
-        };
+        let Impact { changes, grows } = operation.impact();
         if changes && self.is_alarmed(AlarmKind::Corrupt) {
             return Err(Error::Corrupt);
         }
@@ -71,6 +58,34 @@ impl View {
         }
         Ok(())
     }
+}
+
+/// The effects of an operation that alarms can forbid.
+pub(super) struct Impact {
+    /// The operation changes keys or leases, so CORRUPT blocks it.
+    pub(super) changes: bool,
+    /// The operation may need more space, so NOSPACE blocks it.
+    pub(super) grows: bool,
+}
+
+/// Returns the impact of a v3 command.
+pub(super) fn v3_impact(command: &Command) -> Impact {
+    let (changes, grows) = match command {
+        Command::Put(_) | Command::LeaseGrant(_) => (true, true),
+        Command::Txn(txn) => (true, may_put(txn)),
+        Command::DeleteRange(_) | Command::Compact { .. } | Command::LeaseRevoke(_) | Command::LeaseExpire(_) => {
+            (true, false)
+        }
+        Command::LeaseCheckpoint(_)
+        | Command::Publish(_)
+        | Command::RaiseFeatureLevel(_)
+        | Command::RaiseAlarm(_)
+        | Command::ClearAlarm(_)
+        | Command::Downgrade(_)
+        | Command::Auth(_)
+        | Command::Members(_) => (false, false),
+    };
+    Impact { changes, grows }
 }
 
 /// Whether either branch of `txn` contains a put, at any depth.

@@ -9,13 +9,15 @@ use bytes::Bytes;
 
 use super::allowance::Allowance;
 use super::hash::{Effect, StateHasher, digest};
+use super::io::{Applied, Batch};
 use super::rows::{self, LeaseRow, Put, Record, Totals};
 use super::values::Values;
-use super::{Applied, Batch, Event, LeaseChange, Need, RevisionEvents, SessionChange, Store, TooNew, lease};
-use crate::command::{Command, Envelope, Origin, Outcome};
+use super::{Event, LeaseChange, RevisionEvents, SessionChange, Store, TooNew, lease};
+use crate::command::{Command, Outcome};
 use crate::entry::{Entry, Payload};
 use crate::error::Error;
 use crate::format::codec;
+use crate::operation::{Operation, OperationResult, Proposal, Provenance};
 use crate::request::{Lease, Member, MemberChange};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, FeatureLevel, LeaseId, LogIndex, Revision, Ttl};
@@ -29,7 +31,7 @@ fn record_bytes(event: &Event) -> usize {
 }
 
 /// The result of a proposal.
-type Answer = (Origin, Result<Outcome, Error>);
+type Answer = (Provenance, Result<OperationResult, Error>);
 
 /// A batch under construction, together with the store that it changes.
 pub(super) struct Builder<'a> {
@@ -46,7 +48,7 @@ pub(super) struct Builder<'a> {
     /// The final rows of the users and roles that this batch changed. They are written once per batch because every
     /// change rewrites a whole row, which may be large.
     pub(super) auth_rows: BTreeMap<Blob, Option<Blob>>,
-    leases: Vec<LeaseChange>,
+    pub(super) leases: Vec<LeaseChange>,
     leases_expired: u64,
     pub(super) sessions: Vec<SessionChange>,
     pub(super) alarms_changed: bool,
@@ -89,7 +91,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
                 break;
             }
         }
-        hashes.push((entry.index, builder.store.hash));
+        hashes.push((entry.index, builder.store.hash()));
     }
     if !hashes.is_empty() {
         builder.write_totals();
@@ -103,7 +105,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         revision: store.view.revision,
         compacted: store.view.floor,
         hashes,
-        hash: store.hash,
+        hash: store.view.state_hash,
         results,
         leases,
         leases_expired,
@@ -124,58 +126,53 @@ impl Builder<'_> {
         self.hasher.effect(Effect::Entry).u64(entry.index.0);
         let (mut result, mut is_hashed) = (None, true);
         if let Payload::Command(bytes) = &entry.payload {
-            let Envelope { origin, command, author } = codec::decode(bytes.0.clone())
+            let Proposal { provenance, operation, author } = codec::decode(bytes.0.clone())
                 .unwrap_or_else(|error| panic!("entry {} is not known to this build: {error}", entry.index));
-            if let Command::RaiseFeatureLevel(level) = command
+            if let Operation::V3(Command::RaiseFeatureLevel(level)) = operation
                 && level > self.store.supported
             {
                 return Err(TooNew { level, supported: self.store.supported });
             }
-            is_hashed = !origin.is_in_etcd();
-            if origin.is_in_etcd() || self.store.dedup.admit(origin, entry.index) {
-                self.builds_reply = self.store.answers(origin);
+            is_hashed = !provenance.is_in_etcd();
+            if self.is_first_delivery(provenance, entry.index) {
+                self.builds_reply = self.store.answers(provenance);
                 self.allowance = self.store.reply_limits.allowance(self.reply_bytes);
-                let outcome = if command.is_v2() {
-                    self.v2_command(&command)
-                } else if origin.is_in_etcd() {
-                    self.etcd_command(origin, command, &author, entry.index)
-                } else {
-                    let allowed = self.store.view.authorize(&author, &Need::Command(&command));
-                    allowed.and_then(|()| self.command(command, entry.index))
-                };
+                let outcome = self.proposal(provenance, operation, &author, entry.index);
                 self.finish_revision();
                 if let Err(error) = &outcome {
                     self.hasher.refused(error);
                 }
-                result = self.builds_reply.then(|| (origin, outcome.map(|outcome| self.reply(outcome))));
+                result = self.builds_reply.then(|| (provenance, outcome.map(|outcome| self.reply(outcome))));
             } else {
                 reach!(ProposalRepeated);
                 self.hasher.effect(Effect::Duplicate);
             }
         }
         self.hasher.i64(self.store.view.revision.0).i64(self.store.view.floor.0);
-        let hash = self.hasher.finish(self.store.hash);
-        self.store.hash = if is_hashed { hash } else { self.store.hash };
+        let hash = self.hasher.finish(self.store.hash());
+        if is_hashed {
+            self.store.view.state_hash = hash.into();
+        }
         self.store.applied = (entry.index, entry.term);
         Ok(result)
     }
 
-    /// Returns the outcome of the current entry, or [`Outcome::Done`] if its allowance has left it incomplete.
-    fn reply(&mut self, outcome: Outcome) -> Outcome {
-        if self.allowance.shortfall().is_some() {
-            return Outcome::Done;
-        }
-        self.reply_bytes += self.allowance.used();
-        outcome
+    /// Records that a proposal is applied at `index`. Returns false if it was applied before.
+    fn is_first_delivery(&mut self, provenance: Provenance, index: LogIndex) -> bool {
+        let Provenance::Quorate(origin) = provenance else { return true };
+        self.store.dedup.admit(origin, index)
     }
 
-    pub(super) fn command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
-        if let Err(refusal) = self.store.view.check_alarms(&command) {
-            if let Command::LeaseExpire(ids) = command {
-                self.leases.extend(ids.into_iter().map(LeaseChange::ExpiryRefused));
-            }
-            return Err(refusal);
+    /// Returns the result of the current entry, unless its allowance has left it incomplete.
+    fn reply(&mut self, result: OperationResult) -> OperationResult {
+        if self.allowance.shortfall().is_some() {
+            return OperationResult::TooLarge;
         }
+        self.reply_bytes += self.allowance.used();
+        result
+    }
+
+    pub(super) fn v3_command(&mut self, command: Command, index: LogIndex) -> Result<Outcome, Error> {
         match command {
             Command::Put(request) => {
                 self.store.view.check_put(&request)?;
@@ -410,7 +407,7 @@ impl Builder<'_> {
             revision: store.view.revision,
             floor: store.view.floor,
             keys: store.view.index.len(),
-            hash: store.hash,
+            hash: store.hash(),
             feature_level: store.view.feature_level,
             logical_size: store.logical_size,
         };

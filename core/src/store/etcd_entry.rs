@@ -14,47 +14,49 @@ use super::apply::Builder;
 use super::{Need, SessionChange};
 use crate::LogIndex;
 use crate::auth::{AuthCommand, AuthRevision, Author};
-use crate::command::{Command, Origin, Outcome};
+use crate::command::{Command, Outcome};
 use crate::error::Error;
+use crate::operation::{OperationResult, Provenance};
 
 impl Builder<'_> {
-    /// Applies the command of entry `index`, for which [`Origin::is_in_etcd`] holds.
+    /// Applies the command of entry `index`, for which [`Provenance::is_in_etcd`] holds.
     pub(super) fn etcd_command(
         &mut self,
-        origin: Origin,
+        provenance: Provenance,
         command: Command,
         author: &Author,
         index: LogIndex,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<OperationResult, Error> {
         let view = &self.store.view;
         match (command, author) {
-            (Command::Txn(txn), Author::Member) => self.txn(&txn).map(Outcome::Txn),
+            (Command::Txn(txn), Author::Member) => self.txn(&txn).map(Outcome::Txn).map(OperationResult::V3),
             (Command::Auth(AuthCommand::OpenSession { name, revision, secret }), _) => {
-                self.open_etcds_session(name, revision, &secret, index)
+                self.open_etcds_session(name, revision, &secret, index).map(OperationResult::V3)
             }
-            (Command::Auth(command), Author::Member) => self.etcd_auth(command, index),
+            (Command::Auth(command), Author::Member) => self.etcd_auth(command, index).map(OperationResult::V3),
             (Command::Auth(command), author) => {
                 view.authorize(author, &Need::Root)?;
                 match &command {
                     AuthCommand::RoleGrantPermission { permission: Some(it), .. } if !it.is_valid() => {
                         Err(Error::InvalidAuthManagement)
                     }
-                    _ => self.etcd_auth(command, index),
+                    _ => self.etcd_auth(command, index).map(OperationResult::V3),
                 }
             }
             // etcd checks the author once per attached key, so anyone may revoke a lease that has no keys. Root may
             // revoke a lease even if users or roles have changed since it was authenticated.
             (Command::LeaseRevoke(id), author)
                 if view.leases.first_key(id, &[]).is_none()
-                    || origin.is_followed() && view.authorize(author, &Need::Root).is_ok() =>
+                    || !matches!(provenance, Provenance::Converted(_))
+                        && view.authorize(author, &Need::Root).is_ok() =>
             {
-                self.command(Command::LeaseRevoke(id), index)
+                self.execute(Command::LeaseRevoke(id).into(), index)
             }
             (command, author) => {
                 view.authorize(author, &Need::Command(&command))?;
                 let is_skipped = matches!(&command, Command::Publish(it) if view.members.get(it.id).is_none());
                 let records = if is_skipped { 0 } else { command.v2_records_in_etcd() };
-                self.command(command, index).inspect(|_| self.count_v2_records(records))
+                self.execute(command.into(), index).inspect(|_| self.count_v2_records(records))
             }
         }
     }

@@ -6,11 +6,39 @@
 //! clocks, sizes on disk or physical compaction.
 
 use alloc::vec::Vec;
+use core::num::NonZeroU64;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::View;
 use crate::error::Error;
 use crate::format::codec;
+
+/// The hash of a state. It converts to and from the number that members store and compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StateHash {
+    /// The state is empty, or all of it comes from the etcd cluster that is being migrated.
+    NotStarted,
+    /// The state includes an entry of a Quorate leader, or was restored from a backup.
+    Running(NonZeroU64),
+}
+
+impl StateHash {
+    /// Returns whether the hash is running. In a cluster that etcd founded, the state then includes the switch.
+    #[must_use]
+    pub fn has_started(self) -> bool {
+        self != Self::NotStarted
+    }
+}
+
+impl View {
+    /// Returns the hash of this state.
+    #[must_use]
+    pub fn state_hash(&self) -> StateHash {
+        self.state_hash
+    }
+}
 
 /// Collects the effects of the current entry as bytes.
 #[derive(Debug, Default)]

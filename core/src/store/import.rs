@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX, merged};
 use super::damage::Damage;
 use super::export::Change;
-use super::hash::{Effect, StateHasher, digest};
+use super::hash::{Effect, StateHash, StateHasher, digest};
 use super::index::Meta;
 use super::quota::LogicalSize;
 use super::records::RecordLoader;
@@ -24,7 +24,7 @@ use crate::auth::local_hash;
 use crate::entry::FEATURE_LEVEL;
 use crate::format::codec;
 use crate::request::Alarm;
-use crate::{Blob, FeatureLevel, LogIndex, NodeId, Revision, Term, v2};
+use crate::{Blob, FeatureLevel, LogIndex, Revision, Term, v2};
 
 /// The history to import. It is read several times and must yield the same changes each time.
 pub trait History {
@@ -162,7 +162,7 @@ pub fn import_with_digest<H: History>(
     })?;
     let (logical_size, hash) = builder.finish(&mut |_, _, _| ());
     let digest = hash ^ v2.digest();
-    let hash = if members.is_some() { 0 } else { digest };
+    let hash = if members.is_some() { StateHash::NotStarted.into() } else { digest };
 
     let IndexedHistory { store, floor, revision, detached, bump_mark } = &indexed;
     let totals = Totals {
@@ -276,7 +276,7 @@ struct IndexedHistory {
 
 impl IndexedHistory {
     fn new<H: History>(history: &H, import: &Import) -> Result<Self, H::Error> {
-        let mut store = Store::empty(NodeId(0), FEATURE_LEVEL);
+        let mut store = Store::empty(None, FEATURE_LEVEL);
         for LeaseRecord { lease, remaining } in &import.leases {
             if lease.id.0 == 0 || lease.ttl.0 < 0 || lease.ttl > super::lease::TTL_MAX {
                 return Err(ImportError(format!("a lease {} of {} s", lease.id, lease.ttl)).into());

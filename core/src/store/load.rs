@@ -16,7 +16,7 @@ use crate::rows::Rows;
 use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, v2};
 
 pub(super) fn load(
-    member: NodeId,
+    member: Option<NodeId>,
     supported: FeatureLevel,
     rows: &(dyn Rows + Sync),
     parallel: &impl Parallel,
@@ -38,7 +38,7 @@ pub(super) fn applied_index(rows: &dyn Rows) -> LogIndex {
 }
 
 fn load_rows(
-    member: NodeId,
+    member: Option<NodeId>,
     supported: FeatureLevel,
     rows: &(dyn Rows + Sync),
     parallel: &impl Parallel,
@@ -53,7 +53,7 @@ fn load_rows(
         return Err(Damage::Totals(totals));
     }
     store.applied = (totals.index, totals.term);
-    store.hash = totals.hash;
+    store.view.state_hash = totals.hash.into();
     store.view.feature_level = totals.feature_level;
     store.logical_size = totals.logical_size;
     store.view.revision = totals.revision;

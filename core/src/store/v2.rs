@@ -1,13 +1,12 @@
-//! Applies the commands of the [v2 API](crate::v2): checks the alarms, and adds their effects to the state hash.
+//! Applies the commands of the [v2 API](crate::v2), and adds their effects to the state hash.
 
 use alloc::sync::Arc;
 
 use super::View;
 use super::apply::Builder;
 use super::hash::{Effect, digest};
-use crate::command::{Command, Outcome};
-use crate::error::Error;
-use crate::request::{AlarmKind, MemberChange};
+use crate::command::Command;
+use crate::request::MemberChange;
 use crate::{FeatureLevel, v2};
 
 impl View {
@@ -32,26 +31,15 @@ impl Command {
 }
 
 impl Builder<'_> {
-    /// Applies the v2 command that `carrier` carries. The member that proposed it has checked the v2 permissions.
-    pub(super) fn v2_command(&mut self, carrier: &Command) -> Result<Outcome, Error> {
-        let command = carrier.to_v2().ok_or(Error::EmptyKey)?;
-        let view = &self.store.view;
-        match command {
-            v2::Command::Write(_) | v2::Command::Tick(_) if view.is_alarmed(AlarmKind::Corrupt) => Err(Error::Corrupt),
-            _ if command.cost() > 0 && view.is_alarmed(AlarmKind::NoSpace) => Err(Error::NoSpace),
-            _ => Ok(self.apply_v2(&command)),
-        }
-    }
-
     /// Counts the records that etcd wrote to its v2 store for an entry about members.
     pub(super) fn count_v2_records(&mut self, records: u64) {
         if records > 0 && !self.store.view.v2.is_empty() {
             let index = self.store.view.v2.index() + records;
-            self.apply_v2(&v2::Command::Replay { index, effect: v2::Replayed::Nothing });
+            self.v2_command(&v2::Command::Replay { index, effect: v2::Replayed::Nothing });
         }
     }
 
-    fn apply_v2(&mut self, command: &v2::Command) -> Outcome {
+    pub(super) fn v2_command(&mut self, command: &v2::Command) -> v2::Reply {
         let (view, first) = (&mut self.store.view, self.writes.len());
         let reply = Arc::make_mut(&mut view.v2).apply(command, &mut self.writes);
         if let v2::Command::Replay { .. } = command {
@@ -62,6 +50,9 @@ impl Builder<'_> {
         for row in self.writes[first..].iter().filter(|row| v2::is_shared_row(&row.key)) {
             self.hasher.bytes(&row.key).u64(row.value.as_deref().map_or(0, digest));
         }
-        if self.builds_reply && self.allowance.take(reply.bytes()) { Outcome::from(&reply) } else { Outcome::Done }
+        if self.builds_reply {
+            self.allowance.take(reply.bytes());
+        }
+        reply
     }
 }

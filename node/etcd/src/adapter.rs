@@ -20,6 +20,8 @@ mod campaign;
 mod comparison;
 mod hash_budget;
 mod inbound;
+#[doc(hidden)]
+pub mod io;
 mod outbound;
 mod peers;
 mod relay;
@@ -31,10 +33,11 @@ mod unrelated;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::replica::{self, PeerMessage, Replica, SnapshotChunk, SnapshotId};
-use quorate_core::store::KvHash;
-use quorate_core::{Instant, LogIndex, NodeId};
-use quorate_member::driver::{Driver, Effects, Event};
+use quorate_core::replica::{self, PeerMessage, Replica};
+use quorate_core::store::StateHash;
+use quorate_core::{Instant, NodeId};
+use quorate_member::driver::Driver;
+use quorate_member::driver::io::{Effects, Event};
 
 use self::campaign::Campaign;
 use self::comparison::Comparison;
@@ -45,8 +48,10 @@ use self::relay::Relay;
 pub use self::relay::Stalemate;
 use self::throttle::Throttle;
 pub use self::unrelated::is_left_behind;
+use crate::archive::memory::MemoryArchive;
+pub use crate::compat::{Input, Output};
 use crate::etcd_dir::incarnation;
-use crate::peer::{Answer, Message, Program, Question, Version};
+use crate::peer::{Program, Question, Version};
 
 /// The settings of an [`Adapter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,56 +61,6 @@ pub struct Config {
     pub forbids_unplanned_switch: bool,
     /// The value of etcd's `--max-learners`.
     pub learners_max: u32,
-}
-
-/// An event from an etcd member, or the result of an [`Output`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// A message arrived from an etcd. It may be late, duplicated or out of order.
-    Message(Message),
-    /// The result of [`Output::Ask`]. It may be late, or never come.
-    Answer {
-        /// The member that was asked.
-        from: NodeId,
-        /// The question.
-        question: Question,
-        /// The answer, or `None` if the request failed.
-        answer: Option<Answer>,
-    },
-    /// The result of [`Output::Hash`].
-    Hashed(KvHash),
-    /// The next rows of a snapshot from an etcd, which is the member in the chunk's [`SnapshotId`]. Repeat the chunk
-    /// until [`Output::SnapshotAck`] confirms it, because the replica drops it while it is busy.
-    Snapshot(SnapshotChunk),
-    /// A snapshot from an etcd cannot be converted, for this reason.
-    Unsupported(String),
-}
-
-/// An action that the caller must perform, in addition to the driver's [`Effects`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Send a message to the etcd that it names, **at most once**, because etcd applies a duplicated proposal twice.
-    Send(Message),
-    /// Send a request to the peer URL of a member, and report [`Input::Answer`].
-    Ask {
-        /// The member.
-        to: NodeId,
-        /// The request.
-        question: Question,
-    },
-    /// Hash the published state at its current revision, and report [`Input::Hashed`].
-    Hash,
-    /// The reply to [`Input::Snapshot`]. The fields are those of [`PeerMessage::SnapshotAck`].
-    SnapshotAck {
-        /// The snapshot.
-        snapshot: SnapshotId,
-        /// The stored chunk, or `u64::MAX` if the transfer has failed.
-        sequence: u64,
-        /// If set, the member has the state at this index and needs no more chunks.
-        installed: Option<LogIndex>,
-    },
-    /// The status changed.
-    Changed(Status),
 }
 
 /// The progress of a member's migration from etcd.
@@ -138,6 +93,8 @@ pub struct Adapter {
     halted: Option<String>,
     /// The status as of the last turn.
     status: Status,
+    /// Only [`Adapter::turn`] uses it.
+    pub(crate) memory_archive: MemoryArchive,
 }
 
 /// The driver and the buffers of one turn.
@@ -145,7 +102,7 @@ struct Turn<'a> {
     now: Instant,
     driver: &'a mut Driver,
     effects: &'a mut Effects,
-    out: &'a mut Vec<Output>,
+    out: &'a mut Vec<io::Output>,
 }
 
 impl Turn<'_> {
@@ -161,17 +118,17 @@ impl Turn<'_> {
         self.replica().config().raft.election_timeout
     }
 
-    fn with_replica<R>(&mut self, step: impl FnOnce(&mut Replica, &mut Vec<replica::Output>) -> R) -> R {
-        self.driver.with_replica(self.now, self.effects, step)
+    fn with_replica<R>(&mut self, step: impl FnOnce(&mut Replica, &mut Vec<replica::io::Output>) -> R) -> R {
+        self.driver.step_replica(self.now, self.effects, step)
     }
 
-    fn step(&mut self, input: replica::Input) {
+    fn step(&mut self, input: replica::io::Input) {
         let now = self.now;
-        self.with_replica(|replica, out| replica.step(now, input, out));
+        self.with_replica(|replica, out| replica.handle(now, input, out));
     }
 
     fn receive(&mut self, from: NodeId, message: PeerMessage) {
-        self.step(replica::Input::Receive { from, message });
+        self.step(replica::io::Input::Receive { from, message });
     }
 }
 
@@ -187,8 +144,9 @@ impl Adapter {
     ///
     /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch.
     #[must_use]
-    pub fn new(config: Config, replica: &mut Replica, state_hash: u64, now: Instant) -> Option<Self> {
-        replica.follow_etcd(state_hash, incarnation);
+    #[doc(hidden)]
+    pub fn start(config: Config, replica: &mut Replica, state_hash: StateHash, now: Instant) -> Option<Self> {
+        replica.start_following(state_hash, incarnation);
         let lost = "its applied state is lost; remove the member from the cluster, and add it again";
         replica.follows_etcd().then(|| Self {
             config,
@@ -201,6 +159,7 @@ impl Adapter {
             comparison: Comparison::new(now),
             halted: replica.is_state_lost().then(|| lost.to_owned()),
             status: Status::default(),
+            memory_archive: MemoryArchive::default(),
         })
     }
 
@@ -231,25 +190,26 @@ impl Adapter {
         }
     }
 
-    /// Runs [`Driver::turn`] with `events`, and processes `inputs`. Appends the results to `effects` and `out`.
-    pub fn turn(
+    /// Runs [`Driver::run_turn`] with `events`, and processes `inputs`. Appends the results to `effects` and `out`.
+    #[doc(hidden)]
+    pub fn run_turn(
         &mut self,
         now: Instant,
         driver: &mut Driver,
-        (events, inputs): (&mut Vec<Event>, &mut Vec<Input>),
-        (effects, out): (&mut Effects, &mut Vec<Output>),
+        (events, inputs): (&mut Vec<Event>, &mut Vec<io::Input>),
+        (effects, out): (&mut Effects, &mut Vec<io::Output>),
     ) {
         if self.status.is_switched {
             inputs.clear();
-            return driver.turn(now, events, effects);
+            return driver.run_turn(now, events, effects);
         }
-        let earlier_frames = effects.frames.len();
+        let (earlier_frames, earlier_stalemate) = (effects.frames.len(), self.stalemate);
         let turn = &mut Turn { now, driver, effects, out };
         events.retain(|event| self.admit(event, turn));
         for input in inputs.drain(..) {
             self.input(input, turn);
         }
-        turn.driver.turn(now, events, turn.effects);
+        turn.driver.run_turn(now, events, turn.effects);
         if turn.replica().follows_etcd() {
             self.peers.survey(turn);
             self.forward_proposals(turn);
@@ -261,44 +221,51 @@ impl Adapter {
             self.switch(turn);
         }
         let is_fenced = self.halted.is_some() || self.comparison.has_difference();
-        turn.with_replica(|replica, out| replica.set_fenced(is_fenced, out));
+        turn.with_replica(|replica, out| replica.fence(is_fenced, out));
         // The driver decides on its gate at the end of a turn, so it must see the steps above.
-        turn.driver.turn(now, events, turn.effects);
+        turn.driver.run_turn(now, events, turn.effects);
         self.convert_frames(earlier_frames, turn);
+        if self.stalemate != earlier_stalemate {
+            turn.out.push(io::Output::Stalemate(self.stalemate));
+        }
         self.report_status(turn);
     }
 
     /// Notes an event for the driver. Returns false if it is a request that the adapter has answered instead.
     fn admit(&mut self, event: &Event, turn: &mut Turn<'_>) -> bool {
         match event {
-            Event::Frame(from, _) | Event::Input(replica::Input::PeerConnected { from }) => {
+            Event::Frame(from, _) | Event::Input(replica::io::Input::PeerConnected { from }) => {
                 self.peers.heard_quorate(*from, turn.now);
             }
-            Event::Input(replica::Input::Restored { .. }) => self.comparison.state_replaced(turn),
-            Event::Input(_) => {}
+            Event::Input(replica::io::Input::Restored { .. }) => self.comparison.state_replaced(turn),
             Event::Request(id, request) => {
                 if let Some(answer) = self.answer_unsupported(request) {
                     turn.effects.responses.push((*id, answer));
                     return false;
                 }
             }
+            _ => {}
         }
         true
     }
 
-    fn input(&mut self, input: Input, turn: &mut Turn<'_>) {
+    fn input(&mut self, input: io::Input, turn: &mut Turn<'_>) {
         match input {
-            Input::Answer { from, question: Question::Version, answer } => self.peers.answered(from, answer, turn.now),
+            io::Input::Answer { from, question: Question::Version, answer } => {
+                self.peers.answered(from, answer, turn.now)
+            }
+            io::Input::HistoryBytes(bytes) => self.set_history_bytes(bytes),
+            io::Input::Found(lookup, run) => self.relay.found.push((lookup, run)),
             _ if self.halted.is_some() => {}
-            Input::Message(message) => self.receive(message, turn),
-            Input::Answer { from, question, answer } => self.answered(from, question, answer, turn),
-            Input::Hashed(hash) => self.hashed(hash, turn),
-            Input::Snapshot(chunk) => {
+            io::Input::Message(message) => self.receive(message, turn),
+            io::Input::Answer { from, question, answer } => self.answered(from, question, answer, turn),
+            io::Input::Hashed(hash) => self.hashed(hash, turn),
+            io::Input::Snapshot(chunk) => {
                 let from = chunk.snapshot.member;
                 self.peers.heard_etcd(from, turn.now);
                 turn.receive(from, PeerMessage::Snapshot(chunk));
             }
-            Input::Unsupported(reason) => self.halted = Some(reason),
+            io::Input::Unsupported(reason) => self.halted = Some(reason),
         }
     }
 
@@ -307,7 +274,7 @@ impl Adapter {
     fn switch(&mut self, turn: &mut Turn<'_>) {
         (self.halted, self.stalemate) = (None, None);
         if self.comparison.has_difference() {
-            turn.step(replica::Input::Damaged);
+            turn.step(replica::io::Input::Damaged);
         }
     }
 
@@ -317,16 +284,16 @@ impl Adapter {
     }
 
     fn report_status(&mut self, turn: &mut Turn<'_>) {
-        let status = Status {
-            is_switched: !turn.replica().follows_etcd(),
-            cluster_version: self.peers.cluster_version(),
-            programs: self.peers.programs(),
-            verdict: self.comparison.verdict().clone(),
-            halted: self.halted.clone(),
-        };
-        if status != self.status {
-            self.status = status.clone();
-            turn.out.push(Output::Changed(status));
+        let (old, is_switched) = (&self.status, !turn.replica().follows_etcd());
+        let (cluster_version, verdict) = (self.peers.cluster_version(), self.comparison.verdict());
+        // Most turns change nothing, so compare before copying.
+        if (old.is_switched, old.cluster_version) != (is_switched, cluster_version)
+            || (&old.verdict, &old.halted) != (verdict, &self.halted)
+            || old.programs.iter().map(|(id, program)| (*id, *program)).ne(self.peers.programs())
+        {
+            let (programs, verdict, halted) = (self.peers.programs().collect(), verdict.clone(), self.halted.clone());
+            self.status = Status { is_switched, cluster_version, programs, verdict, halted };
+            turn.out.push(io::Output::Changed(self.status.clone()));
         }
     }
 }

@@ -13,6 +13,8 @@
 #[cfg(test)]
 mod tests;
 
+pub(crate) mod memory;
+
 use std::collections::VecDeque;
 use std::io;
 

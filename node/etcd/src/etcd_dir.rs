@@ -45,10 +45,11 @@ pub use self::{
 
 use std::collections::BTreeSet;
 
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
-use quorate_core::request::{Alarm, Lease};
+use quorate_core::operation::{Operation, Proposal, Provenance};
+use quorate_core::request::Alarm;
 use quorate_core::store::{AuthState, Members};
 use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, Ttl, v2};
 use sha2::{Digest as _, Sha256};
@@ -242,7 +243,7 @@ fn build(
         if index <= start_index && is_listed {
             roster.confirm(&command);
         }
-        let (command, records) = match index <= start_index && is_listed {
+        let (mut command, records) = match index <= start_index && is_listed {
             true => (request::nothing(), 0),
             false => roster.decide_and_count(command, release),
         };
@@ -251,21 +252,25 @@ fn build(
             members.clone_from(roster.members());
             continue;
         }
-        let command = match command {
-            // The store counts the v2 records of a change of members itself.
-            command if command == request::nothing() => v2_command.as_ref().map_or(command, Command::from),
-            Command::LeaseGrant(Lease { id, ttl }) => Command::LeaseGrant(Lease { id, ttl: ttl.max(replay.ttl_min) }),
-            command => command,
+        // The store counts the v2 records of a change of members itself.
+        let proposal = if let Some(command) = v2_command.filter(|_| command == request::nothing()) {
+            Proposal::new(proposer.unwrap_or(Provenance::Converted(index)), command, author)
+        } else {
+            if let Command::LeaseGrant(lease) = &mut command {
+                lease.ttl = lease.ttl.max(replay.ttl_min);
+            }
+            // The proposer may receive this entry from a Quorate leader. It must find its result there, as in
+            // `translate`. Otherwise it would propose the command again after the switch.
+            let proposed = proposer.map(|provenance| Proposal::new(provenance, command.clone(), author.clone()));
+            let (command, author) = access.decide(command, author, release);
+            proposed.unwrap_or(Proposal::new(Provenance::Converted(index), command, author))
         };
-        // The proposer may receive this entry from a Quorate leader. It must find its result there, as in `translate`.
-        // Otherwise it would propose the command again after the switch.
-        let proposed = proposer.map(|origin| Envelope { origin, command: command.clone(), author: author.clone() });
-        let (command, author) = access.decide(command, author, release);
-        let envelope = proposed.unwrap_or(Envelope { origin: Origin::in_etcd(index), command, author });
-        if index <= log.hard_state.commit {
-            committed.get_or_insert_with(|| members.clone()).apply(&envelope.command);
+        if let Operation::V3(command) = &proposal.operation
+            && index <= log.hard_state.commit
+        {
+            committed.get_or_insert_with(|| members.clone()).apply(command);
         }
-        entries.push(checked(entry(Term(raw.term), index, &envelope)).map_err(refused)?);
+        entries.push(checked(entry(Term(raw.term), index, &proposal)).map_err(refused)?);
     }
     Release::parse("cluster", &version)?;
     // etcd's configuration follows the records when a change is applied, which it is once it is committed.
@@ -301,8 +306,8 @@ pub fn incarnation(cluster: ClusterId, member: NodeId) -> Incarnation {
 }
 
 /// Returns the entry of Quorate's log that takes the place of etcd's entry `index`.
-fn entry(term: Term, index: LogIndex, envelope: &Envelope) -> Entry {
-    Entry { term, index, payload: Payload::Command(codec::encode(envelope)) }
+fn entry(term: Term, index: LogIndex, proposal: &Proposal) -> Entry {
+    Entry { term, index, payload: Payload::Command(codec::encode(proposal)) }
 }
 
 /// Refuses an entry that the store could not decode, such as a txn of tens of millions of operations.
@@ -311,7 +316,7 @@ fn checked(entry: Entry) -> Result<Entry, EntryError> {
     const UNCHECKED_BYTES_MAX: usize = 1 << 20;
     if let Payload::Command(bytes) = &entry.payload
         && bytes.len() > UNCHECKED_BYTES_MAX
-        && let Err(error) = codec::decode::<Envelope>(bytes.0.clone())
+        && let Err(error) = codec::decode::<Proposal>(bytes.0.clone())
     {
         return Err(EntryError::Request(error.into()));
     }

@@ -2,9 +2,9 @@
 //! watchers.
 //!
 //! The applier is synchronous. The server's `runtime` runs it on a dedicated thread, because a backend occasionally
-//! stalls writes and consensus must not wait for that. The simulator calls the same [`Applier::turn`].
+//! stalls writes and consensus must not wait for that. The simulator calls the same [`Applier::run_turn`].
 
-mod output;
+pub mod io;
 mod read;
 mod reclaim;
 mod transfer;
@@ -20,14 +20,14 @@ use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
 use quorate_core::watch::{self, WatchHub};
-use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Revision, StreamId, Term};
+use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Term};
 
-pub use self::output::Output;
 pub use self::read::HistoryRead;
 use self::read::Read;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
-use crate::backend::{Backend, BackendError, Backends, Defragmentation, Verification};
+use crate::backend::{Backend, BackendError, Backends};
+pub use crate::compat::applier::{Effects, Output};
 
 /// The settings of an [`Applier`].
 #[derive(Clone, Debug)]
@@ -76,14 +76,14 @@ impl Default for Slices {
 pub enum Input {
     /// Contiguous committed entries that are durable in this member's log.
     Apply(Vec<Entry>),
-    /// See [`replica::Output::Restore`].
+    /// See [`replica::io::Output::Restore`].
     Restore {
         /// The snapshot's last index.
         index: LogIndex,
         /// The generation that holds the snapshot's rows.
         generation: Generation,
     },
-    /// See [`replica::Output::ReadSnapshot`].
+    /// See [`replica::io::Output::ReadSnapshot`].
     ReadSnapshot {
         /// The snapshot.
         snapshot: SnapshotId,
@@ -99,9 +99,9 @@ pub enum Input {
         /// The first key of the next chunk, if there is one.
         next: Option<Vec<u8>>,
     },
-    /// See [`replica::Output::DropSnapshot`].
+    /// See [`replica::io::Output::DropSnapshot`].
     DropSnapshot(SnapshotId),
-    /// See [`replica::Output::WriteSnapshot`].
+    /// See [`replica::io::Output::WriteSnapshot`].
     WriteSnapshot {
         /// The snapshot.
         snapshot: SnapshotId,
@@ -112,7 +112,7 @@ pub enum Input {
         /// Whether this is the last chunk.
         last: bool,
     },
-    /// See [`replica::Output::AbandonSnapshot`].
+    /// See [`replica::io::Output::AbandonSnapshot`].
     AbandonSnapshot(SnapshotId),
     /// An input to the watch hub.
     Watch(watch::Input),
@@ -152,28 +152,6 @@ pub struct Figures {
     pub compacted_rows: u64,
 }
 
-/// The results of one turn. [`Effects::outputs`] orders those that clients can observe.
-pub struct Effects<S> {
-    /// The newest state. It must be visible to readers before `driver` is delivered.
-    pub published: Option<Arc<Published<S>>>,
-    /// Inputs for the driver.
-    pub driver: Vec<replica::Input>,
-    /// Responses for watch streams, in order within each stream.
-    pub watch: Vec<(StreamId, watch::Response)>,
-    /// Reads for the caller to run. Each result is passed back as an [`Input`].
-    pub history: Vec<HistoryRead<S>>,
-    /// Every row below this revision has been physically deleted.
-    pub compacted: Option<Revision>,
-    /// A defragmentation job for the caller to run on a separate thread. The applier also starts such jobs by itself.
-    pub defragment: Option<Defragmentation>,
-    /// A verification job for the caller to run on a separate thread.
-    pub verify: Option<Verification>,
-    /// Counters of the work done.
-    pub figures: Figures,
-    /// The changes of each new revision, if the caller collects them. The simulator's oracles do.
-    pub changes: Option<Vec<RevisionEvents>>,
-}
-
 impl Figures {
     fn add(&mut self, revisions: &[RevisionEvents]) {
         for RevisionEvents { events, .. } in revisions {
@@ -186,22 +164,6 @@ impl Figures {
                     self.put_bytes += (kv.key.len() + kv.value.len()) as u64;
                 }
             }
-        }
-    }
-}
-
-impl<S> Default for Effects<S> {
-    fn default() -> Self {
-        Self {
-            published: None,
-            driver: Vec::new(),
-            watch: Vec::new(),
-            history: Vec::new(),
-            compacted: None,
-            defragment: None,
-            verify: None,
-            figures: Figures::default(),
-            changes: None,
         }
     }
 }
@@ -419,25 +381,25 @@ impl<B: Backends> Applier<B> {
     /// # Errors
     /// The backend failed, a snapshot was not a valid state, or the cluster is too new for this build. The member must
     /// stop.
-    pub fn turn(
+    pub fn run_turn(
         &mut self,
         now: Instant,
         inputs: &mut VecDeque<Input>,
-        effects: &mut Effects<Snap<B>>,
+        effects: &mut io::Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
-        self.take(now, inputs, effects)?;
-        self.compact(effects)
+        self.run_inputs(now, inputs, effects)?;
+        self.run_compaction(effects)
     }
 
-    /// Runs a [turn](Applier::turn) without its slice of compaction, for a caller that schedules compaction itself.
+    /// Runs a [turn](Applier::run_turn) without its slice of compaction, for a caller that schedules compaction itself.
     ///
     /// # Errors
-    /// See [`Applier::turn`].
-    pub fn take(
+    /// See [`Applier::run_turn`].
+    pub fn run_inputs(
         &mut self,
         now: Instant,
         inputs: &mut VecDeque<Input>,
-        effects: &mut Effects<Snap<B>>,
+        effects: &mut io::Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
         while let Some(input) = inputs.pop_front() {
             match input {
@@ -482,7 +444,7 @@ impl<B: Backends> Applier<B> {
         }
     }
 
-    fn defragment(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), BackendError> {
+    fn defragment(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), BackendError> {
         let (job, usage) = (self.backend.defragment()?, self.usage());
         effects.defragment = Some(self.reclaim.track(job, usage));
         Ok(())
@@ -490,15 +452,15 @@ impl<B: Backends> Applier<B> {
 
     /// Starts a defragmentation if deleted rows use much space. It waits for physical compaction, because the logical
     /// size shrinks before the rows are deleted.
-    fn defragment_if_due(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), BackendError> {
+    fn defragment_if_due(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), BackendError> {
         let is_due = !self.compacting && !self.is_state_lost && self.reclaim.take_check() && self.usage().is_wasteful();
         if is_due { self.defragment(effects) } else { Ok(()) }
     }
 
-    fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
+    fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         let (floor, v2_index) = (self.published.view.compacted(), self.published.view.v2().index());
         self.store.limit_replies((self.reply_limits)());
-        let batch = self.store.apply(entries, &self.published.rows);
+        let batch = self.store.execute(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.
         }
@@ -522,7 +484,7 @@ impl<B: Backends> Applier<B> {
         self.unflushed.push_back((batch.applied.index, bytes));
         self.unflushed_bytes += bytes;
         self.flush()?;
-        effects.driver.push(replica::Input::Applied { applied: batch.applied, durable: self.backend.durable() });
+        effects.driver.push(replica::io::Input::Applied { applied: batch.applied, durable: self.backend.durable() });
         Ok(())
     }
 
@@ -535,7 +497,7 @@ impl<B: Backends> Applier<B> {
         self.log_tail = self.log_tail.split_off(&self.applied().next());
     }
 
-    fn publish(&mut self, effects: &mut Effects<Snap<B>>) {
+    fn publish(&mut self, effects: &mut io::Effects<Snap<B>>) {
         self.published = Arc::new(publish(&self.store, self.backend.snapshot(), &self.sessions));
         effects.published = Some(Arc::clone(&self.published));
     }
@@ -560,7 +522,7 @@ impl<B: Backends> Applier<B> {
         now: Instant,
         index: LogIndex,
         generation: Generation,
-        effects: &mut Effects<Snap<B>>,
+        effects: &mut io::Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
         self.outgoing.clear();
         (self.incoming, self.is_state_lost) = (None, false);
@@ -584,10 +546,10 @@ impl<B: Backends> Applier<B> {
         self.backends.retain(generation)?;
         let (revision, compacted) = (self.published.view.revision(), self.published.view.compacted());
         self.watch(now, watch::Input::Restored { revision, compacted }, effects);
-        effects.driver.push(replica::Input::Restored {
+        effects.driver.push(replica::io::Input::Restored {
             index,
             leases: self.store.leases(),
-            hash: self.store.hash(),
+            hash: self.published.view.state_hash(),
             revision,
             alarms: self.published.view.alarms().collect(),
             members: self.store.members(),
@@ -596,7 +558,7 @@ impl<B: Backends> Applier<B> {
         Ok(())
     }
 
-    fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut Effects<Snap<B>>) {
+    fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
         self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
         for output in self.hub_outputs.drain(..) {
             match output {
@@ -614,7 +576,7 @@ impl<B: Backends> Applier<B> {
     ///
     /// # Errors
     /// The backend failed.
-    pub fn compact(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
+    pub fn run_compaction(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         if !self.compacting {
             return Ok(());
         }

@@ -1,32 +1,20 @@
 //! The driver: feeds all pending events to consensus and returns the resulting effects as values.
 //!
 //! The driver is synchronous and does no I/O. The server carries out the effects with threads, files and sockets. The
-//! simulator calls the same [`Driver::turn`] and carries them out on its models.
+//! simulator calls the same [`Driver::run_turn`] and carries them out on its models.
 
-use std::sync::Arc;
+pub mod io;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::entry::Record;
-use quorate_core::error::Error;
-use quorate_core::format::codec::{self, CodecError};
-use quorate_core::replica::{self, PeerMessage, Replica, Request, Response};
-use quorate_core::store::Members;
-use quorate_core::{Instant, NodeId, RequestId, WriteId, raft};
+use quorate_core::format::codec;
+use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::{Instant, NodeId, RequestId};
 
-use crate::applier;
+pub use crate::compat::driver::{Effects, Event};
 use crate::lifecycle::{Gate, Lifecycle, START_READ};
-
-/// Something that happened to this member.
-#[derive(Debug)]
-pub enum Event {
-    /// A frame from a peer. It may be late, duplicated or out of order.
-    Frame(NodeId, Bytes),
-    /// A client's request. Its answer comes in [`Effects::responses`]. IDs from 2^63 on are reserved for the driver.
-    Request(RequestId, Request),
-    /// Any other input, such as a report from the log writer or the applier.
-    Input(replica::Input),
-}
 
 /// A message for a peer. It may be lost; on one link and lane, frames should mostly keep their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,48 +27,12 @@ pub struct Frame {
     pub bulk: bool,
 }
 
-/// The results of one turn. The caller may carry them out concurrently and in any order, unless a field says otherwise.
-#[derive(Debug, Default)]
-pub struct Effects {
-    /// Frames to send.
-    pub frames: Vec<Frame>,
-    /// Records to append to the log in order and sync. Afterwards, report [`replica::Input::Persisted`] with
-    /// `persist_through`.
-    pub records: Vec<Record>,
-    /// The last write in `records`.
-    pub persist_through: Option<WriteId>,
-    /// Inputs for the applier, in order.
-    pub applier: Vec<applier::Input>,
-    /// Responses for clients.
-    pub responses: Vec<(RequestId, Result<Response, Error>)>,
-    /// Changes of the consensus status, newest last.
-    pub status_changes: Vec<raft::Status>,
-    /// Set if this member's state differs from the majority's: the index, this member's hash and the majority's hash.
-    /// The state must not be read.
-    pub diverged: Option<(quorate_core::LogIndex, u64, u64)>,
-    /// The diverged state was replaced. If `diverged` is also set, the repair happened first.
-    pub is_repaired: bool,
-    /// The cluster has excluded this incarnation. The member must start over with a new one.
-    pub is_excluded: bool,
-    /// Set if the peers belong to a different cluster than this member's data, with the ID of their leader. The member
-    /// must stop.
-    pub other_cluster: Option<NodeId>,
-    /// The new member list, if it changed. Frames go to these members from now on.
-    pub members: Option<Arc<Members>>,
-    /// Other members that were removed from the cluster. Frames to them will soon stop.
-    pub removed_peers: Vec<NodeId>,
-    /// This member was removed from the cluster and must stop.
-    pub is_removed: bool,
-    /// The sender and the error of each frame that could not be decoded.
-    pub malformed: Vec<(NodeId, CodecError)>,
-}
-
 /// One member's replica, from its start to its stop.
 #[derive(Debug)]
 pub struct Driver {
     replica: Replica,
     lifecycle: Lifecycle,
-    outputs: Vec<replica::Output>,
+    outputs: Vec<Output>,
     requests: Vec<(RequestId, Request)>,
     /// The number of read index requests that the start has made.
     start_reads: u64,
@@ -135,14 +87,14 @@ impl Driver {
     /// Processes all `events` at time `now` and appends the results to `effects`.
     ///
     /// All records of a turn need one write and one sync. All requests of a turn form one proposal and one read round.
-    pub fn turn(&mut self, now: Instant, events: &mut Vec<Event>, effects: &mut Effects) {
+    pub fn run_turn(&mut self, now: Instant, events: &mut Vec<io::Event>, effects: &mut io::Effects) {
         for event in events.drain(..) {
             match event {
-                Event::Request(id, request) => self.requests.push((id, request)),
-                Event::Input(input) => self.replica.step(now, input, &mut self.outputs),
-                Event::Frame(from, bytes) => match codec::decode::<PeerMessage>(bytes) {
+                io::Event::Request(id, request) => self.requests.push((id, request)),
+                io::Event::Input(input) => self.replica.handle(now, input, &mut self.outputs),
+                io::Event::Frame(from, bytes) => match codec::decode::<PeerMessage>(bytes) {
                     Ok(message) => {
-                        self.replica.step(now, replica::Input::Receive { from, message }, &mut self.outputs);
+                        self.replica.handle(now, Input::Receive { from, message }, &mut self.outputs);
                     }
                     Err(error) => effects.malformed.push((from, error)),
                 },
@@ -154,76 +106,44 @@ impl Driver {
         }
         if !self.requests.is_empty() {
             let requests = std::mem::take(&mut self.requests);
-            self.replica.step(now, replica::Input::Requests(requests), &mut self.outputs);
+            self.replica.handle(now, Input::Requests(requests), &mut self.outputs);
         }
         if now >= self.replica.deadline() {
-            self.replica.step(now, replica::Input::Wake, &mut self.outputs);
+            self.replica.handle(now, Input::Wake, &mut self.outputs);
         }
         self.collect_outputs(now, effects);
         if self.lifecycle.advance(now, &self.replica) {
-            self.replica.step(now, replica::Input::StepDown, &mut self.outputs);
+            self.replica.handle(now, Input::StepDown, &mut self.outputs);
             self.collect_outputs(now, effects);
         }
     }
 
     /// Calls `step` with the replica between two turns, and appends the outputs that it produces to `effects`. The
     /// adapter for etcd's protocol uses it.
-    pub fn with_replica<R>(
+    #[doc(hidden)]
+    pub fn step_replica<R>(
         &mut self,
         now: Instant,
-        effects: &mut Effects,
-        step: impl FnOnce(&mut Replica, &mut Vec<replica::Output>) -> R,
+        effects: &mut io::Effects,
+        step: impl FnOnce(&mut Replica, &mut Vec<Output>) -> R,
     ) -> R {
         let result = step(&mut self.replica, &mut self.outputs);
         self.collect_outputs(now, effects);
         result
     }
 
-    fn collect_outputs(&mut self, now: Instant, effects: &mut Effects) {
+    fn collect_outputs(&mut self, now: Instant, effects: &mut io::Effects) {
         for output in self.outputs.drain(..) {
             match output {
-                replica::Output::Respond { id, result } if id >= START_READ => {
+                Output::Respond { id, result } if id >= START_READ => {
                     self.lifecycle.read_answered(now, result.map(drop), &self.replica);
                 }
-                replica::Output::Excluded => {
+                Output::Excluded => {
                     self.lifecycle.excluded();
                     effects.add(output, &self.replica);
                 }
                 output => effects.add(output, &self.replica),
             }
-        }
-    }
-}
-
-impl Effects {
-    fn add(&mut self, output: replica::Output, replica: &Replica) {
-        use replica::Output;
-        match output {
-            Output::Send { to, message } => {
-                let bulk = replica.takes_bulk_stream(to, &message);
-                self.frames.push(Frame { to, bytes: codec::encode(&message).into(), bulk });
-            }
-            Output::Persist { write, records } => {
-                self.records.extend(records);
-                self.persist_through = Some(write);
-            }
-            Output::Apply { entries } => self.applier.push(applier::Input::Apply(entries)),
-            Output::Restore { index, generation } => self.applier.push(applier::Input::Restore { index, generation }),
-            Output::ReadSnapshot { snapshot, to } => self.applier.push(applier::Input::ReadSnapshot { snapshot, to }),
-            Output::DropSnapshot { snapshot } => self.applier.push(applier::Input::DropSnapshot(snapshot)),
-            Output::WriteSnapshot { snapshot, sequence, rows, last } => {
-                self.applier.push(applier::Input::WriteSnapshot { snapshot, sequence, rows, last });
-            }
-            Output::AbandonSnapshot { snapshot } => self.applier.push(applier::Input::AbandonSnapshot(snapshot)),
-            Output::Respond { id, result } => self.responses.push((id, result)),
-            Output::Changed(status) => self.status_changes.push(status),
-            Output::Diverged { index, ours, theirs } => self.diverged = Some((index, ours, theirs)),
-            Output::Repaired => (self.diverged, self.is_repaired) = (None, true),
-            Output::Excluded => self.is_excluded = true,
-            Output::OtherCluster { leader } => self.other_cluster = Some(leader),
-            Output::Members(members) => self.members = Some(members),
-            Output::MemberRemoved(id) => self.removed_peers.push(id),
-            Output::Removed => self.is_removed = true,
         }
     }
 }

@@ -23,6 +23,7 @@ pub mod boot;
 pub mod budget;
 #[doc(hidden)]
 pub mod client;
+mod compat;
 pub mod disk;
 pub mod driver;
 pub mod lifecycle;

@@ -5,7 +5,7 @@
 //!
 //! 1. [`LogWriter::append`] writes all pending records at once.
 //! 2. [`LogWriter::sync`] makes them durable and returns the write ID to report to the driver as
-//!    [`quorate_core::replica::Input::Persisted`]. Only then are votes sent and entries acknowledged.
+//!    [`quorate_core::replica::io::Input::Persisted`]. Only then are votes sent and entries acknowledged.
 //! 3. After that report, [`LogWriter::release`] removes the segments that the records have made obsolete.
 //!
 //! The caller runs [`LogWriter::mark`] when the log has been idle for a while.

@@ -1,8 +1,8 @@
 //! The API's request handlers. They work on protobuf messages and do no I/O, so the server and the simulator run the
 //! same code.
 //!
-//! Each unary call is a [`Method`]. [`Method::prepare`] checks the request and returns the request for consensus, and
-//! [`Method::reply`] builds the reply. [`call`] drives a method from request to reply, and [`authenticate`] drives
+//! Each unary call is a [`Method`]. [`Method::begin`] checks the request and returns the request for consensus, and
+//! [`Method::finish`] builds the reply. [`call`] drives a method from request to reply, and [`authenticate`] drives
 //! `Authenticate`. Streams are in [`watch`] and [`kv`].
 
 pub mod auth;
@@ -10,6 +10,9 @@ pub mod authenticate;
 pub mod authorization;
 pub mod call;
 pub mod cluster;
+mod compat;
+#[doc(hidden)]
+pub mod io;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
@@ -24,11 +27,11 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, Member};
 use quorate_core::rows::Rows;
 use quorate_core::store::{Allowance, Need, View};
-use quorate_core::{LogIndex, Revision, raft};
+use quorate_core::{LogIndex, Revision, raft, replica};
 
 use self::call::Step;
 pub use self::reply_size::{reply_too_large, write_reply_too_large};
@@ -175,7 +178,7 @@ impl ServerState<'_> {
     pub(crate) fn no_space_alarm(&self) -> Option<Request> {
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: self.settings.responder.member };
         let is_raised = self.view.alarms().any(|other| other == alarm);
-        (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm)))
+        (!is_raised).then(|| Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm).into()))
     }
 
     /// Whether this member is a learner.
@@ -191,10 +194,13 @@ impl ServerState<'_> {
 }
 
 /// A unary call, named by its request message.
+///
+/// A method must implement [`Method::begin`] and [`Method::finish`], or else their forms in release 0.1.0,
+/// [`Method::prepare`] and [`Method::reply`]. Each pair calls the other by default.
 pub trait Method: prost::Message + Default + 'static {
     /// The reply message.
     type Reply: prost::Message + Default + 'static;
-    /// The data from the request that [`Method::reply`] needs.
+    /// The data from the request that [`Method::finish`] needs.
     type Context: Send + Sync;
 
     /// The full name, as in the path of the HTTP/2 request.
@@ -218,11 +224,13 @@ pub trait Method: prost::Message + Default + 'static {
         Subject::default()
     }
 
-    /// Checks the request. Returns the request to send to consensus, if any, and the context for [`Method::reply`].
+    /// Checks the request. Returns the request to send to consensus, if any, and the context for [`Method::finish`].
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status>;
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+        self.prepare(state).map(|(request, context)| (request.map(Into::into), context))
+    }
 
     /// The permission that the caller needs. There is no default, so that no method can omit it by accident.
     fn access(context: &Self::Context) -> Access<'_>;
@@ -243,7 +251,7 @@ pub trait Method: prost::Message + Default + 'static {
     }
 
     /// Counts a reply that grows with the state towards `allowance`. Returns the reply if it was built along the way.
-    /// After `None`, [`Method::reply`] builds it, unless the allowance has fallen short.
+    /// After `None`, [`Method::finish`] builds it, unless the allowance has fallen short.
     ///
     /// # Errors
     /// etcd's status for a request that cannot be answered.
@@ -265,7 +273,27 @@ pub trait Method: prost::Message + Default + 'static {
     ///
     /// # Panics
     /// If `answer` belongs to a different kind of request.
-    fn reply(context: Self::Context, answer: Option<Response>, state: &ServerState<'_>) -> Result<Self::Reply, Status>;
+    fn finish(
+        context: Self::Context,
+        answer: Option<Response>,
+        state: &ServerState<'_>,
+    ) -> Result<Self::Reply, Status> {
+        Self::reply(context, answer.map(Into::into), state)
+    }
+
+    /// The form of [`Method::begin`] in release 0.1.0.
+    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<replica::Request>, Self::Context), Status> {
+        self.begin(state).map(|(request, context)| (request.map(Into::into), context))
+    }
+
+    /// The form of [`Method::finish`] in release 0.1.0.
+    fn reply(
+        context: Self::Context,
+        answer: Option<replica::Response>,
+        state: &ServerState<'_>,
+    ) -> Result<Self::Reply, Status> {
+        Self::finish(context, answer.map(Into::into), state)
+    }
 }
 
 /// The permission that a call needs when authentication is enabled, and the state that it is checked against.

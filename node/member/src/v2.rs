@@ -1,12 +1,14 @@
 //! The HTTP handlers of etcd's v2 API. They do no I/O, so the server and the simulator run the same code.
 //!
-//! A [`Call`] takes a [`Request`] to its [`Reply`]. The caller performs each [`Step`] that the call returns, and reports
-//! the result as an [`Event`]. [`quorate_core::v2`] holds the data.
+//! A [`Call`] takes a [`Request`] to its [`Reply`]. The caller performs each step that the call returns, and reports
+//! the result as an event. [`quorate_core::v2`] holds the data.
 
 #[doc(hidden)] // Internal to Quorate's packages.
 pub mod backup;
 mod call;
 mod form;
+#[doc(hidden)]
+pub mod io;
 mod json;
 mod keys;
 mod members;
@@ -14,12 +16,13 @@ mod reply;
 mod route;
 mod users;
 
-pub use self::call::{Call, Event, Step};
+pub use self::call::Call;
 pub use self::form::lossy;
 pub use self::json::{ListingBody, timestamp};
 pub use self::keys::{WatchBody, WatchProgress};
 pub use self::reply::{Body, Reply};
 pub use self::route::{Report, is_route};
+pub use crate::compat::v2::{Event, Step};
 
 /// An HTTP request for a path for which [`is_route`] holds.
 #[derive(Clone, Debug, Default)]

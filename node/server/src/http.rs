@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_core::replica::Request::ReadIndex;
+use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::lifecycle::Phase;

@@ -197,7 +197,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         recovered => recovered?,
     };
     let Started { wal, applier, mut replica, .. } = started;
-    let (stage, adapter) = from_etcd::follow(config, &mut replica, applier.published().hash);
+    let (stage, adapter) = from_etcd::follow(config, &mut replica, applier.published().view.state_hash());
     let syncs = !config.is_unsafe_without_fsync;
     let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &replica));
     let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();

@@ -28,13 +28,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
-use quorate_core::replica::{self, Replica, Request, Response};
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::replica::{self, Replica};
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
+use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::disk::Disk;
-use quorate_member::driver::{Driver, Event, Frame};
+use quorate_member::driver::io::Event;
+use quorate_member::driver::{Driver, Frame};
 use quorate_member::lifecycle::{Gate, Phase};
 use quorate_member::quorum_info::QuorumInfo;
 use quorate_member::service::MemberStatus;
@@ -55,7 +58,7 @@ mod worker_thread;
 use apply_worker::{ApplyWorker, ReadSide};
 use combiner::Combiner;
 use driver_worker::{DriverWorker, StatusSenders};
-pub(crate) use following::{Following, FromAdapter, ToAdapter};
+pub(crate) use following::Following;
 use log_worker::LogWorker;
 use queue::Queue;
 use worker::{DriverItem, LogItem, Wakeups, Worker as _};
@@ -78,7 +81,11 @@ pub trait Observer: Send + Sync + 'static {
     /// A log write took `write`, and its sync took `sync`. `written_bytes` is the total written since startup.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
-    fn applied(&self, took: Duration, counts: &applier::Figures, reports: &[replica::Input]);
+    fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]) {
+        self.applied(took, counts, &Vec::from_iter(reports.iter().cloned().map(Into::into)));
+    }
+    /// The form of [`Observer::applier_reported`] in release 0.1.0, which that method calls by default.
+    fn applied(&self, _took: Duration, _counts: &applier::Figures, _reports: &[replica::Input]) {}
     /// All rows made obsolete by the last compaction have been removed from disk.
     fn compacted(&self);
     /// The driver's turn started `by` after its deadline.
@@ -217,7 +224,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             observer: Arc::clone(&observer),
             epoch,
             inputs: VecDeque::new(),
-            effects: applier::Effects::default(),
+            effects: applier::io::Effects::default(),
             resume: epoch,
             retired: Vec::new(),
         };
@@ -266,7 +273,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// # Errors
     /// Returns etcd's error for the request. [`Error::Stopped`] means that the member stopped first, and the outcome is
     /// unknown.
-    pub async fn request(&self, request: Request) -> Result<Response, Error> {
+    pub async fn submit(&self, request: Request) -> Result<Response, Error> {
         let (answer, answered) = oneshot::channel();
         if let Request::Command(command) | Request::CommandBy(_, command) = &request {
             let bytes = COMMAND_OVERHEAD_BYTES + codec::encoded_len(command);
@@ -283,15 +290,20 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         answered.await.unwrap_or(Err(Error::Stopped))
     }
 
+    /// Calls [`Member::submit`] with the types of release 0.1.0.
+    pub async fn request(&self, request: replica::Request) -> Result<replica::Response, Error> {
+        self.submit(request.into()).await.map(Into::into)
+    }
+
     /// Reports that a peer has opened a stream to this member.
     pub fn peer_connected(&self, from: NodeId) {
-        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::PeerConnected { from }))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::PeerConnected { from }))]);
     }
 
     /// Reports that this member has opened its stream to a peer.
     pub(crate) fn stream_opened(&self, to: NodeId) {
         self.shared.driver.with(|worker| worker.driver.stream_opened(to));
-        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Wake))]);
     }
 
     /// Processes frames from a peer.
@@ -301,8 +313,8 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 
     /// Passes `inputs` to the adapter. They are dropped unless the member follows etcd.
-    pub(crate) fn receive_from_etcd(&self, inputs: impl IntoIterator<Item = impl Into<ToAdapter>>) {
-        self.shared.driver.send(inputs.into_iter().map(|input| DriverItem::Etcd(Box::new(input.into()))));
+    pub(crate) fn receive_from_etcd(&self, inputs: impl IntoIterator<Item = adapter::io::Input>) {
+        self.shared.driver.send(inputs.into_iter().map(|input| DriverItem::Etcd(Box::new(input))));
     }
 
     /// Returns the latest state published to readers.
@@ -380,7 +392,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Reports that the applied state on disk is damaged. The cluster excludes this incarnation once the other members
     /// form a quorum without it. See [`Member::excluded`].
     pub fn report_damage(&self) {
-        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Damaged))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Damaged))]);
     }
 
     /// Returns the current time on the member's clock.
@@ -449,7 +461,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// [`Member::stop`] has to follow.
     pub(crate) fn begin_stop(&self, handover_timeout: Duration) {
         self.shared.driver.with(|worker| worker.driver.stop(handover_timeout));
-        self.shared.driver.send([DriverItem::Event(Event::Input(replica::Input::Wake))]);
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Wake))]);
     }
 
     /// Transfers leadership, waiting at most `handover_timeout`, and stops the threads once all writes are synced. Does

@@ -19,7 +19,8 @@ use quorate_core::replica;
 use quorate_core::rows::Rows;
 use quorate_member::budget::Cost;
 use quorate_member::status::Status;
-use quorate_member::v2::{self, Body, Call, Event, Reply, Step};
+use quorate_member::v2::io::{Event, Step};
+use quorate_member::v2::{self, Body, Call, Reply};
 
 pub(crate) use self::background::{run, warn_if_open};
 use self::statistics::Statistics;
@@ -75,9 +76,9 @@ async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) 
     }
     let mut event = Event::Received;
     loop {
-        let step = call.step(event, &server.snapshot().state());
+        let step = call.advance(event, &server.snapshot().state());
         event = match step {
-            Step::Request(request @ replica::Request::ReadIndex) => Event::Answered(server.request(request).await),
+            Step::Request(request @ replica::io::Request::ReadIndex) => Event::Answered(server.request(request).await),
             Step::Request(request) => {
                 let answer = server.propose(&caller, request, bytes).await;
                 Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))

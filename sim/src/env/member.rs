@@ -6,9 +6,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::command::{Command, Envelope};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::{self, Replica};
 use quorate_core::rng::Rng;
 use quorate_core::store::Store;
@@ -70,12 +71,12 @@ pub struct Subscription {
 pub struct Process {
     driver: Driver,
     boot_id: BootId,
-    events: Vec<driver::Event>,
-    effects: driver::Effects,
+    events: Vec<driver::io::Event>,
+    effects: driver::io::Effects,
     log: LogWriter<SimDisk>,
     applier: Applier<SimBackends>,
     applier_inputs: VecDeque<applier::Input>,
-    applier_effects: applier::Effects<SimSnapshot>,
+    applier_effects: applier::io::Effects<SimSnapshot>,
     /// The applier's turn in progress, if its entries take long.
     pub(crate) long_turn: Option<LongTurn>,
     published: Arc<applier::Published<SimSnapshot>>,
@@ -178,19 +179,23 @@ impl Process {
 
     /// A frame arrived.
     pub fn receive(&mut self, from: NodeId, bytes: Bytes) {
-        self.events.push(driver::Event::Frame(from, bytes));
+        self.events.push(driver::io::Event::Frame(from, bytes));
     }
 
     /// Submits a request to the driver.
     pub fn ask(&mut self, request: replica::Request) -> RequestId {
+        self.submit(request.into())
+    }
+
+    pub(crate) fn submit(&mut self, request: replica::io::Request) -> RequestId {
         self.requests += 1;
-        self.events.push(driver::Event::Request(RequestId(self.requests), request));
+        self.events.push(driver::io::Event::Request(RequestId(self.requests), request));
         RequestId(self.requests)
     }
 
     /// Asks it to transfer leadership to `to`. The answer comes in [`Actions::transfers`].
     pub fn transfer(&mut self, to: NodeId) {
-        let id = self.ask(replica::Request::Transfer(to));
+        let id = self.submit(replica::io::Request::Transfer(to));
         self.transfers.insert(id, to);
     }
 
@@ -216,12 +221,12 @@ impl Process {
 
     /// Hands the leadership to the best follower, as a server does before it stops.
     pub fn step_down(&mut self) {
-        self.events.push(driver::Event::Input(replica::Input::StepDown));
+        self.events.push(driver::io::Event::Input(replica::io::Input::StepDown));
     }
 
     /// A scrub has found that its applied state on disk is damaged.
     pub fn report_damage(&mut self) {
-        self.events.push(driver::Event::Input(replica::Input::Damaged));
+        self.events.push(driver::io::Event::Input(replica::io::Input::Damaged));
     }
 
     /// Whether it has its log, and has lost the applied state that the log continues.
@@ -308,7 +313,7 @@ impl Process {
 
     /// One turn of the driver.
     pub fn turn(&mut self, now: Instant, actions: &mut Actions) {
-        self.driver.turn(now, &mut self.events, &mut self.effects);
+        self.driver.run_turn(now, &mut self.events, &mut self.effects);
         let effects = &mut self.effects;
         actions.frames.append(&mut effects.frames);
         if let Some(through) = effects.persist_through.take() {
@@ -339,7 +344,7 @@ impl Process {
                 self.v2.answered.push(v2::Task::answered(call, answer));
             } else if let Some(to) = self.transfers.remove(&id) {
                 let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
-                actions.transfers.push(TransferAnswer { to, answer, statuses });
+                actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
             } else {
                 self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
             }
@@ -377,7 +382,7 @@ impl Process {
     /// The disk failed: the process must exit.
     pub fn synced(&mut self, is_idle: bool) -> io::Result<bool> {
         let write = self.log.sync()?;
-        self.events.push(driver::Event::Input(replica::Input::Persisted { write }));
+        self.events.push(driver::io::Event::Input(replica::io::Input::Persisted { write }));
         let has_released = self.log.release()?;
         if !is_idle || has_released {
             return Ok(false);
@@ -392,7 +397,7 @@ impl Process {
     /// The applied state is damaged.
     pub fn apply(&mut self, now: Instant, inputs_max: usize, actions: &mut Actions) -> Result<(), OpenError> {
         let rest = self.applier_inputs.split_off(inputs_max.min(self.applier_inputs.len()));
-        let result = self.applier.turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+        let result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
         self.applier_inputs.extend(rest);
         result?;
         self.deliver_applier_outputs(actions);
@@ -424,13 +429,12 @@ impl Process {
 /// Changes the value that `entry` puts, if it puts one.
 fn tamper(entry: &mut Entry) -> Option<LogIndex> {
     let Payload::Command(command) = &mut entry.payload else { return None };
-    let mut envelope: Envelope = codec::decode(command.0.clone()).expect("the store can read it, too");
-    let Command::Put(put) = &mut envelope.command else { return None };
-    // A put of the empty key carries a v2 command instead of a value.
-    if put.ignore_value || put.key.is_empty() {
+    let mut proposal: Proposal = codec::decode(command.0.clone()).expect("the store can read it, too");
+    let Operation::V3(Command::Put(put)) = &mut proposal.operation else { return None };
+    if put.ignore_value {
         return None;
     }
     put.value = quorate_core::Blob::from([&put.value[..], b"~"].concat());
-    *command = codec::encode(&envelope);
+    *command = codec::encode(&proposal);
     Some(entry.index)
 }

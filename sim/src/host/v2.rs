@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use quorate_core::auth::Author;
-use quorate_core::command::Command;
 use quorate_core::error::Error;
+use quorate_core::format::codec;
+use quorate_core::operation::Operation;
 use quorate_core::raft::Role;
-use quorate_core::replica::Request;
+use quorate_core::replica::io::Request;
 use quorate_core::v2;
-use quorate_member::v2::{self as handlers, Body, Call, Reply, Step, WatchProgress};
+use quorate_member::v2::io::Step;
+use quorate_member::v2::{self as handlers, Body, Call, Reply, WatchProgress};
 use serde_json::Value;
 
 use super::Host;
@@ -42,7 +44,7 @@ impl Host<'_> {
                 );
                 self.oracles.space.mark_as_v2((id.client, id.call));
                 let call = Box::new(ActiveCall { sent, call, proposed: None });
-                self.step_v2_call(now, member, call, handlers::Event::Received)?;
+                self.step_v2_call(now, member, call, handlers::io::Event::Received)?;
             }
             Task::Resume(call, event) => self.step_v2_call(now, member, call, event)?,
             Task::Poll(number) => self.poll_v2_watch(now, member, number)?,
@@ -82,20 +84,26 @@ impl Host<'_> {
         }
     }
 
-    fn step_v2_call(&mut self, now: Nanos, member: usize, mut it: Box<ActiveCall>, event: handlers::Event) -> Verdict {
+    fn step_v2_call(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        mut it: Box<ActiveCall>,
+        event: handlers::io::Event,
+    ) -> Verdict {
         let process = self.env.machines[member].process.as_mut().expect("a task runs in it");
-        match it.call.step(event, &process.server_state()) {
+        match it.call.advance(event, &process.server_state()) {
             Step::Request(request) => {
-                if let Request::Command(Command::Put(carrier)) = &request {
-                    self.oracles.v2().observe_proposal(carrier.value.clone(), &it.sent);
-                    it.proposed = Some(carrier.value.clone());
+                if let Request::Command(Operation::V2(command)) = &request {
+                    self.oracles.v2().observe_proposal(codec::encode(command), &it.sent);
+                    it.proposed = Some(codec::encode(command));
                 }
-                let id = process.ask(request);
+                let id = process.submit(request);
                 process.v2.asked.insert(id, Some(it));
             }
             Step::Pause(span) => {
                 let at = now + Nanos::try_from(span.as_nanos()).expect("a short pause");
-                self.push_v2_task(at, member, Task::Resume(it, handlers::Event::Resumed));
+                self.push_v2_task(at, member, Task::Resume(it, handlers::io::Event::Resumed));
             }
             Step::Reply(reply) => {
                 process.v2.calls -= 1;
@@ -169,7 +177,7 @@ impl Host<'_> {
         let woken = process.v2.watchers.advance(&state);
         let tick = process.v2.ticker.poll(machine.clock.read(now), machine.wall.read_nanos(now), leads, &state);
         if let Some(tick) = tick {
-            let id = process.ask(Request::CommandBy(Author::Member, (&v2::Command::Tick(tick)).into()));
+            let id = process.submit(Request::CommandBy(Author::Member, v2::Command::Tick(tick).into()));
             process.v2.asked.insert(id, None);
             self.env.trace.event(now, Kind::Member, member, tick.elapsed, &[], || format!("proposes {tick:?}"));
         }

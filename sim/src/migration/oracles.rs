@@ -9,14 +9,14 @@ mod watches;
 
 use std::collections::BTreeSet;
 
-use quorate_core::command::{Envelope, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::raft::{self, Role};
 use quorate_core::replica::Replica;
 use quorate_core::rows::Rows;
 use quorate_core::store::{Batch, View};
-use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
+use quorate_core::{BootId, LogIndex, NodeId, Revision, Term};
 use quorate_etcd::adapter::{self, Status};
 use quorate_etcd::etcd_dir::{RawEntry, Rules, translate};
 use quorate_etcd::peer::{Kind, Message};
@@ -41,7 +41,7 @@ pub(crate) struct Oracles {
     pub(crate) last_commit: (Nanos, Term),
     rules: Rules,
     /// The boot ID and the sequence number of each proposal that a Quorate member has sent to etcd.
-    forwarded: BTreeSet<(Incarnation, u64)>,
+    forwarded: BTreeSet<(BootId, u64)>,
 }
 
 impl Oracles {
@@ -83,7 +83,9 @@ impl Oracles {
             Kind::TransferLeader => self.counts.add(Count::Redirects, 1),
             Kind::Propose => {
                 let entry = translate(&RawEntry { term: 1, index: 1, ..message.entries[0].clone() }, &self.rules);
-                self.forwarded.extend(entry.ok().as_ref().and_then(origin).map(|it| (it.incarnation, it.sequence)));
+                if let Some(Provenance::ViaEtcd { boot_id, sequence }) = entry.ok().as_ref().and_then(provenance) {
+                    self.forwarded.insert((boot_id, sequence));
+                }
             }
             _ => {}
         }
@@ -105,14 +107,17 @@ impl Oracles {
 
     /// Checks an entry that a Quorate member passes to its applier.
     pub(crate) fn quorate_commits(&mut self, now: Nanos, id: NodeId, entry: &Entry) -> Verdict {
-        let (is_new, origin) = (self.commit(now, id, entry.index, entry.term)?, origin(entry));
+        let (is_new, provenance) = (self.commit(now, id, entry.index, entry.term)?, provenance(entry));
         if self.log.is_of_quorate(entry.term) {
-            let is_reoffered = origin.is_some_and(|it| self.forwarded.contains(&(it.incarnation, it.sequence)));
+            let is_reoffered = match provenance {
+                Some(Provenance::Quorate(it)) => self.forwarded.contains(&(it.boot_id(), it.sequence)),
+                _ => false,
+            };
             self.counts.add(Count::Reoffered, u64::from(is_new && is_reoffered));
             return Ok(());
         }
         // The state comparison covers the entries from a converted data directory.
-        let is_converted = origin == Some(Origin::in_etcd(entry.index));
+        let is_converted = provenance == Some(Provenance::Converted(entry.index));
         let raw = self.log.in_log_of(entry.term.0, entry.index.0);
         if !is_converted && raw.and_then(|raw| translate(raw, &self.rules).ok()).as_ref() != Some(entry) {
             let text = format!("entry {} of member {id} is not the translation of etcd's", entry.index);
@@ -204,7 +209,7 @@ pub(crate) fn has_difference(status: &Status) -> bool {
     matches!(status.verdict, adapter::Verdict::Different(_))
 }
 
-fn origin(entry: &Entry) -> Option<Origin> {
+fn provenance(entry: &Entry) -> Option<Provenance> {
     let Payload::Command(bytes) = &entry.payload else { return None };
-    codec::decode::<Envelope>(bytes.0.clone()).ok().map(|envelope| envelope.origin)
+    codec::decode::<Proposal>(bytes.0.clone()).ok().map(|proposal| proposal.provenance)
 }

@@ -12,8 +12,10 @@ use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
+use quorate_core::operation::OperationResult;
 use quorate_core::raft::Role;
-use quorate_core::replica::{self, Replica, Response, SnapshotChunk, SnapshotId};
+use quorate_core::replica::io::Response;
+use quorate_core::replica::{self, Replica, SnapshotChunk, SnapshotId};
 use quorate_core::request::{Alarm, AlarmKind, Lease, RangeRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, Rows};
@@ -26,7 +28,8 @@ use quorate_etcd::peer::{self, Answer, Message, Question};
 use quorate_jepsen::history::{self, Op};
 use quorate_member::applier::{self, Applier, Published};
 use quorate_member::boot::{BootError, Started};
-use quorate_member::driver::{self, Driver, Event};
+use quorate_member::driver::io::Event;
+use quorate_member::driver::{self, Driver};
 use quorate_member::lifecycle::{Phase, handover_timeout};
 use quorate_member::log_writer::LogWriter;
 
@@ -88,7 +91,7 @@ impl Quorate {
         let (published, learners_max) = (applier.published(), plan.learners_max);
         let config = adapter::Config { forbids_unplanned_switch: plan.forbids_unplanned_switch, learners_max };
         Ok(Self {
-            adapter: Adapter::new(config, &mut replica, published.hash, now).map(Adapter::with_archive),
+            adapter: Adapter::start(config, &mut replica, published.view.state_hash(), now),
             driver: Driver::new(replica),
             events: Vec::new(),
             log: LogWriter::new(wal),
@@ -137,7 +140,7 @@ impl Quorate {
     }
 
     /// Handles a packet as the server's peer port does. Returns the input for the adapter, if there is one.
-    fn receive(&mut self, from: NodeId, packet: Packet, cx: &mut Context<'_>) -> Option<adapter::Input> {
+    fn receive(&mut self, from: NodeId, packet: Packet, cx: &mut Context<'_>) -> Option<adapter::io::Input> {
         let follows_etcd = self.following().is_some();
         match packet {
             Packet::Frame(bytes) => self.events.push(Event::Frame(from, bytes)),
@@ -146,7 +149,9 @@ impl Quorate {
                     (question == Question::Version).then_some(Answer::Version(peer::Program::Quorate { follows_etcd }));
                 cx.send(from, Packet::Answer { question, process, answer });
             }
-            Packet::Answer { question, answer, .. } => return Some(adapter::Input::Answer { from, question, answer }),
+            Packet::Answer { question, answer, .. } => {
+                return Some(adapter::io::Input::Answer { from, question, answer });
+            }
             Packet::Gone if cx.oracles.state.members.is_removed(cx.id) => cx.out.push(Action::Exit),
             Packet::Gone => {}
             _ if !follows_etcd && (cx.plan.loses_410 || !adapter::is_left_behind(from, self.replica().status())) => {}
@@ -158,12 +163,12 @@ impl Quorate {
                 if message.log_term == 1 || (is_unacknowledged && message.term <= self.log_position().0) {
                     self.new_log_heard = Some(cx.now);
                 }
-                return Some(adapter::Input::Message(message));
+                return Some(adapter::io::Input::Message(message));
             }
             Packet::Snapshot(message, _) if cx.oracles.log.is_untranslatable_through(message.index) => {
-                return Some(adapter::Input::Unsupported("the snapshot has keys of API version 2".into()));
+                return Some(adapter::io::Input::Unsupported("the snapshot has keys of API version 2".into()));
             }
-            Packet::Snapshot(message, rows) => return Some(adapter::Input::Snapshot(chunk(&message, &rows))),
+            Packet::Snapshot(message, rows) => return Some(adapter::io::Input::Snapshot(chunk(&message, &rows))),
         }
         None
     }
@@ -173,11 +178,12 @@ impl Quorate {
         if !matches!(self.driver.gate().phase(), Phase::Serving | Phase::HandingOver) || self.disk.is_forced {
             return cx.reply(id, Err(Error::NotSupportedForLearner));
         }
-        let write = |command| replica::Request::CommandBy(author(&self.published.view, user), command);
+        let write =
+            |command: Command| replica::io::Request::CommandBy(author(&self.published.view, user), command.into());
         let request = match request {
             Request::Op(Op::Range(range)) => {
                 self.reads.insert(RequestId(id), range);
-                replica::Request::ReadIndex
+                replica::io::Request::ReadIndex
             }
             Request::Op(Op::Put(put)) => write(Command::Put(put)),
             Request::Op(Op::DeleteRange(delete)) => write(Command::DeleteRange(delete)),
@@ -187,30 +193,33 @@ impl Quorate {
                 write(Command::LeaseGrant(Lease { id: id.unwrap_or(LeaseId(0)), ttl }))
             }
             Request::Op(Op::LeaseRevoke(lease)) => write(Command::LeaseRevoke(lease)),
-            Request::KeepAlive(lease) => replica::Request::KeepAlive(lease),
+            Request::KeepAlive(lease) => replica::io::Request::KeepAlive(lease),
             Request::Auth(command) => write(Command::Auth(command)),
             Request::Members(change) => write(Command::Members(change)),
             Request::OwnAlarm if self.following().is_some() => {
                 let alarm = Alarm { kind: AlarmKind::NoSpace, member: cx.id };
-                replica::Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm))
+                replica::io::Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm).into())
             }
             Request::OwnAlarm | Request::V2Put => return,
         };
         self.events.push(Event::Request(RequestId(id), request));
     }
 
-    fn perform_adapter_output(&mut self, output: adapter::Output, cx: &mut Context<'_>) -> Verdict {
+    fn perform_adapter_output(&mut self, output: adapter::io::Output, cx: &mut Context<'_>) -> Verdict {
         match output {
-            adapter::Output::Send(message) => cx.send_message(&message)?,
-            adapter::Output::Ask { to, question } => {
+            adapter::io::Output::Send(message) => cx.send_message(&message)?,
+            adapter::io::Output::Ask { to, question } => {
                 if cx.plan.is_large && matches!(question, Question::HashKv(_)) {
                     self.check_hash_request(cx)?;
                 }
                 cx.ask(to, question);
             }
-            adapter::Output::Hash => self.is_hash_wanted = true,
-            adapter::Output::SnapshotAck { .. } => {} // The etcd sends its snapshot again if it hears nothing.
-            adapter::Output::Changed(status) => {
+            adapter::io::Output::Archive(run) => self.runs.push(run),
+            adapter::io::Output::Find(lookup) => self.lookups.push(lookup),
+            adapter::io::Output::Stalemate(_) => {} // Each turn reads the current one.
+            adapter::io::Output::Hash => self.is_hash_wanted = true,
+            adapter::io::Output::SnapshotAck { .. } => {} // The etcd sends its snapshot again if it hears nothing.
+            adapter::io::Output::Changed(status) => {
                 cx.oracles.check_status(cx.id, &status)?;
                 cx.out.push(Action::Note(format!("{status:?}")));
             }
@@ -218,7 +227,7 @@ impl Quorate {
         Ok(())
     }
 
-    fn perform(&mut self, effects: driver::Effects, cx: &mut Context<'_>) -> Verdict {
+    fn perform(&mut self, effects: driver::io::Effects, cx: &mut Context<'_>) -> Verdict {
         let id = cx.id;
         for status in &effects.status_changes {
             cx.out.push(Action::Note(format!(
@@ -263,7 +272,7 @@ impl Quorate {
         let Published { view, rows, .. } = &*self.published;
         Ok(match (self.reads.remove(&call), result?) {
             (Some(range), _) => Reply::Op(history::Response::Range(view.range(rows, &range)?)),
-            (None, Response::Outcome(outcome)) => Reply::of(outcome),
+            (None, Response::Outcome(OperationResult::V3(outcome))) => Reply::of(outcome),
             (None, Response::KeptAlive(ttl)) => Reply::KeptAlive(ttl),
             (None, _) => Reply::Done,
         })
@@ -291,7 +300,7 @@ impl Process for Quorate {
         let mut from_etcd = Vec::new();
         if std::mem::take(&mut self.is_hash_wanted) {
             let hash = self.published.view.hash_kv(&self.published.rows, None).expect("the current revision exists");
-            from_etcd.push(adapter::Input::Hashed(hash));
+            from_etcd.push(adapter::io::Input::Hashed(hash));
         }
         for input in inputs.drain(..) {
             match input {
@@ -304,28 +313,24 @@ impl Process for Quorate {
         if !self.lookups.is_empty() {
             self.flush_archive();
         }
-        let (mut effects, mut outputs) = (driver::Effects::default(), Vec::new());
+        let (mut effects, mut outputs) = (driver::io::Effects::default(), Vec::new());
         match &mut self.adapter {
             Some(adapter) => {
-                adapter.set_history_bytes(if cx.plan.is_large {
-                    LARGE_BYTES
-                } else {
-                    self.published.view.logical_bytes()
-                });
+                let bytes = if cx.plan.is_large { LARGE_BYTES } else { self.published.view.logical_bytes() };
+                from_etcd.insert(0, adapter::io::Input::HistoryBytes(bytes));
                 for lookup in self.lookups.drain(..) {
-                    adapter.found(lookup, self.archive.1.find(lookup).expect("the disk does not fail"));
+                    let run = self.archive.1.find(lookup).expect("the disk does not fail");
+                    from_etcd.push(adapter::io::Input::Found(lookup, run));
                 }
-                adapter.turn(
+                adapter.run_turn(
                     cx.local,
                     &mut self.driver,
                     (&mut self.events, &mut from_etcd),
                     (&mut effects, &mut outputs),
                 );
-                self.runs.extend(adapter.take_runs());
-                self.lookups = adapter.take_lookups();
                 self.stalemate_reported = adapter.stalemate().map(|_| cx.now).or(self.stalemate_reported);
             }
-            None => self.driver.turn(cx.local, &mut self.events, &mut effects),
+            None => self.driver.run_turn(cx.local, &mut self.events, &mut effects),
         }
         if self.disk.is_forced {
             return self.perform_alone(effects, outputs, cx);
@@ -355,7 +360,7 @@ impl Process for Quorate {
 
     fn finish_sync(&mut self, _: &mut Context<'_>) -> Verdict {
         let write = self.log.sync().expect("the disk does not fail");
-        self.events.push(Event::Input(replica::Input::Persisted { write }));
+        self.events.push(Event::Input(replica::io::Input::Persisted { write }));
         self.log.release().expect("the disk does not fail");
         Ok(())
     }

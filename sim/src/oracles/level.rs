@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::command::{Command, Envelope};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
 use super::{Oracle, Verdict};
@@ -66,12 +67,12 @@ impl Level {
                     self.members = config.members().map(|(id, _)| id).collect();
                 }
                 Payload::Command(command) => {
-                    let envelope: Envelope = codec::decode(command.0.clone()).expect("the store can decode it, too");
-                    if let Command::RaiseFeatureLevel(level) = envelope.command {
+                    let proposal: Proposal = codec::decode(command.0.clone()).expect("the store can decode it, too");
+                    if let Operation::V3(Command::RaiseFeatureLevel(level)) = proposal.operation {
                         self.raise(entry.index, level)?;
                     }
-                    let (index, needed) = (entry.index, envelope.command.level());
-                    if envelope.command.is_v2() && needed > self.at(index) {
+                    let (index, needed) = (entry.index, proposal.operation.level());
+                    if needed > self.at(index) {
                         return Err(Oracle::Level.violation(format!("index {index} needs feature level {needed}")));
                     }
                 }
@@ -123,7 +124,7 @@ impl Level {
 #[cfg(test)]
 mod tests {
     use quorate_core::auth::Author;
-    use quorate_core::command::Origin;
+    use quorate_core::command::{Envelope, Origin};
     use quorate_core::entry::Configuration;
     use quorate_core::{Incarnation, Term};
 

@@ -14,9 +14,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, Identity, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::raft::{Raft, Role, Status};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
@@ -118,8 +119,8 @@ impl Membership {
             match &entry.payload {
                 Payload::Config(config) => self.check_configuration((entry.index, entry.term), config)?,
                 Payload::Command(command) => {
-                    let envelope: Envelope = codec::decode(command.0.clone()).expect("the store can decode it, too");
-                    self.apply(entry.index, envelope)?;
+                    let proposal: Proposal = codec::decode(command.0.clone()).expect("the store can decode it, too");
+                    self.apply(entry.index, proposal)?;
                 }
                 Payload::Empty => {}
             }
@@ -152,8 +153,11 @@ impl Membership {
         voters.iter().filter_map(log).filter(|log| log.holds(index, Some(term))).count()
     }
 
-    fn apply(&mut self, index: LogIndex, envelope: Envelope) -> Verdict {
-        let Envelope { origin, command, .. } = envelope;
+    fn apply(&mut self, index: LogIndex, proposal: Proposal) -> Verdict {
+        let Proposal { provenance: Provenance::Quorate(origin), operation: Operation::V3(command), .. } = proposal
+        else {
+            return Ok(());
+        };
         if matches!(command, Command::Auth(_)) {
             self.has_auth = true;
         }

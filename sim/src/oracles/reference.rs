@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::auth::{AuthCommand, Author};
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::AutoCompaction;
 use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use quorate_core::store::{Applied, View};
@@ -293,27 +294,38 @@ impl Reference {
                 continue;
             }
             if let Payload::Command(bytes) = &entry.payload {
-                let Envelope { origin, command, author } = codec::decode(bytes.0.clone())
+                let Proposal { provenance, operation, author, .. } = codec::decode(bytes.0.clone())
                     .map_err(|error| Oracle::Reference.violation(format!("entry {}: {error}", entry.index)))?;
+                let origin = Origin::from(provenance);
                 if self.deduplication.admit(origin, entry.index) {
-                    let before = self.model.compacted();
-                    let result = if command.is_v2() {
-                        let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
-                        self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
-                    } else {
-                        self.execute(&author, &command, entry.index)
+                    let result = match operation {
+                        Operation::V3(command) => {
+                            let before = self.model.compacted();
+                            let result = self.execute(&author, &command, entry.index);
+                            if result.is_ok() {
+                                self.lifetimes.check_command(now, &command)?;
+                            }
+                            if let (Author::Member, Command::Compact { revision: at }, Ok(_)) =
+                                (&author, &command, &result)
+                            {
+                                self.check_compaction(now, *at, before)?;
+                                compactions.push(AutomaticCompaction { at: *at, revision: self.model.revision() });
+                            }
+                            if is_of_members(&command)
+                                && matches!(result, Err(Error::UserEmpty | Error::PermissionDenied))
+                            {
+                                let text =
+                                    format!("entry {}: a member was denied its own command: {command:?}", entry.index);
+                                return Err(Oracle::Reference.violation(text));
+                            }
+                            result
+                        }
+                        Operation::V2(command) => {
+                            let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
+                            self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
+                        }
+                        other => return Err(Oracle::Reference.violation(format!("the model lacks {other:?}"))),
                     };
-                    if result.is_ok() {
-                        self.lifetimes.check_command(now, &command)?;
-                    }
-                    if let (Author::Member, Command::Compact { revision: at }, Ok(_)) = (&author, &command, &result) {
-                        self.check_compaction(now, *at, before)?;
-                        compactions.push(AutomaticCompaction { at: *at, revision: self.model.revision() });
-                    }
-                    if is_of_members(&command) && matches!(result, Err(Error::UserEmpty | Error::PermissionDenied)) {
-                        let text = format!("entry {}: a member was denied its own command: {command:?}", entry.index);
-                        return Err(Oracle::Reference.violation(text));
-                    }
                     self.results.insert(origin, (entry.index, result));
                 }
             }

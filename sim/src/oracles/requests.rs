@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
-use quorate_core::replica::Response;
+use quorate_core::replica::io::Response;
 use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 
@@ -84,7 +84,7 @@ impl Oracles {
         member: usize,
         resumed: &ResumedCall,
     ) -> Verdict {
-        let (Some(process), Some((id, answer))) = (&env.machines[member].process, resumed.answer()) else {
+        let (Some(process), Some((id, answer))) = (&env.machines[member].process, resumed.response()) else {
             return Ok(());
         };
         let status = process.status();

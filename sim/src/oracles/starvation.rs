@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::error::Error;
-use quorate_core::replica::Response;
+use quorate_core::replica::io::Response;
 use quorate_core::{RequestId, Term};
 
 use super::{Oracle, Verdict};
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_request_may_time_out_unless_later_writes_and_reads_were_answered_for_long() {
-        let written = Response::Outcome(Outcome::Done);
+        let written = Response::Outcome(quorate_core::operation::OperationResult::V3(Outcome::Done));
         assert!(!may_time_out(12, 200, &written));
         assert!(may_time_out(9, 200, &written), "too few");
         assert!(may_time_out(100, 10, &written), "too short a time");

@@ -13,8 +13,9 @@ mod model;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::command::{Command, Outcome};
+use quorate_core::command::Outcome;
 use quorate_core::error::Error;
+use quorate_core::format::codec;
 use quorate_core::store::View;
 use quorate_core::v2::{self, Reply};
 use quorate_core::{Blob, Term};
@@ -76,19 +77,19 @@ impl V2 {
     pub(super) fn execute(
         &mut self,
         now: Nanos,
-        carrier: &Command,
+        command: &v2::Command,
         (is_corrupt, has_no_space): (bool, bool),
     ) -> Result<Result<Outcome, Error>, Violation> {
         self.last_commit = now;
         if is_corrupt {
             return Ok(Err(Error::Corrupt));
         }
-        if let Some(v2::Command::Tick(tick)) = carrier.to_v2() {
-            return Ok(Ok(Outcome::from(&Reply::Ticked(self.tick(now, &tick)?))));
+        if let v2::Command::Tick(tick) = command {
+            return Ok(Ok(Outcome::from(&Reply::Ticked(self.tick(now, tick)?))));
         }
-        let proposal = if let Command::Put(put) = carrier { self.proposals.get_mut(&put.value) } else { None };
+        let proposal = self.proposals.get_mut(&codec::encode(command));
         let Some(Proposal { sent: Sent { op: op @ Op::Write(_), at, .. }, result: result @ None }) = proposal else {
-            let text = format!("{:?} takes effect twice, or no client has sent it", carrier.to_v2());
+            let text = format!("{command:?} takes effect twice, or no client has sent it");
             return Err(Oracle::V2.violation(text));
         };
         let (Op::Write(write), false) = (&*op, has_no_space && cost(op) > 0) else { return Ok(Err(Error::NoSpace)) };

@@ -9,7 +9,7 @@ use quorate_core::store::Allowance;
 use quorate_member::rpc::{self, Handler};
 use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::{Attempt, Call, Event, MethodCall, Step};
-use quorate_member::service::{Method, ServerState};
+use quorate_member::service::{Method, ServerState, io};
 use quorate_member::status::{Code, Status};
 
 mod streamed_range;
@@ -66,6 +66,17 @@ pub trait AnyCall {
     /// The status that ends the call.
     fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status>;
 
+    /// See [`Call::advance`].
+    #[doc(hidden)]
+    fn advance(
+        &mut self,
+        event: io::Event,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+    ) -> Result<io::Step, Status> {
+        self.step(event.into(), state, author).map(Into::into)
+    }
+
     /// See [`Call::password`].
     fn password(&self) -> &str;
 
@@ -103,6 +114,15 @@ pub type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
     fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
         Call::step(self, event, state, author)
+    }
+
+    fn advance(
+        &mut self,
+        event: io::Event,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+    ) -> Result<io::Step, Status> {
+        Call::advance(self, event, state, author)
     }
 
     fn password(&self) -> &str {

@@ -9,8 +9,9 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{CHUNK_TIMEOUT, START_OVER};
-use crate::replica::{Output, PeerMessage, Replica, SnapshotChunk, SnapshotId};
+use super::CHUNK_TIMEOUT;
+use crate::replica::io::Output;
+use crate::replica::{ChunkAck, PeerMessage, Replica, SnapshotChunk, SnapshotId};
 use crate::{Blob, Instant, LogIndex, NodeId, Term, raft};
 
 /// The interval between probes while a chunk is unacknowledged.
@@ -183,7 +184,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         snapshot: SnapshotId,
-        sequence: u64,
+        ack: ChunkAck,
         installed: Option<LogIndex>,
         out: &mut Vec<Output>,
     ) {
@@ -195,9 +196,7 @@ impl Replica {
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
         }
-        if sequence == START_OVER {
-            return self.give_up_snapshot(from, out);
-        }
+        let ChunkAck::Stored(sequence) = ack else { return self.give_up_snapshot(from, out) };
         let Some(in_flight) = &mut sender.in_flight else { return };
         if sequence != sender.sequence {
             if sequence == 0 && in_flight.probed.take().is_some() {

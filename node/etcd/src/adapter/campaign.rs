@@ -10,7 +10,8 @@ use quorate_core::replica::Replica;
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, NodeId, Term};
 
-use super::{Adapter, Output, Stalemate, Turn};
+use super::io::Output;
+use super::{Adapter, Stalemate, Turn};
 use crate::peer::{Kind, Message};
 
 /// The number of election timeouts that etcd gets to elect a leader, counted from its last leader or candidate.
@@ -221,6 +222,6 @@ impl Adapter {
 
     fn campaign(&mut self, is_transfer: bool, turn: &mut Turn<'_>) {
         let now = turn.now;
-        turn.with_replica(|replica, out| replica.campaign_for_switch(now, is_transfer, out));
+        turn.with_replica(|replica, out| replica.try_switch(now, is_transfer, out));
     }
 }

@@ -12,7 +12,8 @@ use quorate_core::store::KvHash;
 use quorate_core::{Instant, LogIndex, NodeId, Revision};
 
 use super::hash_budget::HashBudget;
-use super::{Adapter, Output, Turn};
+use super::io::Output;
+use super::{Adapter, Turn};
 use crate::peer::{Answer, Question};
 
 /// The shortest pause between two rounds, in election timeouts. It is 1 if the round had no result.
@@ -184,10 +185,7 @@ impl Comparison {
 }
 
 impl Adapter {
-    /// Reports the logical size of the history, before [`super::Input::Hashed`]. A small store is then compared often even if
-    /// the network is slow.
-    #[doc(hidden)]
-    pub fn set_history_bytes(&mut self, bytes: u64) {
+    pub(super) fn set_history_bytes(&mut self, bytes: u64) {
         self.comparison.budget.history_bytes = Some(bytes);
     }
 

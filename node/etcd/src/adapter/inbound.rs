@@ -97,7 +97,7 @@ impl Adapter {
             }
         } else if term == turn.replica().status().term {
             self.campaign.etcd_leads(term, turn.now);
-            self.relay.keep(message, turn.replica().raft());
+            self.relay.keep(message, turn);
         }
     }
 

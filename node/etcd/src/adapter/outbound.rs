@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Outcome};
+use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::raft::{self, Body};
-use quorate_core::replica::{LeaderRequest, PeerMessage, Request, Response};
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::replica::{LeaderRequest, PeerMessage};
 use quorate_core::{NodeId, Term};
 
-use super::{Adapter, Output, Turn};
+use super::io::Output;
+use super::{Adapter, Turn};
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Kind, Message, Question, Version, proposal};
 
@@ -18,14 +21,15 @@ impl Adapter {
     pub(super) fn answer_unsupported(&self, request: &Request) -> Option<Result<Response, Error>> {
         match request {
             // This member's quota refuses the write, but must not stop the writes on the etcd members.
-            Request::CommandBy(Author::Member, Command::RaiseAlarm(_)) => {
-                Some(Ok(Response::Outcome(Outcome::Alarms(Vec::new()))))
+            Request::CommandBy(Author::Member, Operation::V3(Command::RaiseAlarm(_))) => {
+                Some(Ok(Response::Outcome(OperationResult::V3(Outcome::Alarms(Vec::new())))))
             }
-            Request::Command(command) | Request::CommandBy(_, command) => {
+            Request::Command(operation) | Request::CommandBy(_, operation) => {
                 let version = self.peers.oldest_etcd().unwrap_or(Version::OLDEST);
-                (!proposal::is_supported(command, version)).then_some(Err(Error::FeatureLevelTooLow))
+                let is_supported = matches!(operation, Operation::V3(it) if proposal::is_supported(it, version));
+                (!is_supported).then_some(Err(Error::FeatureLevelTooLow))
             }
-            Request::ReadIndex | Request::KeepAlive(_) | Request::TimeToLive(_) | Request::Transfer(_) => None,
+            _ => None,
         }
     }
 
@@ -43,13 +47,18 @@ impl Adapter {
             self.probe_etcd(turn);
         }
         for bytes in batch {
-            let envelope: Envelope = codec::decode(bytes.0).expect("the replica has checked its own proposal");
-            let Some(data) = proposal::encode(&envelope, version) else { continue };
+            let Proposal { provenance, operation, author, .. } =
+                codec::decode(bytes.0).expect("the replica has checked its own proposal");
+            let (Provenance::Quorate(origin), Operation::V3(command)) = (provenance, operation) else { continue };
+            let Some(data) = proposal::encode_command(origin, &command, &author, version) else { continue };
             turn.out.push(Output::Send(request(Kind::Propose, turn.own(), leader, data)));
         }
     }
 
     fn probe_etcd(&mut self, turn: &mut Turn<'_>) {
+        if turn.now < self.throttle.deadline() {
+            return;
+        }
         let voters = turn.replica().status().config.voters.keys().copied();
         let etcds: Vec<NodeId> = voters.filter(|id| self.peers.is_etcd(*id) && self.peers.answers(*id)).collect();
         self.throttle.probe(&etcds, turn);
@@ -59,15 +68,15 @@ impl Adapter {
     /// frames belong to earlier turns.
     pub(super) fn convert_frames(&self, earlier: usize, turn: &mut Turn<'_>) {
         let own = turn.own();
-        for frame in turn.effects.frames.split_off(earlier) {
+        let converted = turn.effects.frames.extract_if(earlier.., |frame| {
             let is_for_etcd = self.peers.is_etcd(frame.to);
             let message = is_for_etcd.then(|| codec::decode(frame.bytes.clone()).expect("the driver encoded it"));
-            match message.and_then(|message| self.convert(own, frame.to, message)) {
-                Some(output) => turn.out.push(output),
-                // An etcd has no stream for this frame. But Quorate may have replaced it since it was last heard.
-                None => turn.effects.frames.push(frame),
-            }
-        }
+            // An etcd has no stream for any other frame. But Quorate may have replaced it since it was last heard.
+            let Some(output) = message.and_then(|message| self.convert(own, frame.to, message)) else { return false };
+            turn.out.push(output);
+            true
+        });
+        converted.for_each(drop);
     }
 
     fn convert(&self, own: NodeId, to: NodeId, message: PeerMessage) -> Option<Output> {
@@ -86,7 +95,7 @@ impl Adapter {
                 Output::Ask { to, question }
             }
             PeerMessage::SnapshotAck { snapshot, sequence, installed } => {
-                Output::SnapshotAck { snapshot, sequence, installed }
+                Output::SnapshotAck { snapshot, sequence: sequence.into(), installed }
             }
             _ => return None,
         })

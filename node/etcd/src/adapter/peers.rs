@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_core::{Instant, NodeId};
 
-use super::{Output, Turn};
+use super::Turn;
+use super::io::Output;
 use crate::peer::{Answer, Program, Question, Version};
 
 /// A member counts as unreachable at its peer URLs after this many failed questions in a row.
@@ -116,8 +117,8 @@ impl Peers {
         self.by_id.iter().filter(|(_, peer)| peer.is_etcd == Some(true) && peer.heard.is_some()).map(|(id, _)| *id)
     }
 
-    pub(super) fn programs(&self) -> BTreeMap<NodeId, Program> {
-        self.by_id.iter().filter_map(|(id, peer)| Some((*id, peer.program?))).collect()
+    pub(super) fn programs(&self) -> impl Iterator<Item = (NodeId, Program)> {
+        self.by_id.iter().filter_map(|(id, peer)| Some((*id, peer.program?)))
     }
 
     pub(super) fn cluster_version(&self) -> Option<Version> {

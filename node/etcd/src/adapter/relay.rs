@@ -5,19 +5,18 @@
 //! and sends the missing ones as appends in the term of its own last entry. Its log is a prefix of the log of that
 //! term's leader, so the leader could have sent the same appends. The answers count towards nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use prost::Message as _;
 use quorate_core::raft::Raft;
 use quorate_core::{Instant, LogIndex, NodeId, Term};
 
-use super::{Adapter, Output, Turn};
+use super::Turn;
+use super::io::Output;
 use crate::archive::{Lookup, Position, Run};
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Kind, Message};
 
-/// The most data that is kept in memory for a caller without an archive.
-const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The data after which an append ends. (etcd: maxSizePerMsg)
 const APPEND_BYTES: usize = 1 << 20;
 /// A transfer without progress may start again after half an election timeout. That time doubles at most this often.
@@ -47,15 +46,11 @@ impl Stalemate {
                                majority of the voters without --forbid-unplanned-switch, which causes the switch";
 }
 
-/// The transfers since an etcd leader was last heard, and the entries that are not archived.
+/// The transfers since an etcd leader was last heard.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    has_archive: bool,
-    runs: VecDeque<Run>,
-    /// The encoded size of `runs`.
-    bytes: usize,
-    lookups: Vec<Lookup>,
-    found: Vec<(Lookup, Option<Run>)>,
+    /// The results of lookups that have arrived in this turn.
+    pub(super) found: Vec<(Lookup, Option<Run>)>,
     transfers: BTreeMap<NodeId, Transfer>,
     /// The etcd members whose last transfer was impossible.
     pub(super) blocked: BTreeMap<NodeId, Stalemate>,
@@ -119,8 +114,9 @@ impl Transfer {
 }
 
 impl Relay {
-    /// Handles a message from the leader: ends all transfers, and keeps the entries that Raft has accepted.
-    pub(super) fn keep(&mut self, message: Message, raft: &Raft) {
+    /// Handles a message from the leader: ends all transfers, and archives the entries that Raft has accepted.
+    pub(super) fn keep(&mut self, message: Message, turn: &mut Turn<'_>) {
+        let raft = turn.replica().raft();
         self.transfers.clear();
         self.blocked.clear();
         if message.commit >= raft.status().commit.0 {
@@ -129,16 +125,12 @@ impl Relay {
         let mut run = Run::new(Position::new(message.log_term, message.index), message.entries);
         let Some(last) = run.entries.iter().rposition(|raw| is_in_log(raw, raft)) else { return };
         run.entries.truncate(last + 1);
-        self.bytes += run.encoded_len();
-        self.runs.push_back(run);
-        while self.bytes > KEPT_BYTES_MAX && !self.has_archive {
-            self.bytes -= self.runs.pop_front().expect("the bytes are those of the runs").encoded_len();
-        }
+        turn.out.push(Output::Archive(run));
     }
 
     /// Starts a transfer to the candidate `etcd`, if its log ends at `theirs` and is behind this member's log. `its_term` is
     /// its current term.
-    pub(super) fn pass_on(&mut self, (etcd, its_term): (NodeId, Term), theirs: Position, turn: &Turn<'_>) {
+    pub(super) fn pass_on(&mut self, (etcd, its_term): (NodeId, Term), theirs: Position, turn: &mut Turn<'_>) {
         let (raft, status) = (turn.replica().raft(), turn.replica().raft().status());
         let Some((index, term)) = raft.last_possible_match(status.last, status.term) else { return };
         let ours = Position::new(term.0, index.0);
@@ -163,7 +155,7 @@ impl Relay {
         };
         let (lookup, commit) = (Lookup { etcd, theirs, ours }, status.commit);
         self.transfers.insert(etcd, Transfer { lookup, commit, step: Step::Reading, stepped: turn.now, restarts });
-        self.lookups.push(lookup);
+        turn.out.push(Output::Find(lookup));
     }
 
     /// Handles an etcd's reply to entries that were passed on. If its log differs before them, starts again earlier.
@@ -171,14 +163,14 @@ impl Relay {
         let Some(transfer) = self.transfers.get_mut(&NodeId(reply.from)) else { return };
         let Step::Sending { after, rest } = &mut transfer.step else { return };
         if reply.reject && reply.index == *after && reply.reject_hint < reply.index {
-            self.lookups.push(transfer.read_after(Position::new(reply.log_term, reply.reject_hint)));
+            turn.out.push(Output::Find(transfer.read_after(Position::new(reply.log_term, reply.reject_hint))));
         } else if !reply.reject && reply.index >= rest.after.index {
             let rest = std::mem::take(rest);
             transfer.restarts = 0;
             if rest.after == transfer.lookup.ours {
                 self.transfers.remove(&NodeId(reply.from));
             } else if rest.entries.is_empty() {
-                self.lookups.push(transfer.read_after(rest.after));
+                turn.out.push(Output::Find(transfer.read_after(rest.after)));
             } else {
                 transfer.send(rest, turn);
             }
@@ -187,9 +179,6 @@ impl Relay {
 
     /// Continues the transfers whose lookups have ended.
     pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
-        if !self.has_archive {
-            self.found.extend(self.lookups.drain(..).map(|lookup| (lookup, lookup.trace(self.runs.iter()).ok())));
-        }
         for (lookup, run) in self.found.drain(..) {
             let awaits = |it: &&mut Transfer| it.lookup == lookup && matches!(it.step, Step::Reading);
             let Some(transfer) = self.transfers.get_mut(&lookup.etcd).filter(awaits) else { continue };
@@ -201,32 +190,5 @@ impl Relay {
                 (transfer.step, transfer.stepped) = (Step::Failed, turn.now);
             }
         }
-    }
-}
-
-#[doc(hidden)]
-impl Adapter {
-    /// Makes the caller responsible for keeping etcd's entries, with [`Adapter::take_runs`] and [`Adapter::take_lookups`].
-    /// Otherwise the adapter keeps the most recent ones in memory.
-    #[must_use]
-    pub fn with_archive(mut self) -> Self {
-        self.relay.has_archive = true;
-        self
-    }
-
-    /// Returns the entries to archive before the records of the last turn are written.
-    pub fn take_runs(&mut self) -> Vec<Run> {
-        self.relay.bytes = 0;
-        self.relay.runs.drain(..).collect()
-    }
-
-    /// Returns the lookups to answer with [`Adapter::found`], once all earlier runs are archived.
-    pub fn take_lookups(&mut self) -> Vec<Lookup> {
-        std::mem::take(&mut self.relay.lookups)
-    }
-
-    /// Supplies the result of `lookup`. The caller must then run a turn.
-    pub fn found(&mut self, lookup: Lookup, run: Option<Run>) {
-        self.relay.found.push((lookup, run));
     }
 }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use quorate_core::{Instant, NodeId};
 
-use super::{Output, Turn};
+use super::Turn;
+use super::io::Output;
 use crate::peer::Question;
 
 /// The time after which a probe without any result counts as lost.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::{AuthCommand, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::Command;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, Need, Store, View, import};
@@ -107,8 +108,8 @@ impl Access {
         let (applied, term) = self.store.applied();
         let index = applied.next();
         // These commands read no rows, so the rows that they write need not be kept.
-        self.store.apply(
-            &[entry(term, index, &Envelope { origin: Origin::in_etcd(index), command, author: Author::Member })],
+        self.store.execute(
+            &[entry(term, index, &Proposal::new(Provenance::Converted(index), command, Author::Member))],
             &MemRows::default(),
         );
     }

@@ -1,7 +1,8 @@
 //! Translates the entries that a member receives from an etcd leader.
 
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::Command;
 use quorate_core::entry::Entry;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::MemberChange;
 use quorate_core::{LogIndex, Term, Ttl};
 
@@ -40,8 +41,8 @@ pub fn translate(raw: &RawEntry, rules: &Rules) -> Result<Entry, Unsupported> {
             _ => {}
         }
         let index = LogIndex(raw.index);
-        let origin = proposer.unwrap_or(Origin::followed(index, None));
-        checked(entry(Term(raw.term), index, &Envelope { origin, command, author }))
+        let provenance = proposer.unwrap_or(Provenance::Followed(index));
+        checked(entry(Term(raw.term), index, &Proposal::new(provenance, command, author)))
     });
     translated.map_err(|error| error.while_following(raw.index))
 }

@@ -5,9 +5,10 @@ use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
-use quorate_core::command::{Command, Origin};
+use quorate_core::command::Command;
+use quorate_core::operation::Provenance;
 use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange, RequestOp, TxnRequest};
-use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Ttl};
+use quorate_core::{Blob, BootId, LeaseId, NodeId, Revision, Ttl};
 use quorate_member::v2::lossy;
 use quorate_member::wire::{Limits, request};
 use sha2::{Digest as _, Sha256};
@@ -105,8 +106,8 @@ const ADD_LEARNER: i32 = 3;
 pub(super) struct Decoded {
     pub(super) command: Command,
     pub(super) author: Author,
-    /// The entry's origin, if a Quorate member proposed it.
-    pub(super) proposer: Option<Origin>,
+    /// The entry's provenance, if a Quorate member proposed it.
+    pub(super) proposer: Option<Provenance>,
 }
 
 impl Decoded {
@@ -134,9 +135,9 @@ pub(super) fn decode(entry: &RawEntry, release: Release, hash: Option<&Hash<'_>>
                 let proposal = request.header.as_ref().and_then(|header| header.proposal);
                 let hash = |password: &str| Ok(hash.ok_or(RequestError::Plaintext)?(password, salt(entry)));
                 let (command, author) = v3(request, proposal, release, &hash)?;
-                let origin =
-                    |it: Proposal| Origin::followed(LogIndex(entry.index), Some((BootId(it.boot_id), it.sequence)));
-                return Ok(Decoded { command, author, proposer: proposal.map(origin) });
+                let provenance =
+                    |it: Proposal| Provenance::ViaEtcd { boot_id: BootId(it.boot_id), sequence: it.sequence };
+                return Ok(Decoded { command, author, proposer: proposal.map(provenance) });
             }
         },
         MEMBERSHIP => membership(&ConfChange::decode(entry.data.clone())?)?,

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, Author, ROOT};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::request::{AlarmKind, Member};
 
 use super::Version;
+pub use crate::compat::encode;
 use crate::etcd_dir::replicated::{Attributes, Header, MemberAttributes, Proposal, Replicated};
 
 /// Returns whether a cluster whose oldest etcd has `version` applies `command` as Quorate does.
@@ -39,22 +40,22 @@ pub fn is_supported(command: &Command, version: Version) -> bool {
         }
 }
 
-/// Returns the data of the entry that proposes `envelope`.
+/// Returns the data of the entry that proposes `command`.
 ///
-/// Returns `None` unless its command [`is_supported`]. It also returns `None` for two commands that a replica never
+/// Returns `None` unless the command [`is_supported`]. It also returns `None` for two commands that a replica never
 /// proposes: the grant of lease 0, and the publication of another member.
 #[must_use]
-pub fn encode(envelope: &Envelope, version: Version) -> Option<Bytes> {
-    if !is_supported(&envelope.command, version) {
+pub(crate) fn encode_command(origin: Origin, command: &Command, author: &Author, version: Version) -> Option<Bytes> {
+    if !is_supported(command, version) {
         return None;
     }
     let (mut request, mut has_guard) = (Replicated::default(), false);
-    match &envelope.command {
+    match command {
         Command::Put(put) => request.put = Some(kv::put(put)),
         Command::DeleteRange(delete) => request.delete_range = Some(kv::delete_range(delete)),
         Command::Txn(txn) => {
             let mut txn = kv::txn(txn);
-            has_guard = matches!(envelope.author, Author::User { .. }) && kv::guard_ranges(&mut txn, version);
+            has_guard = matches!(author, Author::User { .. }) && kv::guard_ranges(&mut txn, version);
             request.txn = Some(txn.encode_to_vec().into());
         }
         Command::Compact { revision } => {
@@ -70,18 +71,18 @@ pub fn encode(envelope: &Envelope, version: Version) -> Option<Bytes> {
                 Some(pb::AlarmRequest { action: action.into(), member_id: alarm.member.0, alarm: kind.into() });
         }
         // etcd panics if it does not know the member, or if the attributes are missing.
-        Command::Publish(Member { id, name, client_urls, .. }) if *id == envelope.origin.member => {
+        Command::Publish(Member { id, name, client_urls, .. }) if *id == origin.member => {
             let attributes = Some(Attributes { name: name.clone(), client_urls: client_urls.clone() });
             request.member_attributes = Some(MemberAttributes { id: id.0, attributes });
         }
         Command::Auth(command) => auth::set(&mut request, command.clone()),
         _ => return None,
     }
-    request.header = Some(header(envelope, has_guard));
+    request.header = Some(header(origin, command, author, has_guard));
     Some(request.encode_to_vec().into())
 }
 
-fn header(Envelope { origin, command, author }: &Envelope, has_guard: bool) -> Header {
+fn header(origin: Origin, command: &Command, author: &Author, has_guard: bool) -> Header {
     let (user, auth_revision) = match (command, author) {
         // etcd ignores this revision. Quorate members open the session only if it is still current.
         (Command::Auth(AuthCommand::OpenSession { revision, .. }), _) => (String::new(), revision.0),
@@ -91,7 +92,7 @@ fn header(Envelope { origin, command, author }: &Envelope, has_guard: bool) -> H
         (_, Author::Nobody) => (String::new(), 0),
     };
     let proposal = Proposal { boot_id: origin.boot_id().0, sequence: origin.sequence, has_guard };
-    Header { id: request_id(*origin), user, auth_revision, proposal: Some(proposal) }
+    Header { id: request_id(origin), user, auth_revision, proposal: Some(proposal) }
 }
 
 /// Returns an ID that no client of an etcd member is waiting for. As in etcd, it begins with the low 16 bits of the

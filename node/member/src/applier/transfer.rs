@@ -5,8 +5,9 @@ use std::sync::Arc;
 use quorate_core::replica::{self, SnapshotId};
 use quorate_core::{Blob, LogIndex, NodeId, Term};
 
+use super::io::Effects;
 use super::read::{HistoryRead, Read};
-use super::{Applier, Effects, OpenError, Snap};
+use super::{Applier, OpenError, Snap};
 use crate::backend::{Backend as _, BackendError, Backends, Filling as _};
 
 /// A snapshot being read for a follower.
@@ -43,7 +44,7 @@ impl<B: Backends> Applier<B> {
         let Some(reader) = self.outgoing.remove(&snapshot) else { return };
         let (to, index, term, last) = (reader.to, reader.index, reader.term, next.is_none());
         self.outgoing.extend(next.map(|next| (snapshot, SnapshotReader { next, ..reader })));
-        effects.driver.push(replica::Input::SnapshotRead { snapshot, to, index, term, rows, last });
+        effects.driver.push(replica::io::Input::SnapshotRead { snapshot, to, index, term, rows, last });
     }
 
     /// Writes a received chunk into the next generation of the backend.
@@ -70,7 +71,7 @@ impl<B: Backends> Applier<B> {
         } else {
             self.incoming = Some((snapshot, filling));
         }
-        effects.driver.push(replica::Input::SnapshotWritten { snapshot, sequence, generation });
+        effects.driver.push(replica::io::Input::SnapshotWritten { snapshot, sequence, generation });
         Ok(())
     }
 

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, Recovered, RecoveryState};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
 use quorate_core::{BootId, LogIndex, NodeId};
@@ -86,7 +87,11 @@ pub(super) fn go_on_alone<D: Disk>(
         .chain([MemberChange::Update { id, peer_urls: own.peer_urls.clone() }]);
     let commands = (1..).zip(changes).map(|(sequence, change)| {
         let origin = Origin { member: id, incarnation: boot_id.to_field(), sequence };
-        Payload::Command(codec::encode(&Envelope { origin, command: Command::Members(change), author: Author::Member }))
+        Payload::Command(codec::encode(&Proposal::new(
+            Provenance::Quorate(origin),
+            Command::Members(change),
+            Author::Member,
+        )))
     });
     let (last, last_term) = entries.last().map_or((*start_index, *start_term), |entry| (entry.index, entry.term));
     // Use a new term, because this log lacks any entries that the other members have written since.
@@ -107,9 +112,12 @@ pub(super) fn go_on_alone<D: Disk>(
 /// The members that an entry may add.
 fn added_members(payload: &Payload) -> Vec<NodeId> {
     let Payload::Command(bytes) = payload else { return Vec::new() };
-    match codec::decode::<Envelope>(bytes.0.clone()).map(|envelope| envelope.command) {
-        Ok(Command::Members(MemberChange::Add { member, .. })) => vec![member.id],
-        Ok(Command::Members(MemberChange::Bootstrap(members))) => members.iter().map(|member| member.id).collect(),
+    let Ok(Proposal { operation: Operation::V3(command), .. }) = codec::decode(bytes.0.clone()) else {
+        return Vec::new();
+    };
+    match command {
+        Command::Members(MemberChange::Add { member, .. }) => vec![member.id],
+        Command::Members(MemberChange::Bootstrap(members)) => members.iter().map(|member| member.id).collect(),
         _ => Vec::new(),
     }
 }

@@ -7,9 +7,9 @@
 //! - A [`Stamp`] records how far the log had got at the last start or stop. The applied state cannot tell that, because
 //!   it is flushed rarely.
 
-use quorate_core::command::Envelope;
 use quorate_core::entry::{Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_core::{Generation, Incarnation, LogIndex, NodeId};
@@ -167,9 +167,9 @@ pub(super) fn check_owner(
     for entry in log.entries.iter().filter(|entry| entry.index > applied) {
         // The applier reports a command that cannot be decoded.
         if let Payload::Command(bytes) = &entry.payload
-            && let Ok(envelope) = codec::decode::<Envelope>(bytes.0.clone())
+            && let Ok(Proposal { operation: Operation::V3(command), .. }) = codec::decode(bytes.0.clone())
         {
-            members.apply(&envelope.command);
+            members.apply(&command);
         }
     }
     let is_configured = |member: &Member| {

@@ -3,12 +3,12 @@
 use std::io;
 
 use quorate_core::auth::Author;
-use quorate_core::command::Envelope;
 use quorate_core::entry::{
     Configuration, Entry, HardState, Identity, Payload, RESTORED_LOG_START, Record, Recovered, RecoveryState,
 };
 use quorate_core::format::codec;
 use quorate_core::format::wal::Damage;
+use quorate_core::operation::Proposal;
 use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term};
 
 use super::BootError;
@@ -237,7 +237,7 @@ fn is_ahead<D: Disk>(disk: &mut D, other: &Recovered) -> io::Result<bool> {
     };
     let is_of_client = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => {
-            !codec::decode::<Envelope>(bytes.0.clone()).is_ok_and(|envelope| envelope.author == Author::Member)
+            !codec::decode::<Proposal>(bytes.0.clone()).is_ok_and(|proposal| proposal.author == Author::Member)
         }
         Payload::Empty | Payload::Config(_) => false,
     };

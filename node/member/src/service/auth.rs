@@ -11,7 +11,8 @@ use quorate_core::Blob;
 use quorate_core::auth::AuthCommand;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Allowance, Need};
 
 use super::reply_size::{ITEM_BYTES, take_names};
@@ -31,13 +32,13 @@ macro_rules! command_method {
                 Access::Command
             }
 
-            fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+            fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
                 request::check_size(self.encoded_len(), state.settings.limits)?;
                 let $it = self;
-                Ok((Some(Request::Command(Command::Auth($command))), ()))
+                Ok((Some(Request::Command(Command::Auth($command).into())), ()))
             }
 
-            fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::$reply, Status> {
+            fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::$reply, Status> {
                 expect_done(answer.as_ref());
                 Ok(pb::$reply { header: Some(state.header_now()) })
             }
@@ -65,7 +66,7 @@ command_method!(AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionRespo
 
 /// A command without a result.
 fn expect_done(answer: Option<&Response>) {
-    if !matches!(answer, Some(Response::Outcome(Outcome::Done))) {
+    if !matches!(answer, Some(Response::Outcome(V3(Outcome::Done)))) {
         mismatch(answer);
     }
 }
@@ -84,15 +85,15 @@ impl Method for pb::AuthUserAddRequest {
         password.as_deref()
     }
 
-    fn prepare(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let password = take(&mut self.password);
         request::check_size(self.encoded_len(), state.settings.limits)?;
         let no_password = self.options.is_some_and(|options| options.no_password);
         let command = AuthCommand::UserAdd { name: self.name, password: None, no_password };
-        Ok((Some(Request::Command(Command::Auth(command))), (!no_password).then_some(password)))
+        Ok((Some(Request::Command(Command::Auth(command).into())), (!no_password).then_some(password)))
     }
 
-    fn reply(
+    fn finish(
         _: Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,
@@ -116,14 +117,14 @@ impl Method for pb::AuthUserChangePasswordRequest {
         Some(password)
     }
 
-    fn prepare(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
+    fn begin(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
         let password = take(&mut self.password);
         request::check_size(self.encoded_len(), state.settings.limits)?;
         let command = AuthCommand::UserChangePassword { name: self.name, password: None };
-        Ok((Some(Request::Command(Command::Auth(command))), password))
+        Ok((Some(Request::Command(Command::Auth(command).into())), password))
     }
 
-    fn reply(
+    fn finish(
         _: String,
         answer: Option<Response>,
         state: &ServerState<'_>,
@@ -142,11 +143,11 @@ impl Method for pb::AuthStatusRequest {
         Access::State(Need::Nothing)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::ReadIndex), ()))
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthStatusResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthStatusResponse, Status> {
         let auth = state.view.auth();
         let (enabled, auth_revision) = (auth.is_enabled(), auth.revision().0);
         Ok(pb::AuthStatusResponse { header: Some(state.header_now()), enabled, auth_revision })
@@ -163,7 +164,7 @@ impl Method for pb::AuthUserGetRequest {
         Access::State(Need::User(name))
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
         Ok((Some(Request::ReadIndex), self.name))
     }
 
@@ -176,7 +177,7 @@ impl Method for pb::AuthUserGetRequest {
         Ok(None)
     }
 
-    fn reply(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserGetResponse, Status> {
+    fn finish(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserGetResponse, Status> {
         let user = state.view.auth().user(&name).ok_or(Error::UserNotFound)?;
         let roles = user.roles.iter().cloned().collect();
         Ok(pb::AuthUserGetResponse { header: Some(state.header_now()), roles })
@@ -192,7 +193,7 @@ impl Method for pb::AuthUserListRequest {
         Access::State(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::ReadIndex), ()))
     }
 
@@ -205,7 +206,7 @@ impl Method for pb::AuthUserListRequest {
         Ok(None)
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserListResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthUserListResponse, Status> {
         let users = state.view.auth().users().map(str::to_owned).collect();
         Ok(pb::AuthUserListResponse { header: Some(state.header_now()), users })
     }
@@ -221,7 +222,7 @@ impl Method for pb::AuthRoleGetRequest {
         Access::State(Need::Role(name))
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
         Ok((Some(Request::ReadIndex), self.role))
     }
 
@@ -238,7 +239,7 @@ impl Method for pb::AuthRoleGetRequest {
         Ok(None)
     }
 
-    fn reply(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleGetResponse, Status> {
+    fn finish(name: String, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleGetResponse, Status> {
         let role = state.view.auth().role(&name).ok_or(Error::RoleNotFound)?;
         let perm = role.into_iter().map(response::permission).collect();
         Ok(pb::AuthRoleGetResponse { header: Some(state.header_now()), perm })
@@ -254,7 +255,7 @@ impl Method for pb::AuthRoleListRequest {
         Access::State(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::ReadIndex), ()))
     }
 
@@ -267,7 +268,7 @@ impl Method for pb::AuthRoleListRequest {
         Ok(None)
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleListResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::AuthRoleListResponse, Status> {
         let roles = state.view.auth().roles().map(str::to_owned).collect();
         Ok(pb::AuthRoleListResponse { header: Some(state.header_now()), roles })
     }

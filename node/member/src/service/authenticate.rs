@@ -8,10 +8,12 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
 
 use super::authorization::ATTEMPTS_MAX;
-use super::call::{Call, Event, Step, Token};
+use super::call::{Call, Token};
+use super::io::{Event, Step};
 use super::{ServerState, admit, mismatch};
 use crate::status::Status;
 
@@ -72,12 +74,12 @@ impl AuthenticateCall {
         self.attempts += 1;
         self.secret = Some(secret.clone());
         let (name, revision) = (self.request.name.clone(), self.revision);
-        Step::Request(Request::Command(Command::Auth(AuthCommand::OpenSession { name, revision, secret })))
+        Step::Request(Request::Command(Command::Auth(AuthCommand::OpenSession { name, revision, secret }).into()))
     }
 
     fn session_opened(&mut self, secret: &str, answer: Result<Response, Status>) -> Result<Step, Status> {
         match answer {
-            Ok(Response::Outcome(Outcome::SessionOpened(index))) => {
+            Ok(Response::Outcome(V3(Outcome::SessionOpened(index)))) => {
                 self.token = Sessions::token(secret, index);
                 Ok(Step::Reply)
             }
@@ -93,7 +95,7 @@ impl AuthenticateCall {
 impl Call for AuthenticateCall {
     type Reply = pb::AuthenticateResponse;
 
-    fn step(
+    fn advance(
         &mut self,
         event: Event,
         state: &ServerState<'_>,

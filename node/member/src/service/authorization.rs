@@ -10,10 +10,12 @@ use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::Operation;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Need, View};
 
-use super::Access;
+pub use super::compat::Next;
+use super::{Access, io};
 use crate::applier::Published;
 use crate::status::Status;
 
@@ -36,7 +38,7 @@ impl<F: Fn() -> Result<Author, Error>> Authorizer<'_, F> {
         let author = (self.author)()?;
         let need = match (self.access, request) {
             (Access::Beforehand(need) | Access::State(need), _) => need,
-            (Access::Command, Some(Request::Command(command))) => Need::Command(command),
+            (Access::Command, Some(Request::Command(operation))) => operation.need(),
             // The call declares a command but has none. Require root, so that this mistake does not open it to
             // everyone.
             (Access::Command, _) => Need::Root,
@@ -58,17 +60,6 @@ pub fn session_author<S>(token: &str, published: &Published<S>, now: Instant) ->
     let mut sessions = published.sessions.lock().expect("no holder panics");
     let name = sessions.user(now, token).ok_or(Error::InvalidAuthToken)?;
     Ok(Author::User { name, revision: auth.revision() })
-}
-
-/// What a call needs next.
-#[derive(Debug)]
-pub enum Next {
-    /// Send this to consensus, then call [`Authorization::answered`].
-    Request(Request),
-    /// Hash the password in the request, then call `Authorization::hashed`.
-    HashPassword,
-    /// The caller is authorized. Contains the answer from consensus, if a request was sent.
-    Done(Option<Response>),
 }
 
 /// The authorization of one call, or of one request of a stream.
@@ -112,15 +103,16 @@ impl Authorization {
     }
 
     /// Returns the first step.
-    pub fn start(&mut self, authorizer: &Authorizer<'_, impl Fn() -> Result<Author, Error>>) -> Next {
+    #[doc(hidden)]
+    pub fn begin(&mut self, authorizer: &Authorizer<'_, impl Fn() -> Result<Author, Error>>) -> io::Next {
         if self.request == Some(Request::ReadIndex) {
-            return Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
+            return io::Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
         }
         match authorizer.authorize(self.request.as_ref()) {
             Ok(author) => self.authorized(author),
             Err(_) => {
                 self.awaited = Awaited::Confirmation;
-                Next::Request(Request::ReadIndex)
+                io::Next::Request(Request::ReadIndex)
             }
         }
     }
@@ -133,11 +125,12 @@ impl Authorization {
     ///
     /// # Errors
     /// The rejection, or the reason why it could not be confirmed.
-    pub fn answered(
+    #[doc(hidden)]
+    pub fn resume(
         &mut self,
         answer: Result<Response, Status>,
         authorizer: &Authorizer<'_, impl Fn() -> Result<Author, Error>>,
-    ) -> Result<Next, Status> {
+    ) -> Result<io::Next, Status> {
         match mem::replace(&mut self.awaited, Awaited::Request) {
             Awaited::Request => match answer {
                 Err(refusal) if self.is_retried(&refusal) => {
@@ -146,9 +139,9 @@ impl Authorization {
                         return Ok(self.retry(author));
                     }
                     self.awaited = Awaited::NewerState(refusal);
-                    Ok(Next::Request(Request::ReadIndex))
+                    Ok(io::Next::Request(Request::ReadIndex))
                 }
-                answer => Ok(Next::Done(Some(answer?))),
+                answer => Ok(io::Next::Done(Some(answer?))),
             },
             Awaited::Confirmation => {
                 answer?;
@@ -167,16 +160,16 @@ impl Authorization {
     }
 
     /// The password has this hash.
-    pub(super) fn hashed(&mut self, hash: String) -> Next {
-        if let Some(Request::Command(Command::Auth(command))) = &mut self.request {
+    pub(super) fn hashed(&mut self, hash: String) -> io::Next {
+        if let Some(Request::Command(Operation::V3(Command::Auth(command)))) = &mut self.request {
             command.set_password_hash(hash);
         }
         self.next_request()
     }
 
-    fn authorized(&mut self, author: Author) -> Next {
+    fn authorized(&mut self, author: Author) -> io::Next {
         self.author = author;
-        if self.needs_hash { Next::HashPassword } else { self.next_request() }
+        if self.needs_hash { io::Next::HashPassword } else { self.next_request() }
     }
 
     /// Whether the request is a command that may succeed with the caller's current identity.
@@ -188,20 +181,20 @@ impl Authorization {
             && self.attempts < ATTEMPTS_MAX
     }
 
-    fn retry(&mut self, author: Author) -> Next {
+    fn retry(&mut self, author: Author) -> io::Next {
         self.attempts += 1;
         self.author = author;
         self.next_request()
     }
 
-    fn next_request(&mut self) -> Next {
+    fn next_request(&mut self) -> io::Next {
         match &self.request {
             // Kept, in case it has to be tried again.
             Some(Request::Command(command)) if !self.is_anonymous => {
-                Next::Request(Request::CommandBy(self.author.clone(), command.clone()))
+                io::Next::Request(Request::CommandBy(self.author.clone(), command.clone()))
             }
-            Some(_) => Next::Request(self.request.take().expect("it is there")),
-            None => Next::Done(None),
+            Some(_) => io::Next::Request(self.request.take().expect("it is there")),
+            None => io::Next::Done(None),
         }
     }
 }
@@ -215,6 +208,7 @@ mod tests {
     use quorate_core::store::Store;
     use quorate_core::{LeaseId, NodeId};
 
+    use super::io::Next;
     use super::*;
 
     fn user(name: &str) -> Author {
@@ -238,9 +232,9 @@ mod tests {
         for is_behind in [false, true] {
             is_session_known.set(false);
             let mut authorization = Authorization::of_stream_request();
-            assert!(matches!(authorization.start(&authorizer), Next::Request(Request::ReadIndex)));
+            assert!(matches!(authorization.begin(&authorizer), Next::Request(Request::ReadIndex)));
             is_session_known.set(is_behind);
-            match authorization.answered(Ok(Response::Readable), &authorizer) {
+            match authorization.resume(Ok(Response::Readable), &authorizer) {
                 Ok(next) => assert!(is_behind && matches!(next, Next::Done(None))),
                 Err(refusal) => assert!(!is_behind && refusal == Error::InvalidAuthToken.into()),
             }
@@ -254,29 +248,29 @@ mod tests {
         let known = Cell::new(None);
         let author = || Ok(known.get().map_or(Author::Nobody, user));
         let authorizer = Authorizer { access: Access::State(Need::Nothing), view: &view, author };
-        let command = || Some(Request::Command(Command::LeaseRevoke(LeaseId(1))));
+        let command = || Some(Request::Command(Command::LeaseRevoke(LeaseId(1)).into()));
         let refused = || Err(Error::UserEmpty.into());
         let is_read_index = |next: Result<Next, Status>| matches!(next, Ok(Next::Request(Request::ReadIndex)));
 
         let mut authorization = Authorization::new(command(), false, false);
-        assert_eq!(author_of(Ok(authorization.start(&authorizer))), Author::Nobody);
-        assert!(is_read_index(authorization.answered(refused(), &authorizer)));
+        assert_eq!(author_of(Ok(authorization.begin(&authorizer))), Author::Nobody);
+        assert!(is_read_index(authorization.resume(refused(), &authorizer)));
         known.set(Some("u"));
-        assert_eq!(author_of(authorization.answered(Ok(Response::Readable), &authorizer)), user("u"));
+        assert_eq!(author_of(authorization.resume(Ok(Response::Readable), &authorizer)), user("u"));
 
         // Authentication was on only between the two times the caller was looked up.
         known.set(None);
         let mut authorization = Authorization::new(command(), false, false);
-        authorization.start(&authorizer);
+        authorization.begin(&authorizer);
         for _ in 1..ATTEMPTS_MAX {
-            assert!(is_read_index(authorization.answered(refused(), &authorizer)));
-            assert_eq!(author_of(authorization.answered(Ok(Response::Readable), &authorizer)), Author::Nobody);
+            assert!(is_read_index(authorization.resume(refused(), &authorizer)));
+            assert_eq!(author_of(authorization.resume(Ok(Response::Readable), &authorizer)), Author::Nobody);
         }
-        let last = authorization.answered(refused(), &authorizer);
+        let last = authorization.resume(refused(), &authorizer);
         assert_eq!(last.err(), Some(Error::UserEmpty.into()), "it is not tried for ever");
 
         let mut anonymous = Authorization::new(command(), true, false);
-        anonymous.start(&authorizer);
-        assert_eq!(anonymous.answered(refused(), &authorizer).err(), Some(Error::UserEmpty.into()));
+        anonymous.begin(&authorizer);
+        assert_eq!(anonymous.resume(refused(), &authorizer).err(), Some(Error::UserEmpty.into()));
     }
 }

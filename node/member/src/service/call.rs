@@ -1,20 +1,22 @@
 //! Unary calls from the request to the reply: state machines without I/O, driven by the server and by the simulator.
 //!
-//! [`Call::step`] returns the next action that a call needs. The caller performs it and reports the result as an
-//! [`Event`].
+//! [`Call::advance`] returns the next action that a call needs. The caller performs it and reports the result as an
+//! [`io::Event`].
 //!
 //! A [`MethodCall`] checks the quota, the request and the caller. If the method requires it, the call then sends a
 //! request to consensus and waits for the disk. Finally it builds the reply from the state published at that time. The
 //! other kind of call is [`Authenticate`](super::authenticate).
 
 use prost::Message as _;
-use quorate_core::Revision;
-use quorate_core::auth::{AuthRevision, Author};
+use quorate_core::auth::Author;
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Allowance, Need, Shortfall};
 
-use super::authorization::{Authorization, Authorizer, Next};
+use super::authorization::{Authorization, Authorizer};
+pub use super::compat::{Event, Step};
+use super::io::{self, Next};
 use super::{Access, Method, ServerState, admit, check_not_diverged, reply_size};
 use crate::status::Status;
 
@@ -28,12 +30,27 @@ pub trait Call {
     ///
     /// # Errors
     /// The status that ends the call.
+    fn advance(
+        &mut self,
+        event: io::Event,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+    ) -> Result<io::Step, Status> {
+        self.step(event.into(), state, author).map(Into::into)
+    }
+
+    /// The form of [`Call::advance`] in release 0.1.0. Each calls the other by default, so a call must implement one.
+    ///
+    /// # Errors
+    /// The status that ends the call.
     fn step(
         &mut self,
         event: Event,
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
-    ) -> Result<Step, Status>;
+    ) -> Result<Step, Status> {
+        self.advance(event.into(), state, author).map(Into::into)
+    }
 
     /// The password in the request, if it has one.
     fn password(&self) -> &str;
@@ -41,13 +58,13 @@ pub trait Call {
     /// Whether [`Call::reply`] may take long enough to disturb other work on its thread.
     fn is_long(&self) -> bool;
 
-    /// Builds the reply after [`Step::Reply`]. `state` and `author` must be those of the last step.
+    /// Builds the reply after [`io::Step::Reply`]. `state` and `author` must be those of the last step.
     ///
     /// # Errors
     /// etcd's status for a request that cannot be answered.
     ///
     /// # Panics
-    /// If the last step was not [`Step::Reply`].
+    /// If the last step was not [`io::Step::Reply`].
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<Self::Reply, Status>;
 
     /// Builds the reply as [`Call::reply`] does, unless it needs more than `allowance`. The call can then be tried again
@@ -83,45 +100,6 @@ pub enum Attempt<R, C> {
     Short(Shortfall, C),
 }
 
-/// What a call needs next.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Send this to consensus; then [`Event::Answered`].
-    Request(Request),
-    /// Hash [`Call::password`]; then [`Event::Hashed`].
-    HashPassword,
-    /// Compare [`Call::password`] with a hash. If it matches, make a token; then [`Event::Authenticated`].
-    Authenticate {
-        /// The user's name.
-        user: String,
-        /// The stored password hash.
-        hash: String,
-        /// The auth revision at which the hash was looked up.
-        revision: AuthRevision,
-    },
-    /// Wait until every row below this revision is physically gone; then [`Event::Done`].
-    AwaitCompaction(Revision),
-    /// Defragment the backend; then [`Event::Done`].
-    Defragment,
-    /// Make the reply: [`Call::reply`].
-    Reply,
-}
-
-/// The result of the last [`Step`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// The request has arrived.
-    Received,
-    /// Consensus has answered.
-    Answered(Result<Response, Status>),
-    /// The hash of the password.
-    Hashed(String),
-    /// The password is correct, and this is the user's token.
-    Authenticated(Token),
-    /// The wait is over, or the backend is defragmented.
-    Done,
-}
-
 /// A new token. (etcd: --auth-token)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
@@ -144,7 +122,7 @@ pub struct MethodCall<M: Method> {
 }
 
 struct Checked<M: Method> {
-    /// What [`Method::reply`] needs of the request. An error is the reply, whatever consensus answers.
+    /// What [`Method::finish`] needs of the request. An error is the reply, whatever consensus answers.
     context: Result<M::Context, Status>,
     authorization: Authorization,
     /// Consensus' answer, if it was sent a request.
@@ -165,7 +143,11 @@ impl<M: Method> MethodCall<M> {
     }
 
     /// Checks the request, and then the caller.
-    fn check(&mut self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<Step, Status> {
+    fn check(
+        &mut self,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+    ) -> Result<io::Step, Status> {
         self.admit(state)?;
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
@@ -181,7 +163,7 @@ impl<M: Method> MethodCall<M> {
         let authorization = Authorization::new(consensus_request, self.is_anonymous, needs_hash);
         let checked = self.checked.insert(Checked { context, authorization, answer: None });
         let authorizer = Authorizer { access: access::<M>(&checked.context), view: state.view, author };
-        let next = checked.authorization.start(&authorizer);
+        let next = checked.authorization.begin(&authorizer);
         Ok(checked.follow(next))
     }
 
@@ -202,32 +184,32 @@ impl<M: Method> MethodCall<M> {
 impl<M: Method> Call for MethodCall<M> {
     type Reply = M::Reply;
 
-    fn step(
+    fn advance(
         &mut self,
-        event: Event,
+        event: io::Event,
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
-    ) -> Result<Step, Status> {
+    ) -> Result<io::Step, Status> {
         let Some(checked) = &mut self.checked else {
             // This member may be behind, and history may have been compacted since. Without a read index, a member that
             // has just started would raise an alarm that stops all writes.
-            let needs_confirmation = matches!(event, Event::Received) && self.is_beyond_quota(state);
+            let needs_confirmation = matches!(event, io::Event::Received) && self.is_beyond_quota(state);
             if needs_confirmation {
-                return Ok(Step::Request(Request::ReadIndex));
+                return Ok(io::Step::Request(Request::ReadIndex));
             }
-            if let Event::Answered(confirmation) = event {
+            if let io::Event::Answered(confirmation) = event {
                 confirmation?;
             }
             return self.check(state, author);
         };
         let next = match event {
-            Event::Answered(answer) => {
+            io::Event::Answered(answer) => {
                 let authorizer = Authorizer { access: access::<M>(&checked.context), view: state.view, author };
-                let next = checked.authorization.answered(answer, &authorizer);
+                let next = checked.authorization.resume(answer, &authorizer);
                 next.map_err(|status| checked.context.as_ref().err().cloned().unwrap_or(status))?
             }
-            Event::Hashed(hash) => checked.authorization.hashed(hash),
-            Event::Received | Event::Authenticated(_) | Event::Done => return Ok(Step::Reply),
+            io::Event::Hashed(hash) => checked.authorization.hashed(hash),
+            io::Event::Received | io::Event::Authenticated(_) | io::Event::Done => return Ok(io::Step::Reply),
         };
         Ok(checked.follow(next))
     }
@@ -243,7 +225,7 @@ impl<M: Method> Call for MethodCall<M> {
     fn reply(self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<M::Reply, Status> {
         let checked = self.checked.expect("a request is checked before it is answered");
         checked.admit_reply(state, author)?;
-        M::reply(checked.context?, checked.answer, state)
+        M::finish(checked.context?, checked.answer, state)
     }
 
     fn try_reply(
@@ -257,14 +239,14 @@ impl<M: Method> Call for MethodCall<M> {
             return Ok(Attempt::Built(reply));
         }
         let applied_bytes = match &checked.answer {
-            Some(Response::Outcome(outcome)) => reply_size::of_outcome(outcome, allowance),
+            Some(Response::Outcome(OperationResult::V3(outcome))) => reply_size::of_outcome(outcome, allowance),
             _ => 0,
         };
         if let Some(shortfall) = allowance.shortfall() {
             return Ok(Attempt::Short(shortfall, self));
         }
         let Checked { context, answer, .. } = self.checked.expect("it was just borrowed");
-        let reply = M::reply(context?, answer, state)?;
+        let reply = M::finish(context?, answer, state)?;
         allowance.take(applied_bytes);
         if allowance.used() == 0 {
             allowance.take(reply.encoded_len() as u64);
@@ -291,13 +273,13 @@ impl<M: Method> Checked<M> {
         Ok(context)
     }
 
-    fn follow(&mut self, next: Next) -> Step {
+    fn follow(&mut self, next: Next) -> io::Step {
         match next {
-            Next::Request(request) => Step::Request(request),
-            Next::HashPassword => Step::HashPassword,
+            Next::Request(request) => io::Step::Request(request),
+            Next::HashPassword => io::Step::HashPassword,
             Next::Done(answer) => {
                 self.answer = answer;
-                self.context.as_ref().map_or(Step::Reply, M::before_reply)
+                self.context.as_ref().map_or(io::Step::Reply, |context| M::before_reply(context).into())
             }
         }
     }
@@ -317,7 +299,7 @@ fn check_request<M: Method>(
     state: &ServerState<'_>,
 ) -> Result<(Option<Request>, Result<M::Context, Status>), Status> {
     if !state.is_beyond_quota(request.cost()) {
-        let (consensus_request, context) = request.prepare(state)?;
+        let (consensus_request, context) = request.begin(state)?;
         return Ok((consensus_request, Ok(context)));
     }
     Ok((state.no_space_alarm(), Err(Error::NoSpace.into())))

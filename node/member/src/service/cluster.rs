@@ -3,7 +3,8 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::{Allowance, Need};
 use quorate_core::{ClusterId, NodeId, Revision};
@@ -24,7 +25,7 @@ impl Method for pb::MemberListRequest {
         Access::State(Need::AnyUser)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((self.linearizable.then_some(Request::ReadIndex), ()))
     }
 
@@ -39,7 +40,7 @@ impl Method for pb::MemberListRequest {
         Ok(None)
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberListResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberListResponse, Status> {
         let members = members(state).into_iter().map(response::member).collect();
         Ok(pb::MemberListResponse { header: header(state), members })
     }
@@ -55,7 +56,7 @@ impl Method for pb::MemberAddRequest {
         Access::Command
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, NodeId), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, NodeId), Status> {
         let now = state.settings.wall_clock.unix_seconds();
         let peer_urls = peer_urls(&self.peer_ur_ls)?;
         // Without the cluster's token. (etcd)
@@ -66,7 +67,7 @@ impl Method for pb::MemberAddRequest {
         Ok((Some(command(MemberChange::Add { member, learners_max, strict })), id))
     }
 
-    fn reply(id: NodeId, answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberAddResponse, Status> {
+    fn finish(id: NodeId, answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberAddResponse, Status> {
         let members = members_after(answer);
         let member = members.iter().find(|member| member.id == id.0).cloned();
         Ok(pb::MemberAddResponse { header: header(state), member, members })
@@ -82,12 +83,12 @@ impl Method for pb::MemberRemoveRequest {
         Access::Command
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         let strict = state.settings.strict_reconfig_check;
         Ok((Some(command(MemberChange::Remove { id: NodeId(self.id), strict })), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberRemoveResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberRemoveResponse, Status> {
         Ok(pb::MemberRemoveResponse { header: header(state), members: members_after(answer) })
     }
 }
@@ -102,12 +103,12 @@ impl Method for pb::MemberUpdateRequest {
     }
 
     // Differs from etcd, which accepts any text as a URL here. Its members panic when they dial it.
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         let peer_urls = peer_urls(&self.peer_ur_ls)?;
         Ok((Some(command(MemberChange::Update { id: NodeId(self.id), peer_urls })), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberUpdateResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberUpdateResponse, Status> {
         Ok(pb::MemberUpdateResponse { header: header(state), members: members_after(answer) })
     }
 }
@@ -121,12 +122,12 @@ impl Method for pb::MemberPromoteRequest {
         Access::Command
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         let strict = state.settings.strict_reconfig_check;
         Ok((Some(command(MemberChange::Promote { id: NodeId(self.id), strict })), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberPromoteResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::MemberPromoteResponse, Status> {
         Ok(pb::MemberPromoteResponse { header: header(state), members: members_after(answer) })
     }
 }
@@ -137,13 +138,13 @@ fn header(state: &ServerState<'_>) -> Option<pb::ResponseHeader> {
 }
 
 fn command(change: MemberChange) -> Request {
-    Request::Command(Command::Members(change))
+    Request::Command(Command::Members(change).into())
 }
 
 /// The members after a change.
 fn members_after(answer: Option<Response>) -> Vec<pb::Member> {
     match answer {
-        Some(Response::Outcome(Outcome::Members(members))) => members.into_iter().map(response::member).collect(),
+        Some(Response::Outcome(V3(Outcome::Members(members)))) => members.into_iter().map(response::member).collect(),
         answer => mismatch(answer.as_ref()),
     }
 }

@@ -3,7 +3,8 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::command::{Command, Outcome};
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::{self, V3};
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, TxnRequest};
 use quorate_core::store::{Allowance, Need};
 
@@ -35,7 +36,7 @@ impl Method for pb::RangeRequest {
         Access::State(Need::Read(&range.range))
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, RangeRequest), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, RangeRequest), Status> {
         let range = request::range(self)?;
         Ok(((!range.serializable).then_some(Request::ReadIndex), range))
     }
@@ -49,10 +50,16 @@ impl Method for pb::RangeRequest {
         Ok(result.map(|result| response::range(state.header(result.revision), result)))
     }
 
-    fn reply(range: RangeRequest, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::RangeResponse, Status> {
+    fn finish(range: RangeRequest, _: Option<Response>, state: &ServerState<'_>) -> Result<pb::RangeResponse, Status> {
         let result = state.view.range(state.rows, &range)?;
         Ok(response::range(state.header(result.revision), result))
     }
+}
+
+/// Returns whether the result of a put, a delete or a txn was too large. The released types report that as
+/// [`Outcome::Done`].
+fn is_too_large(result: &OperationResult) -> bool {
+    matches!(result, OperationResult::TooLarge | V3(Outcome::Done))
 }
 
 impl Method for pb::PutRequest {
@@ -72,15 +79,17 @@ impl Method for pb::PutRequest {
         Access::Command
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         let put = request::put(self, state.settings.limits)?;
-        Ok((Some(Request::Command(Command::Put(put))), ()))
+        Ok((Some(Request::Command(Command::Put(put).into())), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::PutResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::PutResponse, Status> {
         match answer {
-            Some(Response::Outcome(Outcome::Put(result))) => Ok(response::put(state.header(result.revision), result)),
-            Some(Response::Outcome(Outcome::Done)) => Err(write_reply_too_large()),
+            Some(Response::Outcome(V3(Outcome::Put(result)))) => {
+                Ok(response::put(state.header(result.revision), result))
+            }
+            Some(Response::Outcome(result)) if is_too_large(&result) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -99,17 +108,17 @@ impl Method for pb::DeleteRangeRequest {
         Access::Command
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         let delete = request::delete_range(self, state.settings.limits)?;
-        Ok((Some(Request::Command(Command::DeleteRange(delete))), ()))
+        Ok((Some(Request::Command(Command::DeleteRange(delete).into())), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::DeleteRangeResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::DeleteRangeResponse, Status> {
         match answer {
-            Some(Response::Outcome(Outcome::DeleteRange(result))) => {
+            Some(Response::Outcome(V3(Outcome::DeleteRange(result)))) => {
                 Ok(response::delete_range(state.header(result.revision), result))
             }
-            Some(Response::Outcome(Outcome::Done)) => Err(write_reply_too_large()),
+            Some(Response::Outcome(result)) if is_too_large(&result) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -143,10 +152,10 @@ impl Method for pb::TxnRequest {
         txn.as_ref().map_or(Access::Command, |txn| Access::State(Need::Txn(txn)))
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let txn = request::txn(self, state.settings.limits)?;
         if !request::is_read_only(&txn) {
-            return Ok((Some(Request::Command(Command::Txn(txn))), None));
+            return Ok((Some(Request::Command(Command::Txn(txn).into())), None));
         }
         let read_index = (!request::is_serializable(&txn)).then_some(Request::ReadIndex);
         Ok((read_index, Some(txn)))
@@ -162,15 +171,15 @@ impl Method for pb::TxnRequest {
         Ok(result.map(|result| response::txn(state.header(result.revision), result)))
     }
 
-    fn reply(
+    fn finish(
         read: Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,
     ) -> Result<pb::TxnResponse, Status> {
         let result = match (read, answer) {
             (Some(txn), None | Some(Response::Readable)) => state.view.txn(state.rows, &txn)?,
-            (None, Some(Response::Outcome(Outcome::Txn(result)))) => result,
-            (None, Some(Response::Outcome(Outcome::Done))) => return Err(write_reply_too_large()),
+            (None, Some(Response::Outcome(V3(Outcome::Txn(result))))) => result,
+            (None, Some(Response::Outcome(result))) if is_too_large(&result) => return Err(write_reply_too_large()),
             (_, other) => mismatch(other.as_ref()),
         };
         Ok(response::txn(state.header(result.revision), result))
@@ -191,18 +200,18 @@ impl Method for pb::CompactionRequest {
         Access::Command
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let revision = Revision(self.revision);
-        Ok((Some(Request::Command(Command::Compact { revision })), self.physical.then_some(revision)))
+        Ok((Some(Request::Command(Command::Compact { revision }.into())), self.physical.then_some(revision)))
     }
 
-    fn reply(
+    fn finish(
         _: Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,
     ) -> Result<pb::CompactionResponse, Status> {
         match answer {
-            Some(Response::Outcome(Outcome::Compact(revision))) => {
+            Some(Response::Outcome(V3(Outcome::Compact(revision)))) => {
                 Ok(pb::CompactionResponse { header: Some(state.header(revision)) })
             }
             other => mismatch(other.as_ref()),

@@ -2,7 +2,8 @@
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Allowance, Need};
 use quorate_core::{LeaseId, Revision};
 
@@ -27,13 +28,13 @@ impl Method for pb::LeaseGrantRequest {
         Access::Command
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        Ok((Some(Request::Command(Command::LeaseGrant(request::lease_grant(&self)))), ()))
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+        Ok((Some(Request::Command(Command::LeaseGrant(request::lease_grant(&self)).into())), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseGrantResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseGrantResponse, Status> {
         match answer {
-            Some(Response::Outcome(Outcome::LeaseGrant(lease, revision))) => Ok(pb::LeaseGrantResponse {
+            Some(Response::Outcome(V3(Outcome::LeaseGrant(lease, revision)))) => Ok(pb::LeaseGrantResponse {
                 header: Some(state.header(revision)),
                 id: lease.id.0,
                 ttl: lease.ttl.0,
@@ -53,13 +54,13 @@ impl Method for pb::LeaseRevokeRequest {
         Access::Command
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        Ok((Some(Request::Command(Command::LeaseRevoke(LeaseId(self.id)))), ()))
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+        Ok((Some(Request::Command(Command::LeaseRevoke(LeaseId(self.id)).into())), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseRevokeResponse, Status> {
+    fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseRevokeResponse, Status> {
         match answer {
-            Some(Response::Outcome(Outcome::LeaseRevoke(revision))) => {
+            Some(Response::Outcome(V3(Outcome::LeaseRevoke(revision)))) => {
                 Ok(pb::LeaseRevokeResponse { header: Some(state.header(revision)) })
             }
             other => mismatch(other.as_ref()),
@@ -77,7 +78,7 @@ impl Method for pb::LeaseTimeToLiveRequest {
         Access::State(if *wants_keys { Need::ReadLease(*id) } else { Need::AnyUser })
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let id = LeaseId(self.id);
         Ok((Some(Request::TimeToLive(id)), (id, self.keys)))
     }
@@ -93,7 +94,7 @@ impl Method for pb::LeaseTimeToLiveRequest {
         Ok(None)
     }
 
-    fn reply(
+    fn finish(
         (id, wants_keys): Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,
@@ -116,7 +117,7 @@ impl Method for pb::LeaseLeasesRequest {
         Access::State(Need::ReadLeases)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((None, ()))
     }
 
@@ -131,7 +132,7 @@ impl Method for pb::LeaseLeasesRequest {
         Ok(None)
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseLeasesResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::LeaseLeasesResponse, Status> {
         let leases = state.view.lease_ids().into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
         Ok(pb::LeaseLeasesResponse { header: Some(state.header_now()), leases })
     }
@@ -149,13 +150,13 @@ impl Method for pb::LeaseKeepAliveRequest {
         Access::Beforehand(Need::WriteLease(*id))
     }
 
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let id = LeaseId(self.id);
         Ok((Some(Request::KeepAlive(id)), (id, state.view.revision())))
     }
 
     /// A lease that does not exist is answered by a TTL of 0.
-    fn reply(
+    fn finish(
         (id, revision): Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,

@@ -3,7 +3,8 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::store::{Allowance, KvHash, Need};
 use quorate_core::{NodeId, Revision};
@@ -23,11 +24,11 @@ impl Method for pb::StatusRequest {
         Access::State(Need::AnyUser)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((None, ()))
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::StatusResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::StatusResponse, Status> {
         let raft = &state.status.raft;
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         Ok(pb::StatusResponse {
@@ -72,11 +73,11 @@ impl Method for pb::MoveLeaderRequest {
         Access::Beforehand(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((Some(Request::Transfer(NodeId(self.target_id))), ()))
     }
 
-    fn reply((): (), answer: Option<Response>, _: &ServerState<'_>) -> Result<pb::MoveLeaderResponse, Status> {
+    fn finish((): (), answer: Option<Response>, _: &ServerState<'_>) -> Result<pb::MoveLeaderResponse, Status> {
         match answer {
             Some(Response::Transferred) => Ok(pb::MoveLeaderResponse::default()), // etcd sends no header
             other => mismatch(other.as_ref()),
@@ -93,7 +94,7 @@ impl Method for pb::DefragmentRequest {
         Access::Beforehand(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((None, ()))
     }
 
@@ -101,7 +102,7 @@ impl Method for pb::DefragmentRequest {
         Step::Defragment
     }
 
-    fn reply((): (), _: Option<Response>, _: &ServerState<'_>) -> Result<pb::DefragmentResponse, Status> {
+    fn finish((): (), _: Option<Response>, _: &ServerState<'_>) -> Result<pb::DefragmentResponse, Status> {
         Ok(pb::DefragmentResponse::default()) // etcd sends no header
     }
 }
@@ -119,11 +120,11 @@ impl Method for pb::HashRequest {
         Access::State(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         Ok((None, ()))
     }
 
-    fn reply((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::HashResponse, Status> {
+    fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<pb::HashResponse, Status> {
         let hash = state.view.hash_rows(state.rows);
         Ok(pb::HashResponse { header: Some(state.header_now()), hash })
     }
@@ -143,11 +144,11 @@ impl Method for pb::HashKvRequest {
         Access::State(Need::Root)
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         Ok((None, (self.revision != 0).then_some(Revision(self.revision))))
     }
 
-    fn reply(
+    fn finish(
         revision: Self::Context,
         _: Option<Response>,
         state: &ServerState<'_>,
@@ -173,9 +174,9 @@ impl Method for pb::DowngradeRequest {
         if matches!(validates, Ok(false)) { Access::Command } else { Access::State(Need::Root) }
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         use pb::downgrade_request::DowngradeAction;
-        let set = |target| (Some(Request::Command(Command::Downgrade(target))), Ok(false));
+        let set = |target| (Some(Request::Command(Command::Downgrade(target).into())), Ok(false));
         let target = downgrade_target(&self.version);
         Ok(match (DowngradeAction::try_from(self.action), target) {
             (Ok(DowngradeAction::Cancel), _) => set(None),
@@ -186,7 +187,7 @@ impl Method for pb::DowngradeRequest {
         })
     }
 
-    fn reply(
+    fn finish(
         validates: Self::Context,
         _: Option<Response>,
         state: &ServerState<'_>,
@@ -238,7 +239,7 @@ impl Method for pb::AlarmRequest {
         }
     }
 
-    fn prepare(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         use pb::alarm_request::AlarmAction;
         let kind = match self.alarm() {
             pb::AlarmType::Nospace => Some(AlarmKind::NoSpace),
@@ -248,8 +249,12 @@ impl Method for pb::AlarmRequest {
         let alarm = kind.map(|kind| Alarm { kind, member: NodeId(self.member_id) });
         let (request, task) = match (self.action(), alarm) {
             (AlarmAction::Get, _) => (Request::ReadIndex, AlarmTask::List(self.alarm())),
-            (AlarmAction::Activate, Some(alarm)) => (Request::Command(Command::RaiseAlarm(alarm)), AlarmTask::Change),
-            (AlarmAction::Deactivate, Some(alarm)) => (Request::Command(Command::ClearAlarm(alarm)), AlarmTask::Change),
+            (AlarmAction::Activate, Some(alarm)) => {
+                (Request::Command(Command::RaiseAlarm(alarm).into()), AlarmTask::Change)
+            }
+            (AlarmAction::Deactivate, Some(alarm)) => {
+                (Request::Command(Command::ClearAlarm(alarm).into()), AlarmTask::Change)
+            }
             (AlarmAction::Activate | AlarmAction::Deactivate, None) => (Request::ReadIndex, AlarmTask::ChangeNone),
         };
         Ok((Some(request), task))
@@ -266,7 +271,7 @@ impl Method for pb::AlarmRequest {
         Ok(None)
     }
 
-    fn reply(
+    fn finish(
         task: Self::Context,
         answer: Option<Response>,
         state: &ServerState<'_>,
@@ -277,7 +282,7 @@ impl Method for pb::AlarmRequest {
                 alarms.retain(|alarm| kind == pb::AlarmType::None || alarm.alarm() == kind);
                 alarms
             }
-            (AlarmTask::Change, Some(Response::Outcome(Outcome::Alarms(changed)))) => alarms(changed.into_iter()),
+            (AlarmTask::Change, Some(Response::Outcome(V3(Outcome::Alarms(changed))))) => alarms(changed.into_iter()),
             (AlarmTask::ChangeNone, Some(Response::Readable)) => vec![],
             (_, other) => mismatch(other.as_ref()),
         };

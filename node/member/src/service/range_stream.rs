@@ -4,7 +4,7 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::auth::Author;
-use quorate_core::replica::Request;
+use quorate_core::replica::io::Request;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult, SortOrder, SortTarget};
 use quorate_core::store::{Allowance, Need, Shortfall};
 
@@ -41,7 +41,7 @@ impl RangeStream {
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
-    pub fn start(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
+    pub fn begin(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
         // A negative limit is none, and the first chunk then has all keys. (etcd)
         let chunk = if request.limit < 0 { 0 } else { Self::FIRST_CHUNK };
         let request = request::range(request)?;

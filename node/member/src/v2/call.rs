@@ -4,11 +4,14 @@ use std::mem;
 use std::time::Duration;
 
 use quorate_core::error::Error;
-use quorate_core::replica::{self, Response};
+use quorate_core::operation::OperationResult;
+use quorate_core::replica;
+use quorate_core::replica::io::Response;
 use quorate_core::v2::{self, AuthChange, User, Watch};
 
+use super::io::{Event, Step};
 use super::reply::Failure;
-use super::route::{Need, Operation, Report, Route};
+use super::route::{Need, Operation, Route};
 use super::{Credentials, Reply, Request, keys, users};
 use crate::service::{ServerState, check_not_diverged, write_reply_too_large};
 use crate::status::Status;
@@ -17,43 +20,6 @@ use crate::wire::Limits;
 /// A new cluster raises its feature level shortly after it begins to serve. A write waits for that this many times.
 const PAUSES_MAX: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// The action that a [`Call`] needs next.
-#[derive(Clone, Debug)]
-pub enum Step {
-    /// Send this to consensus, and report [`Event::Answered`].
-    Request(replica::Request),
-    /// Compare the password with the hash, and report [`Event::PasswordChecked`].
-    CheckPassword {
-        /// The password that the client sent.
-        password: String,
-        /// The stored hash.
-        hash: String,
-    },
-    /// Hash this password, and report [`Event::Hashed`].
-    HashPassword(String),
-    /// Wait this long, and report [`Event::Resumed`].
-    Pause(Duration),
-    /// Answer with this page. The call is over.
-    Report(Report),
-    /// Send this reply. The call is over.
-    Reply(Reply),
-}
-
-/// The result of the last [`Step`].
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// The request has arrived.
-    Received,
-    /// Consensus has answered.
-    Answered(Result<Response, Status>),
-    /// Whether the password matches the hash.
-    PasswordChecked(bool),
-    /// The hash of the password.
-    Hashed(Result<String, Status>),
-    /// The pause is over.
-    Resumed,
-}
 
 /// The purpose of the step that the call waits for.
 #[derive(Clone, Debug)]
@@ -95,8 +61,9 @@ impl Call {
     }
 
     /// Handles `event`, and returns the next step. `state` is the member's state after the event.
-    pub fn step(&mut self, event: Event, state: &ServerState<'_>) -> Step {
-        match self.advance(event, state).unwrap_or_else(|status| Step::Reply(self.failed(&status))) {
+    #[doc(hidden)]
+    pub fn advance(&mut self, event: Event, state: &ServerState<'_>) -> Step {
+        match self.next_step(event, state).unwrap_or_else(|status| Step::Reply(self.failed(&status))) {
             Step::Reply(reply) if self.route.names_cluster => {
                 Step::Reply(reply.with("x-etcd-cluster-id", format!("{:x}", state.settings.responder.cluster.0)))
             }
@@ -113,11 +80,11 @@ impl Call {
         }
     }
 
-    fn advance(&mut self, event: Event, state: &ServerState<'_>) -> Result<Step, Status> {
+    fn next_step(&mut self, event: Event, state: &ServerState<'_>) -> Result<Step, Status> {
         match (event, mem::replace(&mut self.awaited, Awaited::Result)) {
             (Event::Received, _) => match self.route.operation {
                 Operation::Keys(keys::Operation::Read { is_linearizable: true, .. }) => {
-                    Ok(self.ask(replica::Request::ReadIndex, Awaited::Read))
+                    Ok(self.ask(replica::io::Request::ReadIndex, Awaited::Read))
                 }
                 _ => self.authenticate(state),
             },
@@ -137,7 +104,7 @@ impl Call {
         }
     }
 
-    fn ask(&mut self, request: replica::Request, awaited: Awaited) -> Step {
+    fn ask(&mut self, request: replica::io::Request, awaited: Awaited) -> Step {
         self.awaited = awaited;
         Step::Request(request)
     }
@@ -210,10 +177,10 @@ impl Call {
             other => unreachable!("{other:?} has no command"),
         };
         if !state.is_beyond_v2_quota(command.cost()) {
-            return Ok(Step::Request(replica::Request::Command((&command).into())));
+            return Ok(Step::Request(replica::io::Request::Command(command.into())));
         }
         if !is_current {
-            return Ok(self.ask(replica::Request::ReadIndex, Awaited::Quota));
+            return Ok(self.ask(replica::io::Request::ReadIndex, Awaited::Quota));
         }
         let alarm = state.no_space_alarm().filter(|_| !state.protects_v3_space());
         Ok(self.ask(alarm.ok_or(Error::NoSpace)?, Awaited::Alarm))
@@ -224,13 +191,13 @@ impl Call {
         if let Operation::ChangeMembers(change) = &self.route.operation {
             return Ok(change.reply(answer.map(drop), state));
         }
-        let Response::Outcome(outcome) = answer? else { unreachable!("a command has an outcome") };
-        match (outcome.to_v2(), &self.route.operation) {
-            (Some(v2::Reply::Auth(result)), _) => Ok(users::changed(result)),
-            (Some(v2::Reply::Written(result, index)), Operation::Keys(keys::Operation::Write { hides_nodes, .. })) => {
+        let Response::Outcome(result) = answer? else { unreachable!("a command has an outcome") };
+        let OperationResult::V2(reply) = result else { return Err(write_reply_too_large()) };
+        match (*reply, &self.route.operation) {
+            (v2::Reply::Auth(result), _) => Ok(users::changed(result)),
+            (v2::Reply::Written(result, index), Operation::Keys(keys::Operation::Write { hides_nodes, .. })) => {
                 Ok(keys::written((result, index), *hides_nodes, self.wall_clock, state))
             }
-            (None, _) => Err(write_reply_too_large()),
             (reply, _) => unreachable!("consensus answered another request: {reply:?}"),
         }
     }

@@ -89,18 +89,18 @@ impl Change {
     }
 
     /// Returns the request for consensus. It has no v3 user, so it fails while v3 authentication is enabled, as in etcd.
-    pub(super) fn prepare(&mut self, state: &ServerState<'_>) -> Result<replica::Request, Status> {
+    pub(super) fn prepare(&mut self, state: &ServerState<'_>) -> Result<replica::io::Request, Status> {
         let request = match self {
             Self::Add { peer_urls, id } => {
                 let request;
                 (request, *id) =
-                    pb::MemberAddRequest { peer_ur_ls: peer_urls.clone(), is_learner: false }.prepare(state)?;
+                    pb::MemberAddRequest { peer_ur_ls: peer_urls.clone(), is_learner: false }.begin(state)?;
                 request
             }
             Self::Update { peer_urls, id } => {
-                pb::MemberUpdateRequest { id: id.0, peer_ur_ls: peer_urls.clone() }.prepare(state)?.0
+                pb::MemberUpdateRequest { id: id.0, peer_ur_ls: peer_urls.clone() }.begin(state)?.0
             }
-            Self::Remove(id) => pb::MemberRemoveRequest { id: id.0 }.prepare(state)?.0,
+            Self::Remove(id) => pb::MemberRemoveRequest { id: id.0 }.begin(state)?.0,
         };
         Ok(request.expect("a change goes through consensus"))
     }

@@ -5,7 +5,8 @@ use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::store::Allowance;
 use quorate_member::service::ServerState;
-use quorate_member::service::call::{Attempt, Call, Event, Step};
+use quorate_member::service::call::{Attempt, Call};
+use quorate_member::service::io::{Event, Step};
 use quorate_member::status::Status;
 
 use super::message::Reply;
@@ -18,8 +19,8 @@ type AnyAttempt = Attempt<Box<dyn Reply>, Box<dyn AnyCall>>;
 
 /// A [`Call`] whose reply may be of any type.
 pub(super) trait AnyCall: Send {
-    /// See [`Call::step`].
-    fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status>;
+    /// See [`Call::advance`].
+    fn advance(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status>;
 
     /// See [`Call::password`].
     fn password(&self) -> &str;
@@ -37,8 +38,8 @@ pub(super) trait AnyCall: Send {
 }
 
 impl<C: Call<Reply: prost::Message + 'static> + Send + 'static> AnyCall for C {
-    fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
-        Call::step(self, event, state, author)
+    fn advance(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
+        Call::advance(self, event, state, author)
     }
 
     fn password(&self) -> &str {

@@ -9,7 +9,8 @@ use quorate_core::rows::Rows;
 use quorate_core::store::View;
 use quorate_member::budget::Client;
 use quorate_member::service::Access;
-use quorate_member::service::authorization::{Authorization, Authorizer, Next, session_author};
+use quorate_member::service::authorization::{Authorization, Authorizer, session_author};
+use quorate_member::service::io::Next;
 use quorate_member::status::Status;
 use quorate_member::v2::backup::{authorize_backup, backup_denied};
 use tonic::metadata::MetadataMap;
@@ -123,8 +124,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 let author = || self.author(caller, &snapshot);
                 let authorizer = Authorizer { access, view: &snapshot.published.view, author };
                 match answer {
-                    None => authorization.start(&authorizer),
-                    Some(answer) => authorization.answered(answer, &authorizer)?,
+                    None => authorization.begin(&authorizer),
+                    Some(answer) => authorization.resume(answer, &authorizer)?,
                 }
             };
             let Next::Request(request) = next else { return Ok(()) };

@@ -6,11 +6,13 @@ use std::any::Any;
 use std::sync::Arc;
 
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::Operation;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::rows::Rows;
 use quorate_member::budget::{Admission, Builder, Built, Charge, Client, Cost, Place, Progress, Refused, Unpaid};
 use quorate_member::lifecycle::admission_timeout;
-use quorate_member::service::call::{Event, MethodCall, Step};
+use quorate_member::service::call::MethodCall;
+use quorate_member::service::io::{Event, Step};
 use quorate_member::service::subject::Subject;
 use quorate_member::service::{Method, write_reply_too_large};
 use quorate_member::status::{Code, Status};
@@ -124,7 +126,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             // Each step takes a new snapshot, because an earlier one may lack the state that consensus has confirmed.
             let advance = move |server: &Self, caller: &Caller| {
                 let snapshot = server.snapshot();
-                call.step(event, &snapshot.state(), &|| server.author(caller, &snapshot)).map(|step| (step, call))
+                call.advance(event, &snapshot.state(), &|| server.author(caller, &snapshot)).map(|step| (step, call))
             };
             let step;
             (step, call) =
@@ -264,11 +266,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Box::pin(tokio::time::timeout(limit, ticket)).await.unwrap_or(Err(Refused))?
             }
         };
-        let is_v2 = matches!(&request, Request::Command(command) if command.is_v2());
+        let is_v2 = matches!(&request, Request::Command(Operation::V2(_)));
         let member = self.member.clone();
         let answer = RunToEnd::new(async move {
             let _charge = charge;
-            member.request(request).await
+            member.submit(request).await
         });
         let answer = answer.await.map_err(|error| match error {
             Error::FeatureLevelTooLow if is_v2 && self.migration.follows_etcd() => {
@@ -288,7 +290,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Submits a request to consensus without waiting for a turn, and counts failed reads in the metrics.
     pub(crate) async fn request(&self, request: Request) -> Result<Response, Status> {
         let is_read = matches!(request, Request::ReadIndex);
-        let answer = self.member.request(request).await.map_err(Status::from);
+        let answer = self.member.submit(request).await.map_err(Status::from);
         if is_read && has_failed(&answer) {
             self.metrics.read_indexes_failed.inc();
         }

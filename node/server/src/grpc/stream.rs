@@ -173,7 +173,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             Err(response) => return Ok(*response),
         };
         let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
-        let (consensus_request, range) = RangeStream::start(decode(request.into_inner())?, &self.settings)?;
+        let (consensus_request, range) = RangeStream::begin(decode(request.into_inner())?, &self.settings)?;
         if let Some(request) = consensus_request {
             self.request(request).await?;
         }

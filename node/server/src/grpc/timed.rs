@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::replica::Request;
+use quorate_core::replica::io::Request;
 use quorate_etcd::go::{format_duration, quote};
 use quorate_member::service::Method as _;
 use quorate_member::service::subject::Subject;

@@ -103,7 +103,7 @@ impl Observer for Reporter {
         }
     }
 
-    fn applied(&self, took: Duration, counts: &Figures, reports: &[replica::Input]) {
+    fn applier_reported(&self, took: Duration, counts: &Figures, reports: &[replica::io::Input]) {
         let is_leader = || self.is_leader();
         self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
         self.transfers.lock().expect("no holder panics").turn(&self.metrics, Instant::now, reports);

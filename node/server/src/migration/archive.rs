@@ -73,8 +73,8 @@ impl Archive {
     }
 
     /// Queues `runs` for the next [`Archive::flush`]. Only this method never waits for the disk.
-    pub(crate) fn add(&self, runs: Vec<Run>) {
-        self.pending.lock().expect("no holder panics").extend(runs);
+    pub(crate) fn add(&self, run: Run) {
+        self.pending.lock().expect("no holder panics").push(run);
     }
 
     /// Makes the queued runs durable.

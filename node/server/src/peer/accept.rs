@@ -9,7 +9,7 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
-use quorate_core::replica::Request::ReadIndex;
+use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 use quorate_member::service::cluster;
@@ -46,7 +46,7 @@ async fn has_recent_records<S: Rows + Send + Sync + 'static>(server: &Server<S>,
     if headers.contains_key(etcd::QUORATE) {
         return server.member.published().view.members().iter().next().is_some();
     }
-    let read = tokio::time::timeout(server.settings.election_timeout, server.member.request(ReadIndex));
+    let read = tokio::time::timeout(server.settings.election_timeout, server.member.submit(ReadIndex));
     matches!(read.await, Ok(Ok(_)))
 }
 

@@ -28,7 +28,8 @@ use std::time::Instant;
 
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
-use quorate_etcd::adapter::{Output, Status};
+use quorate_etcd::adapter::Status;
+use quorate_etcd::adapter::io::{Input, Output};
 use quorate_etcd::peer::Program;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -42,7 +43,6 @@ use super::Directory;
 use crate::grpc::Server;
 use crate::migration::archive::Archive;
 use crate::migration::{Connections, etcd_version};
-use crate::runtime::{FromAdapter, ToAdapter};
 
 /// The most requests about leases that are in flight. Each needs a connection of its own.
 const LEASE_REQUESTS_MAX: usize = 64;
@@ -76,30 +76,29 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     }
 
     /// Carries out the adapter's outputs. After the switch, closes all connections to etcd and deletes `archive`.
-    pub(crate) async fn run(self: Arc<Self>, mut turns: mpsc::UnboundedReceiver<FromAdapter>, archive: Arc<Archive>) {
+    pub(crate) async fn run(self: Arc<Self>, mut outputs: mpsc::UnboundedReceiver<Output>, archive: Arc<Archive>) {
         self.server.migration.connections.get_or_init(|| Arc::<Self>::downgrade(&self));
         let (mut tasks, mut etcds) = (JoinSet::new(), BTreeMap::new());
-        while let Some(FromAdapter { outputs, lookups, stalemate }) = turns.recv().await {
+        while let Some(output) = outputs.recv().await {
             while tasks.try_join_next().is_some() {}
-            self.server.migration.set_stalemate(stalemate);
-            for lookup in lookups {
-                let (member, archive) = (self.server.member.clone(), Arc::clone(&archive));
-                tasks
-                    .spawn_blocking(move || member.receive_from_etcd([ToAdapter::Found(lookup, archive.find(lookup))]));
-            }
-            for output in outputs {
-                match output {
-                    Output::Send(message) => self.send(&message),
-                    Output::Ask { to, question } => drop(tasks.spawn(Arc::clone(&self).ask(to, question))),
-                    Output::Hash => {
-                        let transport = Arc::clone(&self);
-                        tasks.spawn_blocking(move || transport.hash());
-                    }
-                    Output::SnapshotAck { snapshot, sequence, installed } => {
-                        self.snapshots.acknowledge(snapshot, sequence, installed.is_some());
-                    }
-                    Output::Changed(status) => self.changed(&status, &mut etcds, &mut tasks),
+            match output {
+                Output::Send(message) => self.send(&message),
+                Output::Ask { to, question } => drop(tasks.spawn(Arc::clone(&self).ask(to, question))),
+                Output::Hash => {
+                    let transport = Arc::clone(&self);
+                    tasks.spawn_blocking(move || transport.hash());
                 }
+                Output::SnapshotAck { snapshot, sequence, installed } => {
+                    self.snapshots.acknowledge(snapshot, sequence, installed.is_some());
+                }
+                Output::Changed(status) => self.changed(&status, &mut etcds, &mut tasks),
+                Output::Find(lookup) => {
+                    let (member, archive) = (self.server.member.clone(), Arc::clone(&archive));
+                    tasks
+                        .spawn_blocking(move || member.receive_from_etcd([Input::Found(lookup, archive.find(lookup))]));
+                }
+                Output::Stalemate(stalemate) => self.server.migration.set_stalemate(stalemate),
+                Output::Archive(_) => unreachable!("the driver's worker archives entries before it writes the log"),
             }
         }
         if !self.server.migration.follows_etcd() {
@@ -137,10 +136,10 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     fn hash(&self) {
         let Ok(_turn) = self.hashing.try_acquire() else { return }; // The adapter gets the result of the earlier one.
         let published = self.server.member.published();
-        let hash = published.view.hash_kv(&published.rows, None);
+        let Ok(hash) = published.view.hash_kv(&published.rows, None) else { return };
         self.server
             .member
-            .receive_from_etcd(hash.ok().map(|hash| ToAdapter::Hashed(hash, published.view.logical_bytes())));
+            .receive_from_etcd([Input::HistoryBytes(published.view.logical_bytes()), Input::Hashed(hash)]);
     }
 
     fn link(&self, id: NodeId) -> Arc<Link> {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use quorate_core::rows::Rows;
 use quorate_core::{Revision, StreamId, v2, watch};
-use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Output, Published};
+use quorate_member::applier::io::Output;
+use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
-use quorate_member::driver::Event;
+use quorate_member::driver::io::Event;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
@@ -61,7 +62,7 @@ pub(super) struct ApplyWorker<B: Backends, S> {
     pub(super) observer: Arc<dyn Observer>,
     pub(super) epoch: Instant,
     pub(super) inputs: VecDeque<applier::Input>,
-    pub(super) effects: applier::Effects<S>,
+    pub(super) effects: applier::io::Effects<S>,
     /// Physical compaction is paused until this time.
     pub(super) resume: Instant,
     /// Replaced states that readers may still hold. Keeping them ensures that no network thread drops the last
@@ -85,7 +86,7 @@ impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
             if began < self.resume {
                 break;
             }
-            self.applier.compact(&mut self.effects)?;
+            self.applier.run_compaction(&mut self.effects)?;
             self.resume += began.elapsed() * (1 + COMPACTION_REST);
         }
         Ok(())
@@ -102,7 +103,7 @@ where
 
     fn turn(&mut self, now: Instant, items: &mut Vec<applier::Input>, output: &mut Vec<DriverItem>) {
         self.inputs.extend(items.drain(..));
-        let taken = self.applier.take(since(self.epoch, now), &mut self.inputs, &mut self.effects);
+        let taken = self.applier.run_inputs(since(self.epoch, now), &mut self.inputs, &mut self.effects);
         if let Err(error) = taken.and_then(|()| self.compact(now)) {
             self.observer.fatal(&match error {
                 OpenError::TooNew(reason) => reason.to_string(),
@@ -111,7 +112,7 @@ where
         }
         let Self { applier, read_side, effects, retired, .. } = self;
         if !effects.driver.is_empty() || effects.figures != applier::Figures::default() {
-            self.observer.applied(now.elapsed(), &mem::take(&mut effects.figures), &effects.driver);
+            self.observer.applier_reported(now.elapsed(), &mem::take(&mut effects.figures), &effects.driver);
         }
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
         for applied in effects.outputs() {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_core::{Instant, RequestId, WriteId, raft, replica};
 use quorate_member::applier;
-use quorate_member::driver::{Driver, Effects, Event};
+use quorate_member::driver::Driver;
+use quorate_member::driver::io::{Effects, Event};
 use quorate_member::lifecycle::Gate;
 use tokio::sync::watch;
 use tracing::warn;
@@ -80,7 +81,7 @@ impl Worker for DriverWorker {
                     Event::Request(self.last_request, request)
                 }
             };
-            if let Event::Input(replica::Input::Persisted { write }) = &event
+            if let Event::Input(replica::io::Input::Persisted { write }) = &event
                 && self.writing.is_some_and(|writing| writing <= *write)
             {
                 self.writing = None;
@@ -94,7 +95,7 @@ impl Worker for DriverWorker {
         let gate = self.driver.gate();
         match &mut self.following {
             None => {
-                self.driver.turn(now, &mut self.events, &mut self.effects);
+                self.driver.run_turn(now, &mut self.events, &mut self.effects);
                 self.due = self.driver.deadline();
             }
             Some(following) => {

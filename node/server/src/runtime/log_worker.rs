@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::replica;
 use quorate_member::disk::Disk;
-use quorate_member::driver::Event;
+use quorate_member::driver::io::Event;
 use quorate_member::log_writer::LogWriter;
 use quorate_member::wal::Wal;
 
@@ -57,7 +57,7 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
         let appended = Instant::now();
         let write = self.log.sync().unwrap_or_else(|error| self.fatal(&error));
         self.observer.synced(appended - now, appended.elapsed(), self.log.written_bytes());
-        output.push(DriverItem::Event(Event::Input(replica::Input::Persisted { write })));
+        output.push(DriverItem::Event(Event::Input(replica::io::Input::Persisted { write })));
     }
 
     fn clean_up(&mut self) {

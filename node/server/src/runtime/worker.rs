@@ -5,9 +5,10 @@ use std::time::Instant;
 use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
+use quorate_core::replica::io::{Request, Response};
+use quorate_etcd::adapter;
 use quorate_member::applier;
-use quorate_member::driver::Event;
+use quorate_member::driver::io::Event;
 use tokio::sync::oneshot;
 
 use super::queue::Queue;
@@ -47,7 +48,7 @@ pub(super) enum DriverItem {
     /// A client's request, and the channel for its response.
     Request(Request, Answer),
     /// An input for the adapter. It is boxed to keep the other items small.
-    Etcd(Box<super::ToAdapter>),
+    Etcd(Box<adapter::io::Input>),
 }
 
 /// An item for the log: records to store, and the last write among them.

@@ -6,8 +6,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_core::Instant;
 use quorate_core::auth::Author;
+use quorate_core::operation::OperationResult;
 use quorate_core::raft::Role;
-use quorate_core::replica::{Request, Response};
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::rows::Rows;
 use quorate_core::v2::{Command, Reply, Ticker};
 use quorate_member::lifecycle::Phase;
@@ -32,14 +33,14 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
         api.watches.advance(&state);
         let (now, leads) = (member.now(), role == Role::Leader);
         if let Some(tick) = ticker.poll(now, wall_clock(), leads, &state) {
-            proposals.push(member.request(Request::CommandBy(Author::Member, (&Command::Tick(tick)).into())));
+            proposals.push(member.submit(Request::CommandBy(Author::Member, Command::Tick(tick).into())));
         }
         let deadline = ticker.deadline(leads, &state);
         tokio::select! {
             Ok(()) = states.changed() => {}
             Ok(()) = statuses.changed() => {}
             Some(answer) = proposals.next() => {
-                let took_effect = matches!(answer, Ok(Response::Outcome(it)) if it.to_v2() == Some(Reply::Ticked(true)));
+                let took_effect = matches!(answer, Ok(Response::Outcome(OperationResult::V2(it))) if *it == Reply::Ticked(true));
                 ticker.answered(member.now(), took_effect);
             }
             () = tokio::time::sleep(deadline.max(now).since(now)), if deadline != Instant::FAR => {}

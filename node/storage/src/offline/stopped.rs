@@ -8,7 +8,7 @@ use quorate_core::format::wal::Damage;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{Generation, LogIndex, NodeId};
+use quorate_core::{Generation, LogIndex};
 use quorate_etcd::snapshot::{Export, RaftPosition};
 use quorate_member::backend::BackendError;
 use quorate_member::boot::Conflict;
@@ -199,8 +199,7 @@ impl Data {
             Some(path) => Box::new(ReadOnlyRows::open(&path)?),
             None => Box::new(MemRows::default()),
         });
-        // No member has ID 0, so the replay builds no replies to clients.
-        Ok(Self { store: Store::load(NodeId(0), &rows)?, rows, log: None, is_salvaged: false })
+        Ok(Self { store: Store::load_offline(&rows)?, rows, log: None, is_salvaged: false })
     }
 
     /// Applies all later entries, as `--force-new-cluster` does, because any of them may have been acknowledged.
@@ -213,7 +212,7 @@ impl Data {
         // The intact part of a damaged log may end with entries that the lost part had replaced.
         if earlier.last().is_none_or(|entry| entry.term == term) {
             for entries in later.chunks(ENTRIES_MAX) {
-                let batch = self.store.apply(entries, &self.rows);
+                let batch = self.store.execute(entries, &self.rows);
                 if let Some(reason) = batch.too_new {
                     return Err(reason.into());
                 }

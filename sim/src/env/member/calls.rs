@@ -1,13 +1,16 @@
 //! Clients' unary calls inside a member, driven as `quorate_server::grpc` drives them.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
-use quorate_core::replica::{Request, Response};
-use quorate_core::{Instant, RequestId, Revision, Term};
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::{Instant, RequestId, Revision, Term, replica};
 use quorate_member::rpc;
 use quorate_member::service::authorization::session_author;
-use quorate_member::service::call::{self, Event, Step};
+use quorate_member::service::call;
+use quorate_member::service::io::{Event, Step};
 use quorate_member::status::Status;
 
 use super::budget::{Replied, Waiter};
@@ -32,8 +35,8 @@ pub struct ResumedCall {
 
 /// The point at which a call resumes.
 enum Next {
-    /// Consensus' answer to this request.
-    Answer(Box<dyn AnyCall>, RequestId, Result<Response, Error>),
+    /// Consensus' answer to this request, and its released form once [`ResumedCall::answer`] has needed it.
+    Answer(Box<dyn AnyCall>, RequestId, Result<Response, Error>, OnceCell<Result<replica::Response, Error>>),
     /// A step without consensus.
     Step(Box<dyn AnyCall>, Step),
     /// A wait for memory.
@@ -75,7 +78,7 @@ impl CompactionWaiters {
 impl ResumedCall {
     /// A call that consensus has answered.
     pub(super) fn answered(call: ActiveCall, id: RequestId, answer: Result<Response, Error>) -> Self {
-        Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer) }
+        Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer, OnceCell::new()) }
     }
 
     /// A call that continues with `step`.
@@ -85,15 +88,21 @@ impl ResumedCall {
 
     /// The request that consensus has answered, if any, and the answer.
     #[must_use]
-    pub fn answer(&self) -> Option<(RequestId, &Result<Response, Error>)> {
-        let Next::Answer(_, id, answer) = &self.next else { return None };
+    pub fn answer(&self) -> Option<(RequestId, &Result<replica::Response, Error>)> {
+        let Next::Answer(_, id, answer, released) = &self.next else { return None };
+        Some((*id, released.get_or_init(|| answer.clone().map(Into::into))))
+    }
+
+    /// Returns the request that consensus has answered, if any, and the response.
+    pub(crate) fn response(&self) -> Option<(RequestId, &Result<Response, Error>)> {
+        let Next::Answer(_, id, answer, _) = &self.next else { return None };
         Some((*id, answer))
     }
 
     /// Whether consensus has confirmed that a read is linearizable.
     #[must_use]
     pub fn may_read(&self) -> bool {
-        matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
+        matches!(self.next, Next::Answer(_, _, Ok(Response::Readable), _))
     }
 
     /// Returns the term in which the reply was built, if the call has a reply that is waiting for memory.
@@ -148,7 +157,7 @@ impl Process {
     pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
         let ResumedCall { id, token, next } = resumed;
         let (mut call, mut step) = match next {
-            Next::Answer(call, _, answer) => {
+            Next::Answer(call, _, answer, _) => {
                 let mut call = ActiveCall { id, token, call };
                 let step = self.step(now, &mut call, Event::Answered(answer.map_err(Status::from)));
                 (call, step)
@@ -189,7 +198,7 @@ impl Process {
     fn step(&mut self, now: Instant, call: &mut ActiveCall, mut event: Event) -> Result<Step, Status> {
         loop {
             let author = || self.author(call.token.as_ref(), now);
-            event = match call.call.step(event, &self.server_state(), &author)? {
+            event = match call.call.advance(event, &self.server_state(), &author)? {
                 Step::HashPassword => Event::Hashed(hash_password(call.call.password())),
                 Step::Authenticate { hash, .. } if hash == hash_password(call.call.password()) => {
                     Event::Authenticated(call::Token::Session(format!("s{:016x}", self.secrets.next_u64())))
@@ -213,7 +222,7 @@ impl Process {
     }
 
     fn wait(&mut self, call: ActiveCall, request: Request) {
-        let id = self.ask(request);
+        let id = self.submit(request);
         self.calls.insert(id, call);
     }
 

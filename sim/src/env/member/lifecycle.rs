@@ -3,7 +3,7 @@
 use quorate_core::request::Member;
 use quorate_core::rng::Rng;
 use quorate_core::{NodeId, replica};
-use quorate_member::driver::Event;
+use quorate_member::driver::io::Event;
 use quorate_member::lifecycle::{Admission, Gate, handover_timeout};
 
 use super::Process;
@@ -46,7 +46,7 @@ impl Process {
     }
 
     fn wake(&mut self) {
-        self.events.push(Event::Input(replica::Input::Wake));
+        self.events.push(Event::Input(replica::io::Input::Wake));
     }
 }
 

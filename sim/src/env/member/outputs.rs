@@ -1,7 +1,8 @@
 //! Carries out the applier's outputs in the order that the server does, and checks that order.
 
+use quorate_core::operation::Provenance;
 use quorate_core::replica;
-use quorate_member::applier::Output;
+use quorate_member::applier::io::Output;
 use quorate_member::driver;
 
 use super::{Actions, Process};
@@ -28,15 +29,16 @@ impl Process {
                     }
                 }
                 Output::Report(input) => {
-                    if let replica::Input::Applied { applied, .. } = &input {
+                    if let replica::io::Input::Applied { applied, .. } = &input {
                         let (index, published) = (applied.index, self.published.applied);
                         assert!(index <= published, "entry {index} is answered while readers see entry {published}");
-                        for (origin, _) in &applied.results {
-                            assert_eq!(origin.boot_id(), self.boot_id, "a reply was built for another process");
+                        for (provenance, _) in &applied.results {
+                            let is_own = matches!(provenance, Provenance::Quorate(it) if it.boot_id() == self.boot_id);
+                            assert!(is_own, "a reply was built for another process");
                         }
                     }
-                    actions.applied.push(input.clone());
-                    self.events.push(driver::Event::Input(input));
+                    actions.applied.push(input.clone().into());
+                    self.events.push(driver::io::Event::Input(input));
                 }
                 Output::Compacted(revision) => actions.resumed_calls.extend(self.compaction_waiters.release(revision)),
             }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::error::Error;
-use quorate_core::replica::Response;
+use quorate_core::operation::OperationResult;
+use quorate_core::replica::io::Response;
 use quorate_core::v2::{Reply, State, Ticker, Watchers};
 use quorate_core::{Blob, RequestId};
-use quorate_member::v2::{Call, Event, WatchBody};
+use quorate_member::v2::io::Event;
+use quorate_member::v2::{Call, WatchBody};
 use serde_json::Value;
 
 use super::CallId;
@@ -104,9 +106,9 @@ impl Task {
     pub(super) fn answered(call: Option<Box<ActiveCall>>, answer: Result<Response, Error>) -> Self {
         match call {
             Some(call) => Self::Resume(call, Event::Answered(answer.map_err(Into::into))),
-            None => {
-                Self::Ticked(matches!(answer, Ok(Response::Outcome(it)) if it.to_v2() == Some(Reply::Ticked(true))))
-            }
+            None => Self::Ticked(
+                matches!(answer, Ok(Response::Outcome(OperationResult::V2(it))) if *it == Reply::Ticked(true)),
+            ),
         }
     }
 }

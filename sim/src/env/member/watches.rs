@@ -14,7 +14,8 @@ use quorate_core::store::Need;
 use quorate_core::watch::Response;
 use quorate_core::{Instant, LogIndex, RequestId, StreamId};
 use quorate_member::applier;
-use quorate_member::service::authorization::{Authorization, Authorizer, Next};
+use quorate_member::service::authorization::{Authorization, Authorizer};
+use quorate_member::service::io::Next;
 use quorate_member::service::{Access, watch};
 use quorate_member::status::Status;
 
@@ -92,7 +93,7 @@ impl Process {
         &mut self,
         now: Instant,
         id: RequestId,
-        answer: Result<replica::Response, Status>,
+        answer: Result<replica::io::Response, Status>,
         actions: &mut Actions,
     ) {
         let mut streams = self.watch_requests.iter_mut();
@@ -104,7 +105,7 @@ impl Process {
         let Some(request) = requests.queue.pop_front() else { return };
         let token = requests.token.clone();
         let range = watch::keys(&request).expect("only creates wait");
-        let refusal = authorization.answered(answer, &self.authorizer(now, token.as_ref(), &range)).err();
+        let refusal = authorization.resume(answer, &self.authorizer(now, token.as_ref(), &range)).err();
         actions.used_tokens.extend(token);
         self.answer_watch(stream, request, refusal, actions);
         self.serve_watches(now, stream, actions);
@@ -122,9 +123,9 @@ impl Process {
             let token = requests.token.clone();
             actions.used_tokens.extend(token.clone());
             let mut authorization = Authorization::of_stream_request();
-            let next = authorization.start(&self.authorizer(now, token.as_ref(), &range));
+            let next = authorization.begin(&self.authorizer(now, token.as_ref(), &range));
             if let Next::Request(read_index) = next {
-                let confirmation = Some((self.ask(read_index), authorization));
+                let confirmation = Some((self.submit(read_index), authorization));
                 let requests = self.watch_requests.get_mut(&stream).expect("just seen");
                 requests.confirmation = confirmation;
                 return requests.queue.push_front(request);

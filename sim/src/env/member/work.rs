@@ -3,9 +3,10 @@
 //! A real store with a million keys would make runs slow. Instead, a *huge* entry counts each of its keys and bytes
 //! [`HUGE_SCALE`] times, so that deleting 25 keys takes as long as deleting 10 million.
 
-use quorate_core::command::{Command, Envelope};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, TxnRequest};
 use quorate_core::{LeaseId, LogIndex};
 use quorate_member::applier;
@@ -53,13 +54,13 @@ impl Process {
     /// Estimates the time for `entry` from the published state, which lacks the earlier entries of the same turn.
     fn time_of(&self, entry: &Entry) -> Nanos {
         let Payload::Command(bytes) = &entry.payload else { return 0 };
-        let Ok(Envelope { command, .. }) = codec::decode(bytes.0.clone()) else { return 0 };
-        let keys = match &command {
-            Command::Put(_) => 1,
-            Command::DeleteRange(delete) => self.keys_in(&delete.range),
-            Command::Txn(txn) => self.keys_of_txn(txn),
-            Command::LeaseRevoke(id) => self.keys_of_lease(*id),
-            Command::LeaseExpire(ids) => ids.iter().map(|id| self.keys_of_lease(*id)).sum(),
+        let Ok(Proposal { operation, .. }) = codec::decode(bytes.0.clone()) else { return 0 };
+        let keys = match &operation {
+            Operation::V3(Command::Put(_)) | Operation::V2(_) => 1,
+            Operation::V3(Command::DeleteRange(delete)) => self.keys_in(&delete.range),
+            Operation::V3(Command::Txn(txn)) => self.keys_of_txn(txn),
+            Operation::V3(Command::LeaseRevoke(id)) => self.keys_of_lease(*id),
+            Operation::V3(Command::LeaseExpire(ids)) => ids.iter().map(|id| self.keys_of_lease(*id)).sum(),
             _ => 0,
         };
         keys * KEY_TIME + bytes.len() as u64

@@ -1,11 +1,13 @@
 //! Runs the applier of a Quorate member, and one client's watch stream on it.
 
-use quorate_core::command::{Command, Envelope};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{Blob, StreamId, replica, watch};
-use quorate_member::applier::{Effects, Input, Output};
-use quorate_member::driver::Event;
+use quorate_member::applier::Input;
+use quorate_member::applier::io::{Effects, Output};
+use quorate_member::driver::io::Event;
 
 use super::Quorate;
 use crate::migration::clients::{MARKER, all_keys};
@@ -30,8 +32,8 @@ impl Quorate {
     }
 
     pub(super) fn run_applier(&mut self, cx: &mut Context<'_>) -> Verdict {
-        let mut effects = Effects { changes: Some(Vec::new()), ..Effects::default() };
-        if let Err(error) = self.applier.turn(cx.local, &mut self.applier_inputs, &mut effects) {
+        let mut effects = Effects::collecting_changes();
+        if let Err(error) = self.applier.run_turn(cx.local, &mut self.applier_inputs, &mut effects) {
             return Err(Oracle::Backend.violation(format!("member {} cannot store its state: {error}", cx.id)));
         }
         if self.disk.is_forced {
@@ -48,12 +50,12 @@ impl Quorate {
                 Output::Respond(stream, response) => self.deliver(stream, &response, cx),
                 Output::Report(input) => {
                     match &input {
-                        replica::Input::Applied { applied, .. } => {
+                        replica::io::Input::Applied { applied, .. } => {
                             cx.oracles.leases.check_changes(cx.now, &applied.leases)?
                         }
-                        replica::Input::Restored { index, hash, .. } => {
+                        replica::io::Input::Restored { index, hash, .. } => {
                             cx.out.push(Action::Note(format!("has installed a snapshot at {index}")));
-                            cx.oracles.counts.add(Count::Snapshots, u64::from(*hash == 0));
+                            cx.oracles.counts.add(Count::Snapshots, u64::from(!hash.has_started()));
                         }
                         _ => {}
                     }
@@ -104,11 +106,11 @@ impl Quorate {
 /// Changes the value if `entry` puts the key [`MARKER`], as a wrong translation would.
 fn change_marker(entry: &mut Entry) {
     let Payload::Command(bytes) = &mut entry.payload else { return };
-    let mut envelope: Envelope = codec::decode(bytes.0.clone()).expect("the store can read it, too");
-    if let Command::Put(put) = &mut envelope.command
+    let mut proposal: Proposal = codec::decode(bytes.0.clone()).expect("the store can read it, too");
+    if let Operation::V3(Command::Put(put)) = &mut proposal.operation
         && put.key == Blob::from(MARKER)
     {
         put.value = Blob::from("different");
-        *bytes = codec::encode(&envelope);
+        *bytes = codec::encode(&proposal);
     }
 }

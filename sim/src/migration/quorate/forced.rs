@@ -1,9 +1,9 @@
 //! Runs a member that was started with `--force-new-cluster`. Its log and its state are no longer the cluster's, so the
 //! oracles see only its messages.
 
-use quorate_etcd::adapter::Output;
+use quorate_etcd::adapter::io::Output;
 use quorate_member::applier;
-use quorate_member::driver::{Effects, Event};
+use quorate_member::driver::io::{Effects, Event};
 
 use super::Quorate;
 use crate::devices::backend::SimSnapshot;
@@ -22,16 +22,16 @@ impl Quorate {
                 Output::Send(message) => {
                     return Err(Oracle::Harm.violation(format!("the forced member {} sends {message:?}", cx.id)));
                 }
-                Output::Ask { to, question } => cx.ask(to, question),
+                Output::Ask { .. } | Output::Archive(_) | Output::Find(_) => self.perform_adapter_output(output, cx)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    pub(super) fn applied_alone(&mut self, mut effects: applier::Effects<SimSnapshot>) {
+    pub(super) fn applied_alone(&mut self, mut effects: applier::io::Effects<SimSnapshot>) {
         for output in effects.outputs() {
-            if let applier::Output::Report(input) = output {
+            if let applier::io::Output::Report(input) = output {
                 self.events.push(Event::Input(input));
             }
         }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::command::{Command, Envelope};
+use quorate_core::command::Command;
 use quorate_core::entry::Payload;
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::raft::Raft;
 use quorate_core::{LeaseId, LogIndex};
 
@@ -59,7 +60,7 @@ impl Lifetimes {
     pub(crate) fn observe_leader(&mut self, raft: &Raft, known: LogIndex) {
         for entry in (known.0 + 1..=raft.status().commit.0).filter_map(|index| raft.entry(LogIndex(index))) {
             if let Payload::Command(bytes) = &entry.payload
-                && let Ok(Envelope { command: Command::LeaseCheckpoint(checkpoints), .. }) =
+                && let Ok(Proposal { operation: Operation::V3(Command::LeaseCheckpoint(checkpoints)), .. }) =
                     codec::decode(bytes.0.clone())
             {
                 for (id, _) in checkpoints.into_iter().filter(|(_, left)| left.is_none()) {

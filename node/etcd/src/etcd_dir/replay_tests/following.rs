@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
 use quorate_core::command::Outcome;
+use quorate_core::command::{Envelope, Origin};
 use quorate_core::error::Error;
 use quorate_core::store::Batch;
 use quorate_core::{BootId, Instant};

@@ -5,9 +5,10 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Permission};
+use quorate_core::command::{Envelope, Origin};
 use quorate_core::request::{
-    AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Member, PutRequest, RangeRequest,
-    RequestOp, SortOrder, SortTarget, TxnRequest,
+    AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, Member, PutRequest,
+    RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use quorate_core::{Blob, FeatureLevel, Revision};
 

@@ -7,8 +7,10 @@ use prometheus::local::LocalHistogram;
 use quorate_core::Revision;
 use quorate_core::command::Outcome;
 use quorate_core::error::Error;
-use quorate_core::replica::Input;
-use quorate_core::store::{Applied, LeaseChange};
+use quorate_core::operation::OperationResult::{self, V3};
+use quorate_core::replica::io::Input;
+use quorate_core::store::LeaseChange;
+use quorate_core::store::io::Applied;
 use quorate_etcd::go::format_duration;
 use quorate_member::applier::Figures;
 use tracing::warn;
@@ -32,18 +34,16 @@ const KINDS: [&str; 9] =
 const FAILED: usize = KINDS.len() - 1;
 
 /// Returns the index of a result in [`KINDS`]. An error does not identify its request, so all errors share one kind.
-fn kind(result: &Result<Outcome, Error>) -> usize {
+fn kind(result: &Result<OperationResult, Error>) -> usize {
     match result {
-        Ok(outcome) if outcome.is_v2() => 7,
-        Ok(Outcome::Put(_)) => 0,
-        Ok(Outcome::DeleteRange(_)) => 1,
-        Ok(Outcome::Txn(_)) => 2,
-        Ok(Outcome::Compact(_)) => 3,
-        Ok(Outcome::LeaseGrant(..)) => 4,
-        Ok(Outcome::LeaseRevoke(_)) => 5,
-        Ok(Outcome::Alarms(_)) => 6,
-        // Changes of members, users and roles.
-        Ok(Outcome::Done | Outcome::SessionOpened(_) | Outcome::Members(_)) => 7,
+        Ok(V3(Outcome::Put(_))) => 0,
+        Ok(V3(Outcome::DeleteRange(_))) => 1,
+        Ok(V3(Outcome::Txn(_))) => 2,
+        Ok(V3(Outcome::Compact(_))) => 3,
+        Ok(V3(Outcome::LeaseGrant(..))) => 4,
+        Ok(V3(Outcome::LeaseRevoke(_))) => 5,
+        Ok(V3(Outcome::Alarms(_))) => 6,
+        Ok(_) => 7,
         Err(_) => FAILED,
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use quorate_core::NodeId;
-use quorate_core::replica::{Input, SnapshotId};
+use quorate_core::replica::SnapshotId;
+use quorate_core::replica::io::Input;
 
 use crate::telemetry::metrics::{Metrics, observe};
 

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
-use quorate_etcd::adapter::Input;
+use quorate_etcd::adapter::io::Input;
 use quorate_etcd::peer::http::{self, header, path};
 use quorate_etcd::peer::{Message, Question, frames};
 use quorate_member::url::Url;

@@ -19,7 +19,8 @@ use axum::routing::{any, post};
 use futures_util::stream;
 use quorate_core::NodeId;
 use quorate_core::rows::Rows;
-use quorate_etcd::adapter::{Input, is_left_behind};
+use quorate_etcd::adapter::io::Input;
+use quorate_etcd::adapter::is_left_behind;
 use quorate_etcd::peer::frames;
 use quorate_etcd::peer::http::{self, header, path};
 use quorate_member::service::CLUSTER_VERSION;
@@ -102,7 +103,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
         }
         if !self.server.migration.follows_etcd() {
             // A member with v2 data never follows etcd, but must not stop an etcd before the switch is committed.
-            let has_switched = self.server.member.published().hash != 0;
+            let has_switched = self.server.member.published().view.state_hash().has_started();
             return Err(if has_switched {
                 after_switch
             } else {

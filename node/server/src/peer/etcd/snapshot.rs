@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_core::replica::{SnapshotChunk, SnapshotId};
+use quorate_core::replica::{ChunkAck, SnapshotChunk, SnapshotId};
 use quorate_core::rows::Rows;
 use quorate_core::{Incarnation, NodeId};
-use quorate_etcd::adapter::Input;
+use quorate_etcd::adapter::io::Input;
 use quorate_etcd::peer::{Message, frames};
 use quorate_storage::etcd_snapshot::{ConvertError, convert};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -52,7 +52,7 @@ pub(super) struct Snapshots {
     /// If the last transfer has failed: its end, and the pause after it.
     failure: Mutex<Option<(Instant, Duration)>>,
     /// The latest acknowledgement: the snapshot, the chunk, and whether the snapshot is installed.
-    acknowledged: watch::Sender<Option<(SnapshotId, u64, bool)>>,
+    acknowledged: watch::Sender<Option<(SnapshotId, ChunkAck, bool)>>,
 }
 
 impl Snapshots {
@@ -79,8 +79,8 @@ impl Snapshots {
         *failure = has_failed.then(|| (Instant::now(), pause));
     }
 
-    /// Handles [`quorate_etcd::adapter::Output::SnapshotAck`].
-    pub(super) fn acknowledge(&self, snapshot: SnapshotId, sequence: u64, is_installed: bool) {
+    /// Handles [`quorate_etcd::adapter::io::Output::SnapshotAck`].
+    pub(super) fn acknowledge(&self, snapshot: SnapshotId, sequence: ChunkAck, is_installed: bool) {
         self.acknowledged.send_replace(Some((snapshot, sequence, is_installed)));
     }
 }
@@ -186,11 +186,11 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     /// member now has the snapshot's state, which it may also have reached through the log.
     async fn deliver(&self, chunk: SnapshotChunk) -> Result<bool, TransferError> {
         let (mut acknowledged, began) = (self.snapshots.acknowledged.subscribe(), Instant::now());
-        let outcome = |acknowledged: &Option<(SnapshotId, u64, bool)>| match *acknowledged {
+        let outcome = |acknowledged: &Option<(SnapshotId, ChunkAck, bool)>| match *acknowledged {
             Some((snapshot, ..)) if snapshot != chunk.snapshot => None,
             Some((_, _, true)) => Some(Ok(true)),
-            Some((_, u64::MAX, _)) => Some(Err(TransferError::Abandoned)),
-            Some((_, sequence, _)) if sequence == chunk.sequence && !chunk.last => Some(Ok(false)),
+            Some((_, ChunkAck::StartOver, _)) => Some(Err(TransferError::Abandoned)),
+            Some((_, ChunkAck::Stored(sequence), _)) if sequence == chunk.sequence && !chunk.last => Some(Ok(false)),
             _ => None,
         };
         while began.elapsed() < CHUNK_TIMEOUT {

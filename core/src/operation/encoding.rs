@@ -1,0 +1,64 @@
+//! The encoding of an [`Operation`]: a one-byte tag, followed by the operation's fields.
+//!
+//! The first tags are those of the variants of [`Command`]. A v2 command has no tag, because it was released as a put of
+//! the empty key whose value is the encoded command. [`Operation::validate`] keeps v3 puts of that key out of the log.
+
+use bincode::de::Decoder;
+use bincode::de::read::Reader as _;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+
+use super::{Operation, Provenance};
+use crate::blob::Source;
+use crate::command::Command;
+use crate::format::codec;
+use crate::{Blob, LeaseId, v2};
+
+const PUT: u8 = 0;
+const LEASE_GRANT: u8 = 4;
+const LEASE_CHECKPOINT: u8 = 7;
+const LAST_V3: u8 = 14;
+
+impl Encode for Operation {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        match self {
+            Self::V3(command) => command.encode(encoder),
+            Self::V2(command) => {
+                let (key, value) = (Blob::EMPTY, (codec::encoded_len(command) as u64, codec::VERSION, command));
+                let (lease, flags) = (None::<LeaseId>, [false; 3]);
+                (PUT, key, value, lease, flags).encode(encoder)
+            }
+        }
+    }
+}
+
+impl Decode<Source> for Operation {
+    fn decode<D: Decoder<Context = Source>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let tag = decoder.reader().peek_read(1).ok_or(DecodeError::UnexpectedEnd { additional: 1 })?[0];
+        match tag {
+            PUT..=LAST_V3 => Command::decode(decoder).map(from_stored),
+            _ => Err(DecodeError::Other("unknown operation")),
+        }
+    }
+}
+
+bincode::impl_borrow_decode_with_context!(Operation, Source);
+
+/// Returns the operation that is stored with the same bytes as `command`.
+pub(crate) fn from_stored(command: Command) -> Operation {
+    stored_v2(&command).map_or(Operation::V3(command), Operation::from)
+}
+
+/// Returns the v2 command that is stored with the same bytes as `command`, if there is one.
+pub(crate) fn stored_v2(command: &Command) -> Option<v2::Command> {
+    match command {
+        Command::Put(put) if put.key.is_empty() => codec::decode_copying(&put.value).ok(),
+        _ => None,
+    }
+}
+
+/// Returns whether an encoded proposal grants, revokes, expires or checkpoints leases. It reads only the first bytes.
+pub(crate) fn is_about_leases(proposal: &[u8]) -> bool {
+    matches!(codec::decode_prefix::<(Provenance, u8)>(proposal), Some((_, LEASE_GRANT..=LEASE_CHECKPOINT)))
+}

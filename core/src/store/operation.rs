@@ -1,0 +1,67 @@
+//! The store's rules for each kind of [`Operation`]: who may run it, which alarms block it, and what it does.
+
+use super::alarm::{Impact, v3_impact};
+use super::apply::Builder;
+use super::{LeaseChange, Need};
+use crate::auth::Author;
+use crate::command::Command;
+use crate::error::Error;
+use crate::operation::{Operation, OperationResult, Provenance};
+use crate::{LogIndex, v2};
+
+impl Operation {
+    /// Returns the permission that the author of this operation needs.
+    #[must_use]
+    pub fn need(&self) -> Need<'_> {
+        match self {
+            Self::V3(command) => Need::Command(command),
+            // The v2 API has its own users. As in etcd, the member that receives a request checks their permissions.
+            Self::V2(_) => Need::Nothing,
+        }
+    }
+
+    /// Returns the effects that decide which alarms block this operation.
+    pub(super) fn impact(&self) -> Impact {
+        match self {
+            Self::V3(command) => v3_impact(command),
+            Self::V2(command) => Impact {
+                changes: matches!(**command, v2::Command::Write(_) | v2::Command::Tick(_)),
+                grows: command.cost() > 0,
+            },
+        }
+    }
+}
+
+impl Builder<'_> {
+    /// Authorizes and executes an operation.
+    pub(super) fn proposal(
+        &mut self,
+        provenance: Provenance,
+        operation: Operation,
+        author: &Author,
+        index: LogIndex,
+    ) -> Result<OperationResult, Error> {
+        operation.validate()?;
+        match operation {
+            Operation::V3(command) if provenance.is_in_etcd() => self.etcd_command(provenance, command, author, index),
+            operation => {
+                self.store.view.authorize(author, &operation.need())?;
+                self.execute(operation, index)
+            }
+        }
+    }
+
+    /// Executes an authorized operation, unless an alarm blocks it.
+    pub(super) fn execute(&mut self, operation: Operation, index: LogIndex) -> Result<OperationResult, Error> {
+        if let Err(refusal) = self.store.view.check_alarms(&operation) {
+            if let Operation::V3(Command::LeaseExpire(ids)) = operation {
+                self.leases.extend(ids.into_iter().map(LeaseChange::ExpiryRefused));
+            }
+            return Err(refusal);
+        }
+        match operation {
+            Operation::V3(command) => self.v3_command(command, index).map(OperationResult::V3),
+            Operation::V2(command) => Ok(OperationResult::V2(self.v2_command(&command).into())),
+        }
+    }
+}
