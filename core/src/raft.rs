@@ -278,6 +278,7 @@ mod former_cluster;
 mod log;
 mod membership;
 pub mod message;
+mod name;
 mod progress;
 mod quorum;
 mod read_index;

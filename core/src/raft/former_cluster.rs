@@ -30,15 +30,11 @@
 
 use alloc::vec::Vec;
 
+use super::name::Name;
 use super::restored::placeholder_of;
 use super::{Body, Message, Output, Raft};
 use crate::entry::{RESTORED_LOG_START, RecoveryState};
-use crate::{Incarnation, NodeId, Term};
-
-/// The threshold that distinguishes an encoded incarnation from a real term in a [`Body::BootstrapReply`]. Older builds
-/// send their term, which is below this value. An encoded incarnation is a random 62-bit number, so in practice it is
-/// below this value only if it is 0, which means unknown.
-pub(super) const NAMES_MIN: Term = Term(1 << 32);
+use crate::{Incarnation, NodeId};
 
 /// The state of the check that a leader belongs to the same cluster as this member.
 #[derive(Clone, Debug, Default)]
@@ -81,15 +77,15 @@ impl Raft {
         if to != self.incarnation() || self.leader_check.asked != Some(message.incarnation) {
             return;
         }
-        let is_older_build = Term(0) < message.term && message.term < NAMES_MIN;
+        let name = Name::in_reply(message);
         let has_begun_apart = self.commit == self.log.start()
             && self.log.start() <= RESTORED_LOG_START.0
-            && message.term == self.named_incarnation(from);
+            && name == self.named_incarnation(from);
         // A late restored member that no entry names yet may meet a leader that joined after the restore.
         let is_late =
-            message.term == name(placeholder_of(to)) && (self.has_only_restored_state() || self.awaits(self.id(), to));
+            name == Name::of(placeholder_of(to)) && (self.has_only_restored_state() || self.awaits(self.id(), to));
         self.leader_check.asked = None;
-        if is_older_build || is_late || has_begun_apart || message.term == name(self.incarnation()) {
+        if name.is_from_older_build() || is_late || has_begun_apart || name == Name::of(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
         } else if !self.leader_check.may_be_removed {
@@ -98,15 +94,12 @@ impl Raft {
         }
     }
 
-    /// Returns the incarnation that this member's configuration lists for `id`, encoded for the term field of a
-    /// [`Body::BootstrapReply`]. Returns 0 if `id` is not a member.
-    pub(super) fn named_incarnation(&self, id: NodeId) -> Term {
-        self.log.config().members().find(|(member, _)| *member == id).map_or(Term(0), |(_, named)| name(named))
+    /// Returns the incarnation that this member's configuration lists for `id`.
+    pub(super) fn named_incarnation(&self, id: NodeId) -> Name {
+        self.log
+            .config()
+            .members()
+            .find(|(member, _)| *member == id)
+            .map_or(Name::UNKNOWN, |(_, named)| Name::of(named))
     }
-}
-
-/// Encodes an incarnation as a term. The two lowest bits are dropped, because receivers ignore messages whose term is
-/// implausibly large.
-pub(super) fn name(incarnation: Incarnation) -> Term {
-    Term(incarnation.0 >> 2)
 }

@@ -148,7 +148,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::former_cluster::NAMES_MIN;
+use super::name::Name;
 use super::progress::Progress;
 use super::quorum::is_quorum;
 use super::restored::placeholder_of;
@@ -273,7 +273,8 @@ impl Raft {
     fn is_awaited(&self, message: &Message) -> bool {
         // The restored configuration lists all other members with the same placeholder incarnation.
         let mut others = self.log.config().voters.keys().filter(|id| **id != self.id());
-        others.next().is_some_and(|other| message.term > Term(0) && message.term == self.named_incarnation(*other))
+        let name = Name::in_reply(message);
+        others.next().is_some_and(|other| name != Name::UNKNOWN && name == self.named_incarnation(*other))
     }
 
     /// Returns whether this member was restored from a snapshot file and is still bootstrapping.
@@ -330,7 +331,7 @@ impl Raft {
             || (self.has_only_restored_state() && self.awaits(from, incarnation));
         let recovery_state = self.recovery_state();
         let body = Body::BootstrapReply { to: incarnation, recovery_state, is_bootstrap_peer };
-        let message = Message { term: self.named_incarnation(from), ..self.header().with(body) };
+        let message = self.named_incarnation(from).add_to(self.header().with(body));
         out.push(Output::Send { to: from, message });
     }
 
@@ -348,7 +349,7 @@ impl Raft {
         let incarnation = message.incarnation;
         match recovery_state {
             RecoveryState::Bootstrapping if self.has_other_state(from, message) => return,
-            RecoveryState::Bootstrapping if !self.is_restored() && message.term >= NAMES_MIN => {
+            RecoveryState::Bootstrapping if !self.is_restored() && Name::in_reply(message).is_known() => {
                 // The sender names this member by a placeholder, so it was restored.
                 return self.change_recovery_state(RecoveryState::Recovering, None);
             }

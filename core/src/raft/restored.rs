@@ -28,10 +28,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::former_cluster::name;
+use super::name::Name;
 use super::{Body, Message, Output, Raft};
 use crate::entry::{Configuration, RESTORED_LOG_START, RecoveryState};
-use crate::{Incarnation, LogIndex, NodeId, Term};
+use crate::{Incarnation, LogIndex, NodeId};
 
 /// The bits that are set in a placeholder, and random in the incarnation of a restored disk.
 const UPPER_HALF: u64 = u64::MAX << 32;
@@ -80,20 +80,20 @@ impl Raft {
     /// Returns whether the bootstrapping member that sent `reply` is known to lack this member's restored state,
     /// because its disk is empty or was restored from another backup.
     pub(super) fn has_other_state(&self, from: NodeId, reply: &Message) -> bool {
-        let own = self.named_incarnation(from);
-        let is_comparable = own.min(reply.term) >= name(Incarnation(UPPER_HALF));
-        (reply.term == Term(0) && own > Term(0)) || (is_comparable && !self.awaits(from, reply.incarnation))
+        let (own, theirs) = (self.named_incarnation(from), Name::in_reply(reply));
+        let is_comparable = own.is_placeholder() && theirs.is_placeholder();
+        (theirs == Name::UNKNOWN && own != Name::UNKNOWN) || (is_comparable && !self.awaits(from, reply.incarnation))
     }
 
     /// Returns whether this member was restored, and the sender of `reply` names it by its placeholder or incarnation.
     pub(super) fn is_named_after_restore(&self, from: NodeId, reply: &Message) -> bool {
         let own = self.incarnation();
-        self.awaits(from, own) && [name(own), name(placeholder_of(own))].contains(&reply.term)
+        self.awaits(from, own) && [Name::of(own), Name::of(placeholder_of(own))].contains(&Name::in_reply(reply))
     }
 
     /// Returns whether the sender of `reply`, which does not name this restored disk, runs on the same backup.
     pub(super) fn knows_earlier_disk(&self, from: NodeId, reply: &Message) -> bool {
-        let named_placeholder = Term(reply.term.0 | name(Incarnation(UPPER_HALF)).0);
+        let named_placeholder = Name::in_reply(reply).placeholder();
         self.awaits(from, reply.incarnation) || named_placeholder == self.named_incarnation(from)
     }
 
@@ -114,7 +114,7 @@ impl Raft {
         if let Body::BootstrapReply { to, recovery_state: RecoveryState::Normal, is_bootstrap_peer } = reply.body
             && to == self.incarnation()
             && self.awaits(from, reply.incarnation)
-            && (is_bootstrap_peer || reply.term == name(to))
+            && (is_bootstrap_peer || Name::in_reply(reply) == Name::of(to))
         {
             self.bootstrap.late_members.insert(from, reply.incarnation);
         }
