@@ -354,7 +354,7 @@ fn updated_user(
     grant: &[String],
     revoke: &[String],
 ) -> Result<User, AuthError> {
-    let mut roles = with(&old.roles, grant).map_err(|role| AuthError::RoleGranted { role, user: name.into() })?;
+    let mut roles = with(&old.roles, grant, |role| AuthError::RoleGranted { role, user: name.into() })?;
     if let Some(role) = revoke.iter().find(|role| !roles.remove(*role)) {
         return Err(AuthError::RoleNotGranted { role: role.clone(), user: name.into() });
     }
@@ -367,20 +367,20 @@ fn updated_role(
     grant: Option<&Permissions>,
     revoke: Option<&Permissions>,
 ) -> Result<Permissions, AuthError> {
-    let updated = |list: fn(&Permissions) -> &List| {
+    let updated = |list: fn(&Permissions) -> &List, duplicate: fn(String) -> AuthError| {
         let given = |change: Option<&Permissions>| change.and_then(|it| list(it).clone()).unwrap_or_default();
-        let mut patterns = with(list(old), &given(grant))?;
+        let mut patterns = with(list(old), &given(grant), duplicate)?;
         given(revoke).iter().for_each(|pattern| _ = patterns.remove(pattern));
-        Ok(Some(Vec::from_iter(patterns)))
+        Ok::<_, AuthError>(Some(Vec::from_iter(patterns)))
     };
-    let read = updated(|it| &it.read).map_err(AuthError::ReadGranted)?;
-    let new = Permissions { read, write: updated(|it| &it.write).map_err(AuthError::WriteGranted)? };
+    let read = updated(|it| &it.read, AuthError::ReadGranted)?;
+    let new = Permissions { read, write: updated(|it| &it.write, AuthError::WriteGranted)? };
     if new == *old { Err(AuthError::RoleUnchanged) } else { Ok(new) }
 }
 
-/// Returns the union of `list` and `added`, or the first element of `added` that is a duplicate.
-fn with(list: &List, added: &[String]) -> Result<BTreeSet<String>, String> {
+/// Returns the union of `list` and `added`, or the `error` for the first element of `added` that is a duplicate.
+fn with(list: &List, added: &[String], error: impl FnOnce(String) -> AuthError) -> Result<BTreeSet<String>, AuthError> {
     let mut union: BTreeSet<String> = list.iter().flatten().cloned().collect();
     let duplicate = added.iter().find(|it| !union.insert((*it).clone()));
-    duplicate.map_or(Ok(union), |duplicate| Err(duplicate.clone()))
+    duplicate.map_or(Ok(union), |duplicate| Err(error(duplicate.clone())))
 }

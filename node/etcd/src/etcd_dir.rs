@@ -22,6 +22,7 @@ mod roster;
 mod rules;
 pub(crate) mod run;
 mod txn;
+mod v2_error;
 mod v2_replay;
 mod v2_store;
 mod wal_reader;

@@ -5,6 +5,7 @@ use quorate_core::format::codec::CodecError;
 
 use super::Unsupported;
 use super::members::MalformedMember;
+use super::v2_error::V2Error;
 
 /// Why an entry of etcd's log cannot be replayed.
 #[derive(Debug, thiserror::Error)]
@@ -23,8 +24,8 @@ pub(super) enum EntryError {
     MemberPath(String),
     #[error("{method} {path:?} of API version 2 is not supported")]
     V2Key { method: String, path: String },
-    #[error("{0}")]
-    V2(String),
+    #[error(transparent)]
+    V2(V2Error),
     #[error(transparent)]
     Request(#[from] RequestError),
 }

@@ -7,11 +7,11 @@ use prost::Message as _;
 use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
-use quorate_core::v2::DEPTH_MAX;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
 use super::Unsupported;
+use super::v2_error::V2Error;
 use super::v2_store::{KEYS, Node, Store};
 use crate::raftpb::{ConfState, Snapshot};
 
@@ -103,14 +103,14 @@ pub fn snapshot_learners(file: Bytes) -> Result<BTreeSet<NodeId>, Unsupported> {
 }
 
 fn snapshot(file: Bytes) -> Result<Snapshot, Unsupported> {
-    let SnapshotFile { crc, data } = SnapshotFile::decode(file).map_err(|error| wrong(error.to_string()))?;
+    let SnapshotFile { crc, data } = SnapshotFile::decode(file).map_err(wrong)?;
     if CRC.checksum(&data) != crc {
-        return Err(wrong("its checksum is wrong".to_owned()));
+        return Err(wrong("its checksum is wrong"));
     }
-    Snapshot::decode(data).map_err(|error| wrong(error.to_string()))
+    Snapshot::decode(data).map_err(wrong)
 }
 
-fn wrong(reason: String) -> Unsupported {
+fn wrong(reason: impl std::fmt::Display) -> Unsupported {
     Unsupported(format!("etcd's snapshot file is damaged: {reason}"))
 }
 
@@ -147,10 +147,9 @@ pub(super) fn v2_store(file: Bytes) -> Result<Store, Unsupported> {
 }
 
 /// Parses the JSON of a v2 store, which is the data of etcd's Raft snapshots.
-pub(super) fn parse_v2_store(data: &[u8]) -> Result<Store, String> {
-    let explain = |error: serde_json::Error| match error.to_string() {
-        text if text.starts_with("recursion limit") => format!("a v2 key is deeper than {DEPTH_MAX} levels"),
-        text => text,
+pub(super) fn parse_v2_store(data: &[u8]) -> Result<Store, V2Error> {
+    let explain = |error: serde_json::Error| {
+        if error.to_string().starts_with("recursion limit") { V2Error::TooDeep } else { V2Error::Json(error) }
     };
     if data.is_empty() { Ok(Store::default()) } else { serde_json::from_slice(data).map_err(explain) }
 }
@@ -172,17 +171,14 @@ pub(super) fn not_kept(data: &str) -> Unsupported {
 }
 
 /// Returns the members and the version in a v2 store.
-pub(super) fn cluster(Store { root, .. }: &Store) -> Result<SnapshotContents, String> {
+pub(super) fn cluster(Store { root, .. }: &Store) -> Result<SnapshotContents, V2Error> {
     let Some(cluster) = root.child("0") else { return Ok(SnapshotContents::default()) };
     let folder = |name: &str| cluster.child(name).into_iter().flat_map(Node::children);
-    let id = |text: &str| u64::from_str_radix(text, 16).map(NodeId).map_err(|_| format!("member {text:?}"));
+    let id = |text: &str| u64::from_str_radix(text, 16).map(NodeId).map_err(|_| V2Error::MemberId(text.to_owned()));
     let mut members = Vec::new();
     for (name, node) in folder("members") {
         let record = |name: &str| node.child(name).map_or(Ok(Record::default()), |it| parse(it.value.as_bytes()));
-        let (raft, attributes) = (
-            record("raftAttributes").map_err(|error| error.to_string())?,
-            record("attributes").map_err(|error| error.to_string())?,
-        );
+        let (raft, attributes) = (record("raftAttributes")?, record("attributes")?);
         let (peer_urls, is_learner) = (raft.peer_urls, raft.is_learner);
         members.push(Member { id: id(name)?, ..Record { peer_urls, is_learner, ..attributes }.into() });
     }

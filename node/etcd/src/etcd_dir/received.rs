@@ -33,9 +33,9 @@ pub fn received_members(
     configuration: &ConfState,
 ) -> Result<Members, ReceivedError> {
     check_version("database", &database.storage_version)?;
-    let store = parse_v2_store(v2_store).map_err(ReceivedError::Damaged)?;
+    let store = parse_v2_store(v2_store).map_err(|error| ReceivedError::Damaged(error.to_string()))?;
     check_no_v2_data(&store)?;
-    let contents = cluster(&store).map_err(ReceivedError::Damaged)?;
+    let contents = cluster(&store).map_err(|error| ReceivedError::Damaged(error.to_string()))?;
     check_version("cluster", &contents.version)?;
     // The database lists the members reliably since 3.6, which is also the first version that it names.
     let listed = contents.members.filter(|_| database.storage_version.is_empty());

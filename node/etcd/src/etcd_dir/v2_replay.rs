@@ -13,6 +13,7 @@ use super::entry_error::EntryError;
 use super::members::v2_store;
 use super::request::{self, V2Request};
 use super::rules::Release;
+use super::v2_error::V2Error;
 use super::v2_store::{AUTH, auth_record, key_path};
 use super::{RawEntry, Unsupported};
 
@@ -63,7 +64,7 @@ impl V2Store {
         request::v2_request(entry).map_or(Ok(None), |request| self.request(&request, release).map_err(EntryError::V2))
     }
 
-    fn request(&mut self, request: &V2Request, release: Release) -> Result<Option<Command>, String> {
+    fn request(&mut self, request: &V2Request, release: Release) -> Result<Option<Command>, V2Error> {
         let method = match &request.method[..] {
             "PUT" => Method::Put,
             "POST" => Method::Post,
@@ -75,7 +76,7 @@ impl V2Store {
         match key_path(&path)? {
             Some(path) => self.write(method, path, request, release),
             None if path.starts_with(AUTH) => self.write_auth(method, path.trim_end_matches('/'), request),
-            None => Err(format!("v2 key {path:?} is outside the keys that clients can read")),
+            None => Err(V2Error::OutsideKeys(path)),
         }
     }
 
@@ -85,9 +86,9 @@ impl V2Store {
         path: Path,
         request: &V2Request,
         release: Release,
-    ) -> Result<Option<Command>, String> {
+    ) -> Result<Option<Command>, V2Error> {
         if method == Method::Post {
-            path.in_order(self.index).map_err(|error| format!("an in-order v2 key: {error}"))?;
+            path.in_order(self.index).map_err(V2Error::InOrderKey)?;
         }
         let mut write = Write {
             method,
@@ -114,7 +115,7 @@ impl V2Store {
     }
 
     /// Applies one of the writes with which etcd's handlers change users and roles.
-    fn write_auth(&mut self, method: Method, path: &str, request: &V2Request) -> Result<Option<Command>, String> {
+    fn write_auth(&mut self, method: Method, path: &str, request: &V2Request) -> Result<Option<Command>, V2Error> {
         let succeeds = match method {
             Method::Delete => self.auth_paths.remove(path),
             _ if request.must_exist == Some(true) => self.auth_paths.contains(path),

@@ -8,6 +8,8 @@ use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::v2_error::V2Error;
+
 /// The directory of the keys.
 pub(super) const KEYS: &str = "/1";
 /// The directory of the users and roles.
@@ -98,7 +100,7 @@ impl Store {
     }
 
     /// Converts the keys, their recent events, and the users and roles.
-    pub(super) fn state(&self) -> Result<State, String> {
+    pub(super) fn state(&self) -> Result<State, V2Error> {
         let below = |directory: &str| self.root.child(&directory[1..]).into_iter().flat_map(Node::descendants);
         let node = |node: &Node| {
             Ok(NodeInfo {
@@ -110,10 +112,10 @@ impl Store {
                 created: node.created_index,
             })
         };
-        let nodes = below(KEYS).map(node).collect::<Result<_, String>>()?;
+        let nodes = below(KEYS).map(node).collect::<Result<_, V2Error>>()?;
         let records = below(AUTH).filter_map(|node| auth_record(&node.path, Some(&node.value)).transpose());
         State::from_etcd(self.current_index, nodes, records.collect::<Result<_, _>>()?, self.history())
-            .map_err(|error| error.to_string())
+            .map_err(V2Error::State)
     }
 
     /// Returns the last index that the history lacks, and the later events of keys.
@@ -136,12 +138,12 @@ impl Store {
 
 impl StoredEvent {
     /// Returns `None` unless the event is about a key.
-    fn convert(&self) -> Result<Option<Event>, String> {
+    fn convert(&self) -> Result<Option<Event>, V2Error> {
         let Some(path) = key_path(&self.node.key)? else { return Ok(None) };
-        let action = Action::ALL.into_iter().find(|it| it.name() == self.action).ok_or("unknown action")?;
+        let action = Action::ALL.into_iter().find(|it| it.name() == self.action).ok_or(V2Error::UnknownAction)?;
         let node = |node: &EventNode| {
             let ttl = Some(node.ttl.max(0).cast_unsigned());
-            Ok::<_, String>(NodeInfo {
+            Ok::<_, V2Error>(NodeInfo {
                 path: path.clone(),
                 value: node.value.as_deref().map(Into::into),
                 is_directory: node.dir,
@@ -155,23 +157,23 @@ impl StoredEvent {
 }
 
 /// Returns the path that clients use for `path` of the v2 store, or `None` if that is not in [`KEYS`].
-pub(super) fn key_path(path: &str) -> Result<Option<Path>, String> {
+pub(super) fn key_path(path: &str) -> Result<Option<Path>, V2Error> {
     let Some(rest) = path.strip_prefix(KEYS).filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
         return Ok(None);
     };
     let beginning = || rest.chars().take(100).collect::<String>();
-    Path::parse(rest).map(Some).map_err(|error| format!("v2 key {:?}: {error}", beginning()))
+    Path::parse(rest).map(Some).map_err(|error| V2Error::Key { beginning: beginning(), error })
 }
 
 /// Parses a time as Unix nanoseconds. Returns `None` for Go's zero time.
-fn expiration(text: Option<&str>) -> Result<Option<i64>, String> {
+fn expiration(text: Option<&str>) -> Result<Option<i64>, V2Error> {
     let Some(text) = text.filter(|text| !text.starts_with("0001-")) else { return Ok(None) };
     let time = OffsetDateTime::parse(text, &Rfc3339).ok().and_then(|it| it.unix_timestamp_nanos().try_into().ok());
-    time.map(Some).ok_or_else(|| format!("{text:?} is not a valid expiration"))
+    time.map(Some).ok_or_else(|| V2Error::Expiration(text.to_owned()))
 }
 
 /// Returns the record that the node at `path` holds if it has `value`, or `None` if the path is not that of a record.
-pub(super) fn auth_record(path: &str, value: Option<&str>) -> Result<Option<AuthRecord>, String> {
+pub(super) fn auth_record(path: &str, value: Option<&str>) -> Result<Option<AuthRecord>, V2Error> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct Stored {
@@ -185,7 +187,8 @@ pub(super) fn auth_record(path: &str, value: Option<&str>) -> Result<Option<Auth
         read: Option<Vec<String>>,
         write: Option<Vec<String>>,
     }
-    let stored = || value.map(serde_json::from_str::<Stored>).transpose().map_err(|error| format!("{path}: {error}"));
+    let malformed = |error| V2Error::AuthRecord { path: path.to_owned(), error };
+    let stored = || value.map(serde_json::from_str::<Stored>).transpose().map_err(malformed);
     let names: Vec<&str> = path.strip_prefix(AUTH).unwrap_or_default().split('/').collect();
     Ok(Some(match names[..] {
         ["", "enabled"] => AuthRecord::Enabled(value == Some("true")),

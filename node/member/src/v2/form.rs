@@ -2,21 +2,34 @@
 
 use std::collections::BTreeMap;
 
+/// The reason why a path, a query or a form body is refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FormError {
+    #[error("http: POST too large")]
+    TooLarge,
+    #[error("number of URL query parameters exceeded limit")]
+    TooManyParameters,
+    #[error("invalid semicolon separator in query")]
+    Semicolon,
+    #[error("invalid URL escape {0:?}")]
+    Escape(String),
+}
+
 /// The first value of each parameter.
 #[derive(Debug, Default)]
 pub(super) struct Form(BTreeMap<String, String>);
 
 impl Form {
     /// Adds the parameters in `encoded` that the form does not have yet.
-    pub(super) fn add(&mut self, encoded: &[u8]) -> Result<(), String> {
+    pub(super) fn add(&mut self, encoded: &[u8]) -> Result<(), FormError> {
         /// Go has the same limit.
         const PARAMETERS_MAX: usize = 10_000;
         for (number, pair) in encoded.split(|byte| *byte == b'&').enumerate() {
             if number >= PARAMETERS_MAX {
-                return Err("number of URL query parameters exceeded limit".to_owned());
+                return Err(FormError::TooManyParameters);
             }
             if pair.contains(&b';') {
-                return Err("invalid semicolon separator in query".to_owned());
+                return Err(FormError::Semicolon);
             }
             let mut parts = pair.splitn(2, |byte| *byte == b'=').map(|part| decode(part, b' '));
             let (name, value) = (parts.next().transpose()?, parts.next().transpose()?);
@@ -49,20 +62,19 @@ impl Form {
 }
 
 /// Decodes a percent-encoded path.
-pub(super) fn decode_path(path: &str) -> Result<String, String> {
+pub(super) fn decode_path(path: &str) -> Result<String, FormError> {
     decode(path.as_bytes(), b'+')
 }
 
 /// Decodes percent escapes, and replaces `+` by `plus`. Each byte that is not valid UTF-8 becomes U+FFFD, as it would in
 /// etcd's replies.
-fn decode(mut encoded: &[u8], plus: u8) -> Result<String, String> {
+fn decode(mut encoded: &[u8], plus: u8) -> Result<String, FormError> {
     let mut bytes = Vec::with_capacity(encoded.len());
     while let Some((&first, rest)) = encoded.split_first() {
         let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
         let (byte, length) = match first {
             b'%' => {
-                let escape =
-                    || format!("invalid URL escape {:?}", String::from_utf8_lossy(&encoded[..encoded.len().min(3)]));
+                let escape = || FormError::Escape(String::from_utf8_lossy(&encoded[..encoded.len().min(3)]).into());
                 (digit(0).zip(digit(1)).map(|(high, low)| high << 4 | low).ok_or_else(escape)?, 3)
             }
             b'+' => (plus, 1),

@@ -32,19 +32,30 @@ pub(super) fn encode(value: &impl Serialize) -> String {
     escaped + &json[copied..]
 }
 
+/// The reason why a JSON body is refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BodyError {
+    #[error("unexpected end of JSON input")]
+    Empty,
+    #[error("the body is not a JSON object")]
+    NotAnObject,
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+}
+
 /// Decodes the first value in `body`. As in Go, the case of field names does not matter, and `null` is the default. The
 /// fields of `T` must have lower-case names.
-pub(super) fn decode<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, String> {
+pub(super) fn decode<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, BodyError> {
     fn normalized(value: Value) -> Value {
         let Value::Object(fields) = value else { return value };
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
         fields.map(|(name, value)| (name.to_lowercase(), normalized(value))).collect()
     }
-    let first = serde_json::Deserializer::from_slice(body).into_iter().next().ok_or("unexpected end of JSON input")?;
-    match first.map_err(|error| error.to_string())? {
+    let first = serde_json::Deserializer::from_slice(body).into_iter().next().ok_or(BodyError::Empty)?;
+    match first? {
         Value::Null => Ok(T::default()),
-        value @ Value::Object(_) => serde_json::from_value(normalized(value)).map_err(|error| error.to_string()),
-        _ => Err("the body is not a JSON object".to_owned()),
+        value @ Value::Object(_) => Ok(serde_json::from_value(normalized(value))?),
+        _ => Err(BodyError::NotAnObject),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::v2::{Access, Action, Event, Expiry, KeyError, Method, Path, State, TTL_MAX, Watch, Write};
 
-use super::form::Form;
+use super::form::{Form, FormError};
 use super::reply::Failure;
 use super::{Body, ListingBody, Reply, Request, body_bytes_max, json};
 use crate::service::ServerState;
@@ -34,7 +34,7 @@ pub(super) enum Operation {
 /// Checks a request for the decoded `path`. The parameters are checked in etcd's order, so that a request with several
 /// mistakes gets the same error.
 pub(super) fn parse(request: &Request, path: &str, limits: &Limits) -> Result<(Operation, Access), Failure> {
-    let form = form(request, limits).map_err(|cause| Failure::new(210, cause))?;
+    let form = form(request, limits).map_err(|cause| Failure::new(210, cause.to_string()))?;
     let invalid = |code, name: &str| Failure::new(code, format!("invalid value for {name:?}"));
     let index = |name| form.number(name).map(|it| it.filter(|it| *it > 0)).ok_or_else(|| invalid(203, name));
     let flag = |name| form.boolean(name).map(Option::unwrap_or_default).ok_or_else(|| invalid(209, name));
@@ -62,7 +62,7 @@ pub(super) fn parse(request: &Request, path: &str, limits: &Limits) -> Result<(O
         return Err(Failure::new(212, "No TTL value set"));
     }
     if value.len().max(previous_value.map_or(0, str::len)) as u64 > limits.request_bytes_max {
-        return Err(Failure::new(210, TOO_LARGE));
+        return Err(Failure::new(210, FormError::TooLarge.to_string()));
     }
 
     // The permission is checked for the normalized path, because an encoded `..` could otherwise leave a permitted prefix.
@@ -100,15 +100,12 @@ pub(super) fn parse(request: &Request, path: &str, limits: &Limits) -> Result<(O
     Ok((operation, access))
 }
 
-/// The cause of the error for a request that exceeds `--max-request-bytes`. (Go)
-const TOO_LARGE: &str = "http: POST too large";
-
 /// Returns the parameters. Those in the body take precedence over those in the query.
-fn form(request: &Request, limits: &Limits) -> Result<Form, String> {
+fn form(request: &Request, limits: &Limits) -> Result<Form, FormError> {
     let mut form = Form::default();
     if matches!(&request.method[..], "PUT" | "POST") && request.media_type() == "application/x-www-form-urlencoded" {
         if request.body.len() > body_bytes_max(limits) {
-            return Err(TOO_LARGE.to_owned());
+            return Err(FormError::TooLarge);
         }
         form.add(&request.body)?;
     }

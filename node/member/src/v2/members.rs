@@ -137,7 +137,7 @@ fn peer_urls(request: &Request) -> Result<Vec<String>, Reply> {
     if media_type != "application/json" {
         return Err(Reply::error(415, &format!("Bad Content-Type {media_type}, accept application/json")));
     }
-    let Given { peerurls } = json::decode(&request.body).map_err(|error| Reply::error(400, &error))?;
+    let Given { peerurls } = json::decode(&request.body).map_err(|error| Reply::error(400, &error.to_string()))?;
     let urls: Result<Vec<Url>, _> = peerurls.iter().map(|url| url.trim().parse()).collect();
     let mut urls = urls.map_err(|error| Reply::error(400, &error.to_string()))?;
     if urls.is_empty() {
