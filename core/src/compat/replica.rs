@@ -64,7 +64,7 @@ released! {
         StepDown,
         Damaged,
         Wake,
-    }
+    } except io::Input::EtcdFound
 }
 
 released! {

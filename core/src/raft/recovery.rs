@@ -300,9 +300,15 @@ impl Raft {
             },
             _ => return,
         };
-        let is_bootstrapping = self.recovery_state() == RecoveryState::Bootstrapping && self.state_change.is_none();
         // A new cluster consists only of its initial members, so contact from one of them proves nothing.
-        if !is_bootstrapping || from == self.id() || self.log.config().voters.contains_key(&from) {
+        if from != self.id() && !self.log.config().voters.contains_key(&from) {
+            self.note_existing_cluster();
+        }
+    }
+
+    /// Stops the bootstrap, because the cluster already exists. A step must follow.
+    pub(crate) fn note_existing_cluster(&mut self) {
+        if self.recovery_state() != RecoveryState::Bootstrapping || self.state_change.is_some() {
             return;
         }
         if !self.is_restored() {

@@ -72,8 +72,9 @@ const ASK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Exclusion {
     /// The active alarms in this member's applied state.
     alarms: Vec<Alarm>,
-    /// The exclusion alarm that this leader has proposed, with its log index. It is cleared once that index is applied.
-    proposed: Option<(LogIndex, Alarm)>,
+    /// The exclusion alarm that this leader has proposed, with its log index once it is appended. It is cleared when
+    /// that index is applied.
+    proposed: Option<(Option<LogIndex>, Alarm)>,
     /// The result of the latest state hash comparison.
     divergence: Option<Divergence>,
     /// Whether this member's state differs from the majority's or is lost.
@@ -163,7 +164,7 @@ impl Replica {
     /// Records that all entries up to `index` are applied. `alarms` is the new set of active alarms if the entries
     /// changed it.
     pub(super) fn alarms_applied(&mut self, index: LogIndex, alarms: Option<Vec<Alarm>>, out: &mut Vec<Output>) {
-        let is_decided = self.exclusion.proposed.take_if(|(last, _)| *last <= index).is_some();
+        let is_decided = self.exclusion.proposed.take_if(|(last, _)| last.is_some_and(|last| last <= index)).is_some();
         if is_decided || alarms.is_some() {
             alarms.into_iter().for_each(|alarms| self.alarms_changed(alarms));
             self.update_target(out);
@@ -185,10 +186,10 @@ impl Replica {
     /// Proposes the alarm that excludes an incarnation. Raft learns of the exclusion first, because the step that
     /// appends the alarm can also append a configuration.
     fn exclude(&mut self, alarm: Alarm, out: &mut Vec<Output>) {
-        self.exclusion.proposed = Some((LogIndex(u64::MAX), alarm));
+        self.exclusion.proposed = Some((None, alarm));
         self.update_target(out);
         let is_proposed = self.leads() && self.propose_here(Command::RaiseAlarm(alarm), out);
-        self.exclusion.proposed = is_proposed.then(|| (self.raft.status().last, alarm));
+        self.exclusion.proposed = is_proposed.then(|| (Some(self.raft.status().last), alarm));
         self.update_target(out);
     }
 

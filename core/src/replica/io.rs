@@ -72,6 +72,8 @@ pub enum Input {
         /// The peer.
         from: NodeId,
     },
+    /// An etcd answers at the URL of another member, so this member must not bootstrap a new cluster.
+    EtcdFound,
     /// Client requests arrived. The replica answers each with exactly one [`Output::Respond`].
     Requests(Vec<(RequestId, Request)>),
     /// All writes up to and including `write` are on stable storage.

@@ -300,6 +300,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::PeerConnected { from }))]);
     }
 
+    /// Reports that an etcd answers at the URL of another member, which ends a bootstrap.
+    pub(crate) fn etcd_found(&self) {
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::EtcdFound))]);
+    }
+
     /// Reports that this member has opened its stream to a peer.
     pub(crate) fn stream_opened(&self, to: NodeId) {
         self.shared.driver.with(|worker| worker.driver.stream_opened(to));

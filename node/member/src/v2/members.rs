@@ -26,7 +26,7 @@ pub(super) enum Change {
     /// `id` is known once the change is [prepared](Change::prepare).
     Add {
         peer_urls: Vec<String>,
-        id: NodeId,
+        id: Option<NodeId>,
     },
     Update {
         peer_urls: Vec<String>,
@@ -82,7 +82,7 @@ impl Change {
             _ => Err(Reply::error(404, &format!("No such member: {name}"))),
         };
         Ok(match &request.method[..] {
-            "POST" => Self::Add { peer_urls: peer_urls(request)?, id: NodeId(0) },
+            "POST" => Self::Add { peer_urls: peer_urls(request)?, id: None },
             "PUT" => Self::Update { id: id()?, peer_urls: peer_urls(request)? },
             _ => Self::Remove(id()?),
         })
@@ -92,9 +92,9 @@ impl Change {
     pub(super) fn prepare(&mut self, state: &ServerState<'_>) -> Result<replica::io::Request, Status> {
         let request = match self {
             Self::Add { peer_urls, id } => {
-                let request;
-                (request, *id) =
+                let (request, added) =
                     pb::MemberAddRequest { peer_ur_ls: peer_urls.clone(), is_learner: false }.begin(state)?;
+                *id = Some(added);
                 request
             }
             Self::Update { peer_urls, id } => {
@@ -107,7 +107,9 @@ impl Change {
 
     /// Returns the reply for the result of the change.
     pub(super) fn reply(&self, result: Result<(), Status>, state: &ServerState<'_>) -> Reply {
-        let (Self::Add { id, .. } | Self::Update { id, .. } | Self::Remove(id)) = *self;
+        let (Self::Add { id: Some(id), .. } | Self::Update { id, .. } | Self::Remove(id)) = *self else {
+            unreachable!("the change was prepared")
+        };
         let is = |error: Error| result.as_ref().err() == Some(&error.into());
         match (self, &result) {
             (Self::Add { peer_urls, .. }, Ok(())) => {

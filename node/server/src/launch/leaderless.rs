@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::NodeId;
 use quorate_core::raft::Raft;
 use quorate_core::rows::Rows;
 use tracing::warn;
@@ -14,8 +13,6 @@ use crate::peer::etcd::survey::{Surveyor, Witness};
 
 /// How long the member may be without a leader before it logs a warning. Normal elections and starts take less time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// An ID that no member has.
-const NO_MEMBER: NodeId = NodeId(0);
 /// The interval between warnings.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -44,9 +41,8 @@ pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
             let awaited = server.awaited_members();
             let has_etcd = awaited.is_some() && has_etcd_peer(&directory).await;
             if has_etcd {
-                // An etcd is no initial member of this cluster, and contact with such a peer ends the bootstrap.
                 // Otherwise empty members would form a cluster once they had replaced every etcd.
-                server.member.peer_connected(NO_MEMBER);
+                server.member.etcd_found();
             }
             match awaited {
                 Some(_) if has_etcd => warn!(
