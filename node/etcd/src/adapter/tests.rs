@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
-use quorate_core::{ClusterId, Generation, Incarnation, Term, raft};
+use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, Term, raft};
+use quorate_member::driver::Effects;
 
 use super::*;
 use crate::etcd_dir::RawEntry;
-use crate::peer::Kind;
+use crate::peer::{Answer, Kind, Message};
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const OWN: u64 = 1;

@@ -6,6 +6,7 @@ use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission, 
 use quorate_core::command::{Command, Envelope, Origin, Outcome};
 use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
 use quorate_core::format::codec;
+use quorate_core::replica::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -346,3 +347,4 @@ fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
 }
 
 mod allowance;
+mod released;

@@ -200,7 +200,8 @@ proptest! {
         let mut native = log.translated(version);
         for command in commands.into_iter().filter(|command| is_supported(command, version)) {
             let index = LogIndex(native.len() as u64 + 1);
-            native.push(entry(Term(1), index, &log.envelope(user("u", 1), command.clone())));
+            let Envelope { origin, author, .. } = log.envelope(user("u", 1), command.clone());
+native.push(entry(Term(1), index, &Proposal::new(origin.into(), command.clone(), author)));
             log.propose(user("u", 1), command, version);
         }
         let [native, followed] = [native, log.translated(version)].map(|entries| {

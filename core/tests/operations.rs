@@ -1,0 +1,153 @@
+//! Tests the bytes of operations, and that the current and the released types describe the same behavior.
+
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use quorate_core::auth::Author;
+use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::entry::{Entry, Payload, RecoveryState};
+use quorate_core::error::Error;
+use quorate_core::format::codec;
+use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
+use quorate_core::replica::{Request, Response, io};
+use quorate_core::request::PutRequest;
+use quorate_core::rows::MemRows;
+use quorate_core::store::{ReplyLimits, StateHash, Store};
+use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, v2};
+
+use crate::support::{Cluster, MILLI, Member, config};
+
+const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(2), sequence: 3 });
+const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
+
+fn put(key: &'static str, value: Blob) -> Command {
+    Command::Put(PutRequest {
+        key: key.into(),
+        value,
+        lease: None,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })
+}
+
+fn create_role(name: &str) -> v2::Command {
+    v2::Command::Auth(v2::AuthChange::CreateRole(name.into(), v2::Permissions::default()))
+}
+
+fn first_entry(provenance: Provenance, operation: impl Into<Operation>) -> [Entry; 1] {
+    let payload = Payload::Command(codec::encode(&Proposal::new(provenance, operation, Author::Nobody)));
+    [Entry { term: Term(1), index: LogIndex(1), payload }]
+}
+
+fn store() -> Store {
+    Store::load(NodeId(1), &MemRows::default()).unwrap()
+}
+
+#[test]
+fn proposals_keep_their_bytes() {
+    let revoke = || Operation::V3(Command::LeaseRevoke(LeaseId(1)));
+    for (provenance, operation, expected) in [
+        (OWN, revoke(), "01 010203 0502 00"),
+        (OWN, TICK.into(), "01 010203 00 00 06 01010005060e 00 000000 00"),
+        (Provenance::Converted(LogIndex(9)), revoke(), "01 000009 0502 00"),
+        (Provenance::Followed(LogIndex(9)), revoke(), "01 00fdffffffffffffffff09 0502 00"),
+        (Provenance::ViaEtcd { boot_id: BootId(2), sequence: 3 }, revoke(), "01 000203 0502 00"),
+    ] {
+        let proposal = Proposal::new(provenance, operation, Author::Nobody);
+        let bytes = codec::encode(&proposal);
+        assert_eq!(String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))), expected.replace(' ', ""));
+        assert!((0..bytes.len()).all(|end| codec::decode_copying::<Proposal>(&bytes[..end]).is_err()));
+        assert_eq!(codec::decode(bytes.0), Ok(proposal));
+    }
+    assert!(codec::decode_copying::<Operation>(&[codec::VERSION, 250]).is_err(), "no operation has this tag");
+}
+
+proptest! {
+    #[test]
+    fn a_v2_proposal_has_the_bytes_of_an_envelope(length in prop_oneof![230..260_usize, 65_520..65_540_usize]) {
+        let command = create_role(&"r".repeat(length));
+        let envelope = Envelope { origin: OWN.into(), command: (&command).into(), author: Author::Nobody };
+        prop_assert_eq!(codec::encode(&Proposal::new(OWN, command, Author::Nobody)), codec::encode(&envelope));
+    }
+}
+
+#[test]
+fn released_origins_keep_their_meaning() {
+    let index = LogIndex(9);
+    let origins = [
+        OWN.into(),
+        Origin::in_etcd(index),
+        Origin::followed(index, None),
+        Origin::followed(index, Some((BootId(2), 3))),
+    ];
+    assert_eq!(origins.map(Origin::is_in_etcd), [false, true, true, true]);
+    assert_eq!(origins.map(Origin::is_followed), [false, false, true, true]);
+}
+
+#[test]
+fn a_put_is_neither_copied_nor_enlarged_as_an_operation() {
+    assert_eq!((size_of::<Operation>(), size_of::<OperationResult>()), (size_of::<Command>(), size_of::<Outcome>()));
+    let bytes = codec::encode(&Operation::V3(put("k", "value".into())));
+    let Ok(Operation::V3(Command::Put(decoded))) = codec::decode(bytes.0.clone()) else { panic!("it is a put") };
+    assert!(bytes.as_ptr_range().contains(&decoded.value.as_ptr()));
+}
+
+#[test]
+fn the_state_hash_starts_with_the_first_entry_of_a_quorate_leader() {
+    for (provenance, has_started) in [(Provenance::Followed(LogIndex(1)), false), (OWN, true)] {
+        let mut rows = MemRows::default();
+        let batch = store().execute(&first_entry(provenance, put("k", Blob::EMPTY)), &rows);
+        assert_eq!(batch.applied.hash != StateHash::NotStarted, has_started);
+        rows.write(&batch.writes);
+        let loaded = Store::load(NodeId(1), &rows).unwrap();
+        assert_eq!((loaded.view().state_hash(), loaded.hash() != 0), (batch.applied.hash, has_started));
+    }
+}
+
+#[test]
+fn a_result_that_is_too_large_is_done_in_the_released_types() {
+    let (entry, rows, mut stores) = (first_entry(OWN, create_role("r")), MemRows::default(), [store(), store()]);
+    stores.iter_mut().for_each(|store| store.limit_replies(ReplyLimits { each: 0, batch: 0, ..ReplyLimits::NONE }));
+    assert_eq!(stores[0].execute(&entry, &rows).applied.results, [(OWN, Ok(OperationResult::TooLarge))]);
+    assert_eq!(stores[1].apply(&entry, &rows).applied.results, [(OWN.into(), Ok(Outcome::Done))]);
+}
+
+#[test]
+fn the_released_types_carry_a_v2_command_and_its_reply() {
+    let mut cluster = Cluster::with(3, config, &Arc::default()).elected();
+    cluster.run(1000 * MILLI);
+    let at = cluster.follower();
+    let id = cluster.ask(at, Request::Command((&TICK).into()));
+    cluster.run(1000 * MILLI);
+    let Some(Ok(Response::Outcome(outcome))) = cluster.answer(at, id) else { panic!("the tick has failed") };
+    assert_eq!(outcome.to_v2(), Some(v2::Reply::Ticked(true)));
+}
+
+fn member(state: RecoveryState) -> Member {
+    let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
+    Member::new(NodeId(1), config(1), Arc::default(), &voters, state)
+}
+
+#[test]
+fn a_v3_put_of_the_empty_key_never_becomes_a_v2_command() {
+    let (id, mut out) = (RequestId(1), Vec::new());
+    let request = io::Request::Command(put("", codec::encode(&TICK)).into());
+    member(RecoveryState::Normal).replica.handle(Instant(0), io::Input::Requests(vec![(id, request)]), &mut out);
+    assert!(out.contains(&io::Output::Respond { id, result: Err(Error::EmptyKey) }), "{out:?}");
+
+    let batch = store().execute(&first_entry(OWN, put("", "no command".into())), &MemRows::default());
+    assert_eq!(batch.applied.results, [(OWN, Err(Error::EmptyKey))]);
+}
+
+#[test]
+fn an_etcd_ends_a_bootstrap_as_an_unknown_peer_does() {
+    let [etcd, peer, nobody] = [io::Input::EtcdFound, io::Input::PeerConnected { from: NodeId(9) }, io::Input::Wake]
+        .map(|input| {
+            let mut out = Vec::new();
+            member(RecoveryState::Bootstrapping).replica.handle(Instant(0), input, &mut out);
+            out
+        });
+    assert_eq!(etcd, peer);
+    assert_ne!(etcd, nobody);
+}
