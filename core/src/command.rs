@@ -63,7 +63,7 @@ pub enum Command {
     /// Sets a member's name and client URLs. (etcd: publish)
     Publish(Member),
     /// Raises the cluster's feature level once every member supports the new level. Commands up to that level may then
-    /// be proposed. The level is never lowered.
+    /// be proposed. The level is never lowered. As a client's request, it finalizes an upgrade.
     RaiseFeatureLevel(FeatureLevel),
     /// Raises an alarm. Raising an active alarm has no effect. (etcd: Alarm, ACTIVATE)
     RaiseAlarm(Alarm),

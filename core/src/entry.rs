@@ -179,6 +179,7 @@ pub struct Recovered {
 /// count as the first entry.
 pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 
-/// The highest feature level that this build supports. Increment it when you add a command or a peer message, or change
-/// the meaning of one. See [`Operation::level`](crate::operation::Operation::level).
+/// The highest feature level that this build supports. Increment it when you add a command or a peer message that
+/// every member must understand, or change the meaning of one.
+/// See [`Operation::level`](crate::operation::Operation::level).
 pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(4);

@@ -51,7 +51,9 @@ mod waiting;
 pub use crate::compat::{Input, Output, Request, Response};
 pub use compactor::AutoCompaction;
 pub use handover::{Handover, HandoverReason};
-pub use peer::{ChunkAck, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
+pub use peer::{
+    ChunkAck, ExtensionMessage, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId,
+};
 pub use proposal::ttl_min;
 pub use traffic::Traffic;
 
@@ -265,6 +267,9 @@ impl Replica {
         }
         match input {
             io::Input::Receive { from, message } => self.receive(from, message, out),
+            io::Input::ReceiveExtension { message: ExtensionMessage::WantLevel(level), .. } => {
+                self.on_want_level(level)
+            }
             io::Input::Requests(requests) => {
                 for (id, request) in requests {
                     self.request(id, request, out);
@@ -299,6 +304,7 @@ impl Replica {
         }
         self.tick(out);
         self.run_membership(out);
+        self.run_parked(out);
         self.raise_level(out);
         self.flush_proposals(out);
         self.flush_reads(out);
@@ -323,6 +329,7 @@ impl Replica {
         self.publication.leader_changed();
         self.reads.requeue_outstanding();
         self.leader_requests.leader_changed();
+        self.resubmit_parked();
     }
 
     /// Returns the time at which the driver must send [`io::Input::Wake`], unless another input arrives first.
@@ -339,6 +346,7 @@ impl Replica {
             self.leases.deadline(),
             self.keep_alives.deadline(self.applied),
             self.proposals.deadline(),
+            self.level.deadline(),
             self.publication.deadline(),
             self.compactor.deadline(),
             self.exclusion_deadline(),

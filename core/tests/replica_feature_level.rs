@@ -1,11 +1,12 @@
-//! Tests how far the leader raises the cluster's feature level when the replicas run different builds.
+//! Tests when and how far the leader raises the cluster's feature level when the replicas run different builds.
 
 use std::sync::Arc;
 
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
-use quorate_core::replica::{Config, Input, Request};
+use quorate_core::format::codec;
+use quorate_core::replica::{Config, ExtensionMessage, Input, PeerMessage, Request};
 use quorate_core::request::{Member as Info, MemberChange, PutRequest};
 use quorate_core::{FeatureLevel, Incarnation, NodeId};
 
@@ -29,7 +30,38 @@ fn cluster(levels: [u32; 3]) -> Cluster {
     Cluster::with(3, |id| config(id, levels[usize::try_from(id).unwrap() - 1]), &Arc::default())
 }
 
+/// A cluster at level 1 whose members have been upgraded to support these levels.
+fn upgraded(levels: [u32; 3]) -> Cluster {
+    let mut cluster = cluster([1; 3]).elected();
+    (1..).zip(levels).for_each(|(id, level)| cluster.install(NodeId(id), level));
+    assert_eq!(cluster.levels(), [1; 3], "an upgrade alone raises nothing");
+    cluster
+}
+
+/// A put that needs level 2.
+fn long() -> Request {
+    let Request::Command(Command::Put(put)) = put("k", "v") else { unreachable!("it is one") };
+    Request::Command(Command::Put(PutRequest { value: vec![7; 61 << 20].into(), ..put }))
+}
+
+fn finalize(level: u32) -> Request {
+    Request::Command(Command::RaiseFeatureLevel(FeatureLevel(level)))
+}
+
 impl Cluster {
+    /// Replaces a member's build and its disk.
+    fn install(&mut self, id: NodeId, level: u32) {
+        self.members.get_mut(&id).unwrap().config.raft.feature_level_max = FeatureLevel(level);
+        self.rebuild(id, Incarnation(self.now.0));
+        self.run(10_000 * MILLI);
+    }
+
+    fn result(&mut self, at: NodeId, request: Request) -> Result<(), Error> {
+        let id = self.ask(at, request);
+        self.run(5000 * MILLI);
+        self.answer(at, id).expect("answered").clone().map(drop)
+    }
+
     /// The active level on every member that is not cut off.
     fn levels(&self) -> Vec<u32> {
         let reached = self.members.iter().filter(|(id, _)| !self.cut_off.contains(id));
@@ -67,15 +99,11 @@ fn the_level_stays_while_it_is_unknown_what_a_member_supports() {
 
 #[test]
 fn commands_that_older_members_cannot_pass_on_need_level_2() {
-    let long = || {
-        let Request::Command(Command::Put(put)) = put("k", "v") else { unreachable!("it is one") };
-        Request::Command(Command::Put(PutRequest { value: vec![7; 61 << 20].into(), ..put }))
-    };
     for levels in [[1, 2, 2], [2; 3]] {
         let mut cluster = cluster(levels).elected();
         let asked = cluster.follower();
         let id = cluster.ask(asked, long());
-        cluster.run(1000 * MILLI);
+        cluster.run(5000 * MILLI);
         let answer = cluster.answer(asked, id).expect("answered").as_ref().map(|_| ());
         assert_eq!(answer, if levels[0] == 2 { Ok(()) } else { Err(&Error::RequestTooLarge) });
     }
@@ -99,4 +127,63 @@ fn learners_limit_the_level_and_removed_members_do_not() {
         cluster.run(5000 * MILLI);
         assert_eq!(cluster.levels(), [level; 3], "the learner supports {joiner}");
     }
+}
+
+#[test]
+fn finalizing_on_any_member_raises_the_level_once() {
+    for asked in [1, 2, 3].map(NodeId) {
+        let mut cluster = upgraded([4; 3]);
+        let before = cluster.members[&asked].replica.applied_index();
+        for level in [4, 4, 2] {
+            assert_eq!(cluster.result(asked, finalize(level)), Ok(()));
+            assert_eq!(cluster.levels(), [4; 3]);
+        }
+        assert_eq!(cluster.result(asked, finalize(5)), Err(Error::FeatureLevelTooLow));
+        assert_eq!(cluster.members[&asked].replica.applied_index(), before.next());
+    }
+}
+
+#[test]
+fn a_write_raises_the_level_only_as_far_as_it_needs() {
+    let mut cluster = upgraded([4; 3]);
+    for (request, level) in [(put("k", "v"), 1), (long(), 2)] {
+        assert_eq!(cluster.result(cluster.follower(), request), Ok(()));
+        assert_eq!(cluster.levels(), [level; 3]);
+    }
+}
+
+#[test]
+fn a_refused_finalization_does_not_take_effect_later() {
+    let mut cluster = upgraded([4; 3]);
+    let old = cluster.follower();
+    cluster.install(old, 3);
+    assert_eq!(cluster.result(cluster.leader(), finalize(4)), Err(Error::FeatureLevelTooLow));
+    cluster.install(old, 4);
+    assert_eq!(cluster.levels(), [1; 3]);
+}
+
+#[test]
+fn a_member_that_has_just_stopped_prevents_a_raise() {
+    let mut cluster = upgraded([4; 3]);
+    let stopped = cluster.follower();
+    cluster.cut_off.insert(stopped);
+    assert_eq!(cluster.result(cluster.leader(), finalize(4)), Err(Error::FeatureLevelTooLow));
+    assert_eq!(cluster.result(stopped, finalize(4)), Err(Error::NoLeader));
+    assert_eq!(cluster.levels(), [1; 2]);
+}
+
+#[test]
+fn the_size_of_the_requests_that_wait_for_a_level_is_limited() {
+    let (mut cluster, asked) = (upgraded([4, 4, 1]), NodeId(1));
+    let ids = cluster.ask_all(asked, vec![long(); 3]);
+    assert_eq!(cluster.answer(asked, ids[1]), None);
+    assert_eq!(cluster.answer(asked, ids[2]), Some(&Err(Error::TooManyRequests)));
+}
+
+#[test]
+fn older_builds_cannot_mistake_a_request_for_a_level_for_another_message() {
+    let message = ExtensionMessage::WantLevel(FeatureLevel(4));
+    assert_eq!(message.to_frame()[1..], [0x80, 0, 4]);
+    assert!(codec::decode::<PeerMessage>(message.to_frame()).is_err());
+    assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
 }

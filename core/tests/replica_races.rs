@@ -144,12 +144,15 @@ fn requests_beyond_100_000_waiting_ones_are_refused() {
 }
 
 #[test]
-fn a_command_over_60_mebibytes_is_refused_before_the_feature_level_is_raised() {
+fn a_command_over_60_mebibytes_waits_until_the_feature_level_is_raised() {
     let mut cluster = Cluster::with(3, config, &Arc::default());
     let Request::Command(Command::Put(put)) = put("k", "") else { unreachable!() };
     let put = PutRequest { value: Blob::from(vec![0; 60 << 20]), ..put };
     let id = cluster.ask(NodeId(1), Request::Command(Command::Put(put)));
-    assert_eq!(cluster.answer(NodeId(1), id), Some(&Err(Error::RequestTooLarge)));
+    assert_eq!(cluster.answer(NodeId(1), id), None);
+    assert_eq!(cluster.members[&NodeId(1)].replica.memory_for_clients().0, 0, "it is not proposed");
+    cluster.run(5000 * MILLI);
+    assert!(matches!(cluster.answer(NodeId(1), id), Some(Ok(_))));
 }
 
 #[test]

@@ -28,6 +28,7 @@ pub(crate) mod state_damage;
 pub(crate) mod stragglers;
 pub(crate) mod traffic;
 mod transitions;
+pub(crate) mod upgrades;
 
 /// All faults that keep state.
 pub(crate) struct Nemesis {

@@ -12,6 +12,7 @@ use crate::env::{Env, RunStage};
 use crate::final_phase::FinalPhase;
 use crate::host::Host;
 use crate::nemesis::Nemesis;
+use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
@@ -209,6 +210,7 @@ impl World {
 
             // Faults
             Event::ScheduledFault(number) => nemesis.run_scheduled_fault(env, oracles, now, number),
+            Event::Finalize { member } => finalize(env, oracles, now, member),
             Event::LaterFault(fault) => nemesis.apply(env, oracles, now, fault),
             Event::EndFault(end) => nemesis.end_fault(env, now, end),
             Event::DisruptLeader { leader, epoch } => {

@@ -64,7 +64,7 @@ released! {
         StepDown,
         Damaged,
         Wake,
-    } except io::Input::EtcdFound
+    } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. }
 }
 
 released! {
@@ -87,7 +87,7 @@ released! {
         Repaired,
         Excluded,
         OtherCluster { leader: NodeId },
-    }
+    } except io::Output::SendExtension { .. }
 }
 
 impl Replica {
@@ -118,6 +118,7 @@ impl Replica {
 fn collect<R>(out: &mut Vec<Output>, step: impl FnOnce(&mut Vec<io::Output>) -> R) -> R {
     let mut outputs = Vec::new();
     let result = step(&mut outputs);
+    outputs.retain(|output| !matches!(output, io::Output::SendExtension { .. }));
     out.extend(outputs.into_iter().map(Output::from));
     result
 }

@@ -171,13 +171,23 @@ impl Raft {
     /// if this member is not the leader.
     #[must_use]
     pub fn feature_level_supported_by_all(&self) -> Option<FeatureLevel> {
+        self.feature_level_supported_since(0)
+    }
+
+    /// Returns the number of the next heartbeat round, or `None` if this member is not the leader.
+    pub(crate) fn next_round(&self) -> Option<u64> {
+        self.leader.as_ref().map(|leader| leader.round + 1)
+    }
+
+    /// Returns [`Raft::feature_level_supported_by_all`] if every follower has answered heartbeat `round` or a later one.
+    pub(crate) fn feature_level_supported_since(&self, round: u64) -> Option<FeatureLevel> {
         let config = self.log.config();
         let leader = self.leader.as_ref()?;
         let level_max = |id: NodeId| {
             if id == self.id() {
                 return Some(self.config.feature_level_max);
             }
-            let is_recent = |progress: &&Progress| progress.is_recently_active(self.now, &self.config);
+            let is_recent = |it: &&Progress| it.round >= round && it.is_recently_active(self.now, &self.config);
             leader.peers.get(&id).filter(is_recent)?.feature_level_max
         };
         let mut least = self.config.feature_level_max;

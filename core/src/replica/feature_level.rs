@@ -1,39 +1,98 @@
-//! Raising the cluster's feature level, which enables the commands of newer builds.
+//! Raising the cluster's feature level, which enables the operations of newer builds.
 //!
-//! During a rolling upgrade, members run different builds. They use only the features of the oldest build, because no
-//! member proposes a command above the active level ([`Operation::level`]). Members report their highest supported level
-//! in heartbeat replies. Once all of them support a higher level, the leader proposes an entry that raises the active
-//! level.
+//! No member proposes an operation above the active level, so members of different builds work together. A raise locks
+//! older builds out for good, so the leader proposes one only for a new cluster, or if a member asks for it on behalf of
+//! a client (see [`parked`]). Members report their highest supported level in heartbeat replies.
 //!
 //! A member that does not support the new level stops before it applies that entry (see [`crate::store::TooNew`]). This
 //! happens if an older build is added or reinstalled after the leader's check.
 
+mod parked;
+
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use self::parked::Parked;
 use super::Replica;
 use super::io::Output;
+use crate::auth::Author;
 use crate::command::Command;
 use crate::error::Error;
 use crate::format::codec;
 use crate::operation::{Operation, Proposal};
-use crate::{Blob, FeatureLevel, Term};
+use crate::{Blob, FeatureLevel, Instant, Term};
 
+/// The level of a cluster that was just created, restored or migrated from etcd. No release stays at this level, so
+/// there is nothing to roll back to.
+const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
+/// The lowest feature level at which an encoded proposal may be larger than [`SHORT_BYTES_MAX`].
+const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
 /// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
 const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
-/// The lowest feature level at which an encoded command may be larger than [`SHORT_BYTES_MAX`].
-const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
-/// The largest encoded command that members without [`LONG_COMMANDS`] support can send to each other. A client request
+/// The highest level that a client's write can activate. Levels are cumulative, so this must stay below any level that
+/// only the operator may activate, such as one that changes the storage format.
+const ON_DEMAND_MAX: FeatureLevel = FeatureLevel(4);
+
+/// The largest encoded proposal that members without [`LONG_COMMANDS`] support can send to each other. A client request
 /// of 24 MiB never exceeds this size when encoded.
 const SHORT_BYTES_MAX: usize = 60 << 20;
+/// An upper bound for the encoded size of a proposal's provenance.
+const PROVENANCE_BYTES_MAX: usize = 32;
+
+impl Operation {
+    /// Returns the level to which a cluster at level `active` must rise for this request of `author`, if any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_level(&self, author: &Author, active: FeatureLevel) -> Option<FeatureLevel> {
+        let is_long = || codec::encoded_len(&(self, author)) + PROVENANCE_BYTES_MAX > SHORT_BYTES_MAX;
+        let needed = match self {
+            Self::V3(Command::RaiseFeatureLevel(level)) => *level,
+            _ if active < LONG_COMMANDS && is_long() => self.level().max(LONG_COMMANDS),
+            _ => self.level(),
+        };
+        (needed > active).then_some(needed)
+    }
+
+    /// Returns whether a client that sends this operation finalizes an upgrade. Such a request only waits for its level,
+    /// and is never proposed, because only the leader knows which levels the members support.
+    pub(super) fn finalizes_upgrade(&self) -> bool {
+        matches!(self, Self::V3(Command::RaiseFeatureLevel(_)))
+    }
+}
+
+/// Checks that every member has the memory to decode `proposal`.
+///
+/// # Errors
+/// [`Error::RequestTooLarge`].
+pub(super) fn check_encoded(proposal: &Blob) -> Result<(), Error> {
+    // Decoding does not copy values, so it is slow only for a txn with very many operations.
+    let is_decoded = || codec::decode::<Proposal>(proposal.0.clone()).is_ok();
+    if proposal.len() <= SHORT_BYTES_MAX || is_decoded() { Ok(()) } else { Err(Error::RequestTooLarge) }
+}
 
 /// This member's view of the cluster's feature level.
 #[derive(Debug, Default)]
 pub(super) struct ClusterLevel {
     /// The level in this member's applied state.
     active: FeatureLevel,
+    /// The requests of this member's clients that wait for each level.
+    parked: BTreeMap<FeatureLevel, Parked>,
+    /// The levels that members have asked this leader for.
+    wanted: BTreeMap<FeatureLevel, Wanted>,
     /// The level that this member last proposed as leader, and the term in which it did so. The proposal needs no retry
     /// within that term, because it is in the log and will commit unless the term ends.
     proposed: Option<(Term, FeatureLevel)>,
+}
+
+/// A member's request to the leader for a level.
+#[derive(Debug)]
+struct Wanted {
+    term: Term,
+    /// The first heartbeat round after the request. Earlier replies do not count, because their sender may have been
+    /// stopped for a rollback since.
+    round: u64,
+    /// The time at which the request lapses, so that it cannot take effect long after its client was refused.
+    until: Instant,
 }
 
 impl ClusterLevel {
@@ -52,43 +111,44 @@ impl ClusterLevel {
         self.active >= FOLLOWERS_READ_INDEX
     }
 
-    /// Checks that the active feature level allows `operation`.
-    ///
-    /// # Errors
-    /// [`Error::FeatureLevelTooLow`] if some member might not support the command.
-    pub(super) fn check(&self, operation: &Operation) -> Result<(), Error> {
-        if operation.level() > self.active { Err(Error::FeatureLevelTooLow) } else { Ok(()) }
-    }
-
-    /// Checks that every member can handle the size of the encoded `command`.
-    ///
-    /// # Errors
-    /// [`Error::RequestTooLarge`] if some member might not accept a command of this size, or might not have the memory
-    /// to decode it.
-    pub(super) fn check_encoded(&self, command: &Blob) -> Result<(), Error> {
-        let is_short = command.len() <= SHORT_BYTES_MAX;
-        // Decoding does not copy values, so it is slow only for a txn with very many operations.
-        let is_decoded = || codec::decode::<Proposal>(command.0.clone()).is_ok();
-        if is_short || self.active >= LONG_COMMANDS && is_decoded() { Ok(()) } else { Err(Error::RequestTooLarge) }
+    pub(super) fn deadline(&self) -> Instant {
+        self.parked.values().map(Parked::deadline).min().unwrap_or(Instant::FAR)
     }
 }
 
 impl Replica {
-    /// Proposes to raise the feature level to the highest level that all members support.
+    /// Handles a member's request for `level`. Only a leader takes note of it.
+    pub(super) fn on_want_level(&mut self, level: FeatureLevel) {
+        if let Some(round) = self.raft.next_round() {
+            let until = self.now + self.config.raft.election_timeout;
+            self.level.wanted.entry(level).or_insert(Wanted { term: self.status.term, round, until });
+        }
+    }
+
+    /// Proposes to raise the feature level, if that is wanted and all members support it.
     ///
-    /// Does nothing unless this member is the leader and has applied an entry of its own term. Only then does it know
+    /// Proposes nothing unless this member is the leader and has applied an entry of its own term. Only then does it know
     /// the active level, because it has applied every raise by earlier leaders.
     pub(super) fn raise_level(&mut self, out: &mut Vec<Output>) {
         let (term, own) = (self.status.term, self.config.raft.feature_level_max);
+        self.level.wanted.retain(|_, wanted| wanted.term == term && self.now < wanted.until);
         if own <= self.level.active || !self.has_applied_own_term() {
             return;
         }
-        let supported = self.raft.feature_level_supported_by_all();
-        let Some(level) = supported.filter(|level| *level > self.level.active) else { return };
-        let is_proposed = self.level.proposed.is_some_and(|(at, proposed)| at == term && proposed >= level);
-        if !is_proposed && self.propose_here(Command::RaiseFeatureLevel(level), out) {
+        let current = self.level.proposed.filter(|(at, _)| *at == term).map_or(self.level.active, |(_, level)| level);
+        let target =
+            if current == NEW_CLUSTER { self.raft.feature_level_supported_by_all() } else { self.confirmed_level() };
+        if let Some(level) = target.filter(|level| *level > current)
+            && self.propose_here(Command::RaiseFeatureLevel(level), out)
+        {
             reach!(LevelRaised);
             self.level.proposed = Some((term, level));
         }
+    }
+
+    /// Returns the highest wanted level for which all members have reported their support since the request.
+    fn confirmed_level(&self) -> Option<FeatureLevel> {
+        let mut wanted = self.level.wanted.iter().rev();
+        wanted.find_map(|(&level, it)| (self.raft.feature_level_supported_since(it.round)? >= level).then_some(level))
     }
 }

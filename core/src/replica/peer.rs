@@ -3,10 +3,12 @@
 use alloc::vec::Vec;
 
 use bincode::{Decode, Encode};
+use bytes::Bytes;
 
 use crate::blob::Source;
 use crate::entry::Configuration;
-use crate::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
+use crate::format::codec;
+use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
 
 /// A message from one member to another. It can be lost, duplicated or reordered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -105,6 +107,32 @@ impl PeerMessage {
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Snapshot(_) | Self::Forward { .. })
+    }
+}
+
+/// A message between members that is newer than the released [`PeerMessage`]. A build that does not know it logs a
+/// warning and drops it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum ExtensionMessage {
+    /// Asks the leader to raise the cluster to this feature level.
+    WantLevel(FeatureLevel),
+}
+
+impl ExtensionMessage {
+    /// Starts the frame, where a [`PeerMessage`] has the number of its variant.
+    const TAG: u32 = 128;
+
+    /// Returns the frame that carries this message.
+    #[must_use]
+    pub fn to_frame(&self) -> Bytes {
+        codec::encode(&(Self::TAG, self)).into()
+    }
+
+    /// Returns the message in `frame`, or `None` if the frame holds anything else.
+    #[must_use]
+    pub fn from_frame(frame: Bytes) -> Option<Self> {
+        codec::decode::<(u32, Self)>(frame).ok().filter(|(tag, _)| *tag == Self::TAG).map(|(_, message)| message)
     }
 }
 

@@ -9,13 +9,14 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::io::Output;
+use super::feature_level::check_encoded;
+use super::io::{Output, Response};
 use super::{Config, PeerMessage, Replica, raft};
 use crate::auth::Author;
-use crate::command::{Command, Origin};
+use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
 use crate::format::codec;
-use crate::operation::{Operation, Proposal, Provenance};
+use crate::operation::{Operation, OperationResult, Proposal, Provenance};
 use crate::request::Lease;
 use crate::rng::Rng;
 use crate::{Blob, BootId, Instant, LeaseId, NodeId, RequestId, Ttl};
@@ -36,7 +37,7 @@ const BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// The size limit for proposals that clients are waiting for, and separately for queued proposals. New proposals are
 /// rejected once either total reaches the limit.
-const WAITING_BYTES_MAX: u64 = 64 << 20;
+pub(super) const WAITING_BYTES_MAX: u64 = 64 << 20;
 /// Commands of at most [`SMALL_COMMAND_BYTES`] may exceed [`WAITING_BYTES_MAX`] by this many bytes, so that a flood of
 /// large commands does not get them rejected.
 const SMALL_RESERVE_BYTES: u64 = 16 << 20;
@@ -345,8 +346,11 @@ impl Replica {
             }
             *lease = self.complete_lease(*lease);
         }
-        if let Err(error) = self.level.check(&operation) {
-            return self.respond(id, Err(error), out);
+        if let Some(level) = operation.missing_level(&author, self.level.active()) {
+            return self.park(id, author, operation, level, out);
+        }
+        if operation.finalizes_upgrade() {
+            return self.respond(id, Ok(Response::Outcome(OperationResult::V3(Outcome::Done))), out);
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
         let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full();
@@ -359,7 +363,7 @@ impl Replica {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         let (sequence, bytes) = self.proposals.encode(author, operation);
-        if let Err(error) = self.level.check_encoded(&bytes) {
+        if let Err(error) = check_encoded(&bytes) {
             return self.respond(id, Err(error), out);
         }
         self.proposals.waiting_bytes += bytes.len() as u64;
@@ -396,7 +400,7 @@ impl Replica {
     pub(super) fn propose_here(&mut self, operation: impl Into<Operation>, out: &mut Vec<Output>) -> bool {
         assert!(self.leads(), "only a leader proposes for itself");
         let operation = operation.into();
-        if self.level.check(&operation).is_err() || self.follows_etcd() {
+        if operation.level() > self.level.active() || self.follows_etcd() {
             return false;
         }
         let (sequence, bytes) = self.proposals.encode(Author::Member, operation);

@@ -8,7 +8,7 @@ use quorate_core::command::Command;
 use quorate_core::entry::{Configuration, Entry, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::raft::{self, Role};
-use quorate_core::replica::{Config, Input, Output, PeerMessage, Replica, Request, Response, SnapshotId};
+use quorate_core::replica::{Config, Input, Output, PeerMessage, Replica, Request, Response, SnapshotId, io};
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{Members, Store};
@@ -230,14 +230,20 @@ impl Cluster {
         member.writes.clear();
     }
 
-    pub(crate) fn step(&mut self, at: NodeId, input: Input) {
+    pub(crate) fn step(&mut self, at: NodeId, input: impl Into<io::Input>) {
         self.steps += 1;
         assert!(self.steps < 100_000, "member {at} takes steps without end at {:?}", self.now);
         let mut outputs = Vec::new();
-        self.members.get_mut(&at).expect("a member").replica.step(self.now, input, &mut outputs);
+        self.members.get_mut(&at).expect("a member").replica.handle(self.now, input.into(), &mut outputs);
         for output in outputs {
+            if let io::Output::SendExtension { to, message } = output {
+                if !self.cut_off.contains(&at) && !self.cut_off.contains(&to) {
+                    self.step(to, io::Input::ReceiveExtension { from: at, message });
+                }
+                continue;
+            }
             let member = self.members.get_mut(&at).expect("a member");
-            match output {
+            match output.into() {
                 Output::Send { to, message: message @ PeerMessage::Snapshot(_) } if !self.snapshot_delay.is_zero() => {
                     self.delayed.push_back((self.now + self.snapshot_delay, at, to, message));
                 }

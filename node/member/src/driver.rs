@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
 use quorate_core::{Instant, NodeId, RequestId};
 
 pub use crate::compat::driver::{Effects, Event};
@@ -92,11 +92,16 @@ impl Driver {
             match event {
                 io::Event::Request(id, request) => self.requests.push((id, request)),
                 io::Event::Input(input) => self.replica.handle(now, input, &mut self.outputs),
-                io::Event::Frame(from, bytes) => match codec::decode::<PeerMessage>(bytes) {
+                io::Event::Frame(from, bytes) => match codec::decode::<PeerMessage>(bytes.clone()) {
                     Ok(message) => {
                         self.replica.handle(now, Input::Receive { from, message }, &mut self.outputs);
                     }
-                    Err(error) => effects.malformed.push((from, error)),
+                    Err(error) => match ExtensionMessage::from_frame(bytes) {
+                        Some(message) => {
+                            self.replica.handle(now, Input::ReceiveExtension { from, message }, &mut self.outputs)
+                        }
+                        None => effects.malformed.push((from, error)),
+                    },
                 },
             }
         }

@@ -87,10 +87,6 @@ async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) 
                 Event::PasswordChecked(server.v2_passwords.matches(&server.authenticator, password, hash).await)
             }
             Step::HashPassword(password) => Event::Hashed(server.authenticator.hash(&password).await),
-            Step::Pause(duration) => {
-                tokio::time::sleep(duration).await;
-                Event::Resumed
-            }
             Step::Report(report) => return Ok(statistics::page(report, api)),
             Step::Reply(reply) => {
                 if call.is_read() {

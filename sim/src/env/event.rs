@@ -68,6 +68,8 @@ pub(crate) enum Event {
     IsolateLeader { leader: usize, epoch: u64 },
     /// A fault begins that a nemesis drew earlier.
     LaterFault(Fault),
+    /// The operator asks this member to finalize an upgrade.
+    Finalize { member: usize },
     /// A process is started, if the machine is still in this epoch.
     Start { member: usize, epoch: u64 },
     /// A member with the data of a former cluster takes its next step.

@@ -95,15 +95,12 @@ impl Host<'_> {
         match it.call.advance(event, &process.server_state()) {
             Step::Request(request) => {
                 if let Request::Command(Operation::V2(command)) = &request {
+                    self.oracles.level.observe_request(v2::LEVEL);
                     self.oracles.v2().observe_proposal(codec::encode(command), &it.sent);
                     it.proposed = Some(codec::encode(command));
                 }
                 let id = process.submit(request);
                 process.v2.asked.insert(id, Some(it));
-            }
-            Step::Pause(span) => {
-                let at = now + Nanos::try_from(span.as_nanos()).expect("a short pause");
-                self.push_v2_task(at, member, Task::Resume(it, handlers::io::Event::Resumed));
             }
             Step::Reply(reply) => {
                 process.v2.calls -= 1;

@@ -4,10 +4,11 @@ use quorate_core::FeatureLevel;
 use quorate_core::rng::Rng;
 
 use super::state_damage::{diverge, lose_state, rot_state};
+use super::upgrades::install;
 use crate::devices::network::Quality;
 use crate::env::Env;
 use crate::env::event::{Event, FaultEnd, queue};
-use crate::env::machine::{CrashKind, Machine};
+use crate::env::machine::CrashKind;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
 use crate::plan::schedule::Fault;
@@ -33,14 +34,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
     };
     match fault {
         Fault::Kill { member, down } => env.kill(now, member, down, CrashKind::Process),
-        Fault::Upgrade { member, level, down } if may_upgrade(env, member, FeatureLevel(level)) => {
-            let machine = &mut env.machines[member];
-            machine.supported_level = FeatureLevel(level);
-            machine.advertised_level = machine.advertised_level.max(machine.supported_level);
-            env.totals.upgrades += 1;
-            env.stop_gracefully(now, member, down);
-        }
-        Fault::Upgrade { .. } => {}
+        Fault::Upgrade { member, level, down } => install(env, oracles, now, member, FeatureLevel(level), down),
         Fault::Power { member, down } => env.kill(now, member, down, CrashKind::Power),
         Fault::Wipe { member, down } if may_lose_disk(env, &oracles.membership, member) => {
             destroy_log(env, oracles, now, member, down, CrashKind::DiskLost)
@@ -142,23 +136,11 @@ pub(crate) fn destroy_log(
     }
 }
 
-/// Whether every member will support the cluster's feature level after this machine gets a build of `level`. The
-/// cluster's level may rise to the lowest level that any machine has ever advertised. No member downgrades while
-/// the membership changes, because the member that holds the level down may be removed.
-fn may_upgrade(env: &Env, member: usize, level: FeatureLevel) -> bool {
-    if env.setup.churn.is_some() && level < env.machines[member].supported_level {
-        return false;
-    }
-    let after = env.members().into_iter().map(|other| {
-        let Machine { supported_level: build, advertised_level: advertised, .. } = env.machines[other];
-        if other == member { (level, advertised.max(level)) } else { (build, advertised) }
-    });
-    let (builds, advertised): (Vec<_>, Vec<_>) = after.unzip();
-    builds.iter().min() >= advertised.iter().min()
-}
-
 /// Ends every fault permanently.
 pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
+    if env.totals.upgrades > 0 && !env.is_healed {
+        env.events.push(now, queue::NEMESIS, Event::Finalize { member: 0 });
+    }
     env.is_healed = true;
     let quality = Quality { delay_min: 200_000, delay_tail: 100_000, ..Quality::HEALTHY };
     // Resetting the network ends all cuts now, and their scheduled ends are ignored.

@@ -2,12 +2,13 @@
 //! - The level depends only on the log, and every state that a member publishes has the correct level.
 //! - The level never decreases. It never exceeds the level that any current member, including learners, supported at
 //!   its last start. Therefore only a removed member can be forced to stop because its build is too old.
+//! - After a new cluster's first raise, the level rises only to a level that a write or the operator has asked for.
 //! - The log has no v2 command before the level that introduced them.
 //!
-//! `oracles/liveness.rs` checks that, after the faults end, the level rises to the highest one that all members
-//! support.
+//! `oracles/liveness.rs` checks that, after the faults end, finalizing raises the level to the highest one that all
+//! members support.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
@@ -27,6 +28,8 @@ pub struct Level {
     members: Vec<NodeId>,
     /// The highest level that the current build of each member supports.
     supported: BTreeMap<NodeId, FeatureLevel>,
+    /// The levels that writes and finalizations have asked for.
+    requested: BTreeSet<FeatureLevel>,
 }
 
 impl Level {
@@ -38,6 +41,7 @@ impl Level {
             next: LogIndex(1),
             members: members.collect(),
             supported: BTreeMap::new(),
+            requested: BTreeSet::new(),
         }
     }
 
@@ -50,6 +54,32 @@ impl Level {
     /// A member starts with a build that supports `level`.
     pub fn observe_start(&mut self, id: NodeId, level: FeatureLevel) {
         self.supported.insert(id, level);
+    }
+
+    /// Records that a member has received a request that needs `level`.
+    pub(crate) fn observe_request(&mut self, level: FeatureLevel) {
+        self.requested.insert(level);
+    }
+
+    /// Returns the level after the last committed entry.
+    pub(crate) fn committed(&self) -> FeatureLevel {
+        self.at(self.next)
+    }
+
+    /// Returns whether the cluster has no reason so far to exceed `level`, whichever builds its members run.
+    pub(crate) fn allows_rollback_to(&self, level: FeatureLevel) -> bool {
+        self.times_raised() > 0 && self.committed() <= level && self.requested.last().is_none_or(|last| *last <= level)
+    }
+
+    /// Checks that every raise except a new cluster's first was requested.
+    pub(crate) fn check_requested(&self) -> Verdict {
+        match self.versions.iter().skip(2).find(|(_, level)| !self.requested.contains(level)) {
+            Some((index, level)) => {
+                Err(Oracle::Level
+                    .violation(format!("index {index} raises the feature level to {level} without a request")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks the level changes in these committed entries.
@@ -167,6 +197,17 @@ mod tests {
         let mut level = cluster();
         level.check_commit(&[config(1, &[1], &[]), raise(2, 2)]).unwrap();
         assert!(level.check_commit(&[raise(3, 2)]).is_err(), "it is so already");
+    }
+
+    #[test]
+    fn only_the_first_raise_needs_no_request() {
+        let mut level = cluster();
+        level.check_commit(&[raise(1, 1)]).unwrap();
+        level.check_requested().unwrap();
+        level.check_commit(&[config(2, &[1], &[]), raise(3, 2)]).unwrap();
+        assert!(level.check_requested().is_err());
+        level.observe_request(FeatureLevel(2));
+        level.check_requested().unwrap();
     }
 
     #[test]

@@ -157,6 +157,7 @@ impl Oracles {
                     self.consensus.check_commit(member, term, &entries)?;
                     self.membership.check_commit(&entries)?;
                     self.level.check_commit(&entries)?;
+                    self.level.check_requested()?;
                     self.check_committed_entries(env, now, &entries)?;
                 }
                 Committed::Snapshot(index) => self.consensus.check_snapshot_install(member, index)?,

@@ -70,7 +70,7 @@ impl Adapter {
         let own = turn.own();
         let converted = turn.effects.frames.extract_if(earlier.., |frame| {
             let is_for_etcd = self.peers.is_etcd(frame.to);
-            let message = is_for_etcd.then(|| codec::decode(frame.bytes.clone()).expect("the driver encoded it"));
+            let message = is_for_etcd.then(|| codec::decode(frame.bytes.clone()).ok()).flatten();
             // An etcd has no stream for any other frame. But Quorate may have replaced it since it was last heard.
             let Some(output) = message.and_then(|message| self.convert(own, frame.to, message)) else { return false };
             turn.out.push(output);

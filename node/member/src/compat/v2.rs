@@ -2,39 +2,50 @@
 
 use std::time::Duration;
 
-use quorate_core::released;
 use quorate_core::replica::{Request, Response};
 
 use crate::service::ServerState;
 use crate::status::Status;
 use crate::v2::{Call, Reply, Report, io};
 
-released! {
-    #[derive(Clone, Debug)]
-    enum Step for io::Step {
-        Request(request: Request = request.into()),
-        CheckPassword { password: String, hash: String },
-        HashPassword(password: String),
-        Pause(duration: Duration),
-        Report(report: Report),
-        Reply(reply: Reply),
-    }
+/// The form of [`io::Step`] in release 0.1.0. A call no longer pauses.
+#[allow(missing_docs)]
+#[derive(Clone, Debug)]
+pub enum Step {
+    Request(Request),
+    CheckPassword { password: String, hash: String },
+    HashPassword(String),
+    Pause(Duration),
+    Report(Report),
+    Reply(Reply),
 }
 
-released! {
-    #[derive(Clone, Debug)]
-    enum Event for io::Event {
-        Received,
-        Answered(answer: Result<Response, Status> = answer.map(Into::into)),
-        PasswordChecked(matches: bool),
-        Hashed(hash: Result<String, Status>),
-        Resumed,
-    }
+/// The form of [`io::Event`] in release 0.1.0.
+#[allow(missing_docs)]
+#[derive(Clone, Debug)]
+pub enum Event {
+    Received,
+    Answered(Result<Response, Status>),
+    PasswordChecked(bool),
+    Hashed(Result<String, Status>),
+    Resumed,
 }
 
 impl Call {
     /// Handles `event`, and returns the next step. `state` is the member's state after the event.
     pub fn step(&mut self, event: Event, state: &ServerState<'_>) -> Step {
-        self.advance(event.into(), state).into()
+        let event = match event {
+            Event::Received | Event::Resumed => io::Event::Received,
+            Event::Answered(answer) => io::Event::Answered(answer.map(Into::into)),
+            Event::PasswordChecked(matches) => io::Event::PasswordChecked(matches),
+            Event::Hashed(hash) => io::Event::Hashed(hash),
+        };
+        match self.advance(event, state) {
+            io::Step::Request(request) => Step::Request(request.into()),
+            io::Step::CheckPassword { password, hash } => Step::CheckPassword { password, hash },
+            io::Step::HashPassword(password) => Step::HashPassword(password),
+            io::Step::Report(report) => Step::Report(report),
+            io::Step::Reply(reply) => Step::Reply(reply),
+        }
     }
 }

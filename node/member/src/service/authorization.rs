@@ -81,7 +81,7 @@ pub struct Authorization {
 enum Awaited {
     /// The call's own request.
     Request,
-    /// A read index: the published state refuses the caller, but may be behind.
+    /// A read index: the published state may be behind, and it refuses the caller or the request raises the feature level.
     Confirmation,
     /// A read index: the command was refused with this when it was applied, because users or roles had changed. This
     /// member does not know that change yet.
@@ -109,8 +109,8 @@ impl Authorization {
             return io::Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
         }
         match authorizer.authorize(self.request.as_ref()) {
-            Ok(author) => self.authorized(author),
-            Err(_) => {
+            Ok(author) if !self.raises_level(&author, authorizer.view) => self.authorized(author),
+            _ => {
                 self.awaited = Awaited::Confirmation;
                 io::Next::Request(Request::ReadIndex)
             }
@@ -165,6 +165,12 @@ impl Authorization {
             command.set_password_hash(hash);
         }
         self.next_request()
+    }
+
+    /// Returns whether the request raises the feature level. That happens before its command is applied and cannot be
+    /// undone, so an outdated permission must not allow it.
+    fn raises_level(&self, author: &Author, view: &View) -> bool {
+        matches!(&self.request, Some(Request::Command(it)) if it.missing_level(author, view.feature_level()).is_some())
     }
 
     fn authorized(&mut self, author: Author) -> io::Next {
@@ -239,6 +245,20 @@ mod tests {
                 Err(refusal) => assert!(!is_behind && refusal == Error::InvalidAuthToken.into()),
             }
         }
+    }
+
+    #[test]
+    fn an_outdated_permission_does_not_raise_the_feature_level() {
+        let view = Store::load(NodeId(1), &MemRows::default()).unwrap().view();
+        let is_revoked = Cell::new(false);
+        let author = || if is_revoked.get() { Err(Error::InvalidAuthToken) } else { Ok(user("root")) };
+        let authorizer = Authorizer { access: Access::Beforehand(Need::Root), view: &view, author };
+        let finalize = Request::Command(Command::RaiseFeatureLevel(quorate_core::entry::FEATURE_LEVEL).into());
+        let mut authorization = Authorization::new(Some(finalize), false, false);
+        assert!(matches!(authorization.begin(&authorizer), io::Next::Request(Request::ReadIndex)));
+        is_revoked.set(true);
+        let refusal = authorization.resume(Ok(Response::Readable), &authorizer).err();
+        assert_eq!(refusal, Some(Error::InvalidAuthToken.into()));
     }
 
     #[test]

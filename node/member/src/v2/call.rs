@@ -1,7 +1,6 @@
 //! One request from its arrival to its reply: authentication, the quota, consensus.
 
 use std::mem;
-use std::time::Duration;
 
 use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
@@ -16,10 +15,6 @@ use super::{Credentials, Reply, Request, keys, users};
 use crate::service::{ServerState, check_not_diverged, write_reply_too_large};
 use crate::status::Status;
 use crate::wire::Limits;
-
-/// A new cluster raises its feature level shortly after it begins to serve. A write waits for that this many times.
-const PAUSES_MAX: u32 = 40;
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// The purpose of the step that the call waits for.
 #[derive(Clone, Debug)]
@@ -43,7 +38,6 @@ pub struct Call {
     credentials: Credentials,
     wall_clock: i64,
     awaited: Awaited,
-    pauses: u32,
 }
 
 impl Call {
@@ -51,7 +45,7 @@ impl Call {
     #[must_use]
     pub fn new(request: Request, limits: &Limits) -> Self {
         let (route, Request { credentials, wall_clock, .. }) = (Route::of(&request, limits), request);
-        Self { route, credentials, wall_clock, awaited: Awaited::Result, pauses: 0 }
+        Self { route, credentials, wall_clock, awaited: Awaited::Result }
     }
 
     /// Returns whether the request reads keys, and is not a watch.
@@ -97,7 +91,6 @@ impl Call {
                 }
                 self.propose(false, state)
             }
-            (Event::Resumed, _) => self.propose(false, state),
             (Event::Answered(answer), Awaited::Quota) => answer.and_then(|_| self.propose(true, state)),
             (Event::Answered(_), Awaited::Alarm) => Err(Error::NoSpace.into()),
             (Event::Answered(answer), _) => self.finish(answer, state).map(Step::Reply),
@@ -167,10 +160,6 @@ impl Call {
     /// Proposes the operation's command, unless it exceeds the quota. `is_current` says that a read index has confirmed
     /// `state`.
     fn propose(&mut self, is_current: bool, state: &ServerState<'_>) -> Result<Step, Status> {
-        if state.view.feature_level() < v2::LEVEL && self.pauses < PAUSES_MAX {
-            self.pauses += 1;
-            return Ok(Step::Pause(PAUSE));
-        }
         let command = match &self.route.operation {
             Operation::ChangeUsers(change) => v2::Command::Auth(change.clone()),
             Operation::Keys(keys::Operation::Write { write, .. }) => v2::Command::Write(write.clone()),

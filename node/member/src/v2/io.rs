@@ -1,7 +1,5 @@
 //! The inputs and outputs of a [`Call`](super::Call).
 
-use std::time::Duration;
-
 use quorate_core::replica::io::{Request, Response};
 
 use super::{Reply, Report};
@@ -21,8 +19,6 @@ pub enum Step {
     },
     /// Hash this password, and report [`Event::Hashed`].
     HashPassword(String),
-    /// Wait this long, and report [`Event::Resumed`].
-    Pause(Duration),
     /// Answer with this page. The call is over.
     Report(Report),
     /// Send this reply. The call is over.
@@ -40,6 +36,4 @@ pub enum Event {
     PasswordChecked(bool),
     /// The hash of the password.
     Hashed(Result<String, Status>),
-    /// The pause is over.
-    Resumed,
 }

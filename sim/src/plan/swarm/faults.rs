@@ -244,23 +244,24 @@ fn rolling_restarts(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFau
 }
 
 /// Restarts members one by one with a build that supports the next feature level. Some upgrades stop halfway, and are
-/// later rolled back or resumed.
+/// later resumed. Others are rolled back, even after the last member.
 fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
     let (rng, mut faults) = (&mut stream(setup.seed, Stream::Upgrade, 0), Vec::new());
     let (mut at, mut level) = (begin + micros(rng, 20 * SECOND), setup.first_level().0);
+    let rollbacks = &mut stream(setup.seed, Stream::Upgrade, 1);
     while setup.classes.upgrade && at < end {
         let (down, pause) = (MILLI * (1 + rng.below(1_000)), setup.knobs.election / 10 * (1 + rng.below(60)));
         let order = shuffled(rng, setup.machines());
         let is_complete = rng.chance(1, 2);
         let upgraded = if is_complete { order.len() } else { draw_below(rng, order.len()) };
-        let is_rolled_back = !is_complete && rng.chance(1, 2);
+        let is_rolled_back = if is_complete { rollbacks.chance(1, 2) } else { rng.chance(1, 2) };
         let upgrade = order[..upgraded].iter().map(|member| (*member, level + 1));
         let rollback = order[..upgraded].iter().map(|member| (*member, level)).filter(|_| is_rolled_back);
         for (member, level) in upgrade.chain(rollback) {
             faults.push(ScheduledFault { at: at / MICRO * MICRO, fault: Fault::Upgrade { member, level, down } });
             at += down + pause;
         }
-        level += u32::from(is_complete);
+        level += u32::from(is_complete && !is_rolled_back);
         at += micros(rng, 20 * SECOND);
     }
     faults.retain(|fault| fault.at < end);

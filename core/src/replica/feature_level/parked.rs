@@ -1,0 +1,118 @@
+//! Client requests that wait for a higher feature level.
+//!
+//! The member asks the leader for that level, and resumes the requests once it has applied the raise. The leader sends no
+//! reply, and one of release 0.1.0 cannot read the message. So a request is refused if the level has not risen within half
+//! of the request timeout.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::ON_DEMAND_MAX;
+use crate::auth::Author;
+use crate::error::Error;
+use crate::format::codec;
+use crate::operation::Operation;
+use crate::replica::io::Output;
+use crate::replica::proposal::WAITING_BYTES_MAX;
+use crate::replica::{ExtensionMessage, Replica};
+use crate::{FeatureLevel, Instant, RequestId};
+
+/// The requests that wait for one level.
+#[derive(Debug)]
+pub(super) struct Parked {
+    /// The requests in order of arrival.
+    requests: VecDeque<ParkedRequest>,
+    /// The total encoded size of their operations.
+    bytes: u64,
+    /// The time at which the leader is asked next.
+    ask_at: Instant,
+    /// The pause after that attempt. It doubles until another request arrives.
+    pause: Duration,
+}
+
+#[derive(Debug)]
+struct ParkedRequest {
+    id: RequestId,
+    author: Author,
+    operation: Operation,
+    refuse_at: Instant,
+}
+
+impl Parked {
+    pub(super) fn deadline(&self) -> Instant {
+        self.requests.front().map_or(Instant::FAR, |first| first.refuse_at.min(self.ask_at))
+    }
+}
+
+impl Replica {
+    /// Holds a client's request until the cluster has risen to `level`, or refuses it if that cannot happen.
+    pub(in crate::replica) fn park(
+        &mut self,
+        id: RequestId,
+        author: Author,
+        operation: Operation,
+        level: FeatureLevel,
+        out: &mut Vec<Output>,
+    ) {
+        let may_raise = operation.finalizes_upgrade() || level <= ON_DEMAND_MAX;
+        if !may_raise || level > self.config.raft.feature_level_max || self.follows_etcd() {
+            return self.respond(id, Err(refusal(&operation, level)), out);
+        }
+        let (now, pause) = (self.now, self.config.read_retry);
+        let parked = self.level.parked.entry(level).or_insert(Parked {
+            requests: VecDeque::new(),
+            bytes: 0,
+            ask_at: now,
+            pause,
+        });
+        if parked.bytes >= WAITING_BYTES_MAX {
+            return self.respond(id, Err(Error::TooManyRequests), out);
+        }
+        parked.bytes += codec::encoded_len(&operation) as u64;
+        (parked.ask_at, parked.pause) = (parked.ask_at.min(now + pause), pause);
+        let refuse_at = now + self.config.request_timeout / 2;
+        parked.requests.push_back(ParkedRequest { id, author, operation, refuse_at });
+    }
+
+    /// Resumes or refuses the parked requests that are due, and asks the leader for the levels that the others need.
+    pub(in crate::replica) fn run_parked(&mut self, out: &mut Vec<Output>) {
+        for (level, mut parked) in core::mem::take(&mut self.level.parked) {
+            let is_active = level <= self.level.active;
+            while parked.requests.front().is_some_and(|first| is_active || first.refuse_at <= self.now) {
+                let ParkedRequest { id, author, operation, .. } = parked.requests.pop_front().expect("it has a front");
+                parked.bytes -= codec::encoded_len(&operation) as u64;
+                if is_active && self.waiting.contains(id) {
+                    self.propose(id, author, operation, out);
+                } else {
+                    let error = if self.status.leader.is_some() { refusal(&operation, level) } else { Error::NoLeader };
+                    self.respond(id, Err(error), out);
+                }
+            }
+            if parked.requests.is_empty() {
+                continue;
+            }
+            if parked.ask_at <= self.now {
+                (parked.ask_at, parked.pause) = (self.now + parked.pause, parked.pause * 2);
+                match self.remote_leader() {
+                    Some(to) => out.push(Output::SendExtension { to, message: ExtensionMessage::WantLevel(level) }),
+                    None => self.on_want_level(level),
+                }
+            }
+            self.level.parked.insert(level, parked);
+        }
+    }
+
+    /// Makes the next step ask the leader again, because it is new or may have missed a message.
+    pub(in crate::replica) fn resubmit_parked(&mut self) {
+        for parked in self.level.parked.values_mut() {
+            (parked.ask_at, parked.pause) = (self.now, self.config.read_retry);
+        }
+    }
+}
+
+/// Returns the error for an operation that cannot get the missing `level`.
+fn refusal(operation: &Operation, level: FeatureLevel) -> Error {
+    let is_for_size = level > operation.level() && !operation.finalizes_upgrade();
+    if is_for_size { Error::RequestTooLarge } else { Error::FeatureLevelTooLow }
+}
