@@ -8,6 +8,7 @@ use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_api::v3electionpb::election_client::ElectionClient;
 use quorate_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_api::v3lockpb::lock_client::LockClient;
@@ -57,7 +58,7 @@ pub(crate) async fn unary<M: Method>(channel: Channel, token: &str, message: M) 
     client.unary(with(token, message), path, codec).await.map(tonic::Response::into_inner)
 }
 
-async fn token(node: &Node, name: &str) -> Result<String, Status> {
+pub(crate) async fn token(node: &Node, name: &str) -> Result<String, Status> {
     let request = pb::AuthenticateRequest { name: name.to_owned(), password: format!("{name}-password") };
     AuthClient::new(node.channel().await).authenticate(request).await.map(|reply| reply.into_inner().token)
 }
@@ -243,6 +244,8 @@ fn table() -> Vec<Row> {
         row(pb::MemberPromoteRequest { id: 1 }, NO_MEMBER),
         row(pb::MemberAddRequest { peer_ur_ls: vec![name("http://127.0.0.1:1")], is_learner: true }, ROOT),
         row(pb::StatusRequest {}, ANY_USER),
+        row(LevelsRequest {}, ANY_USER),
+        row(FinalizeRequest { level: 1 }, ROOT),
         row(pb::MoveLeaderRequest { target_id: 1 }, [ANONYMOUS, INVALID, DENIED, DENIED, DENIED, BAD_TRANSFEREE]),
         row(pb::AlarmRequest::default(), ANY_USER),
         row(pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Activate.into(), ..Default::default() }, ROOT),

@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload, Record, Recovered};
@@ -14,7 +16,30 @@ use quorate_member::wal::{self, Wal};
 use quorate_storage::datadir::DataDir;
 use quorate_storage::fjall::{FjallBackends, Options};
 
-use crate::process::{Node, cluster};
+use crate::auth::{secured, token, unary};
+use crate::process::{Node, cluster, unpack};
+
+/// Returns the cluster's feature level, after `node` has applied all committed entries.
+pub(crate) async fn active_level(node: &Node) -> u32 {
+    node.catch_up().await;
+    unary(node.channel().await, "", LevelsRequest {}).await.unwrap().active
+}
+
+/// Asks `node` to raise the cluster to this build's level.
+pub(crate) async fn finalize(node: &Node, token: &str) -> Result<(), tonic::Code> {
+    let answer = unary(node.channel().await, token, FinalizeRequest { level: FEATURE_LEVEL.0 }).await;
+    answer.map(drop).map_err(|status| status.code())
+}
+
+/// Starts a member with `--force-new-cluster` on a directory of the first release, which has level 1.
+fn forced_from_level_1(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
+    unpack("released/format-1/one-clean.tar.xz", folder.path());
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.flag("--data-dir", folder.path().join("m1").to_str().unwrap());
+    node.add_flags(&[&["--force-new-cluster"], flags].concat());
+    node.start_and_wait();
+    node
+}
 
 fn stopped(folder: &tempfile::TempDir) -> Node {
     let mut node = cluster(folder.path(), 1).remove(0);
@@ -113,4 +138,36 @@ fn a_member_that_is_too_old_for_its_log_stops_and_one_too_old_for_its_state_does
     }
     drop((newer, log, data_dir));
     assert_refuses(&mut node);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_v2_write_raises_the_level_and_a_v2_read_does_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = forced_from_level_1(&folder, &["--enable-v2"]);
+    assert_eq!(crate::v2::keys(&node, "GET /k?quorum=true", "")["errorCode"], 100);
+    assert_eq!(active_level(&node).await, 1);
+    assert_eq!(crate::v2::keys(&node, "PUT /k", "value=v")["node"]["value"], "v");
+    assert_eq!(active_level(&node).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes 61 MiB"]
+async fn only_authorized_requests_raise_the_level() {
+    let folder = tempfile::tempdir().unwrap();
+    // The election timeout extends the request timeout, which the put could exceed on a busy machine.
+    let node = forced_from_level_1(&folder, &["--max-request-bytes=100000000", "--election-timeout=50000"]);
+    let channel = node.channel().await;
+    unary(channel.clone(), "", pb::AuthUserDeleteRequest { name: "root".into() }).await.unwrap();
+    secured(std::slice::from_ref(&node)).await;
+    let (reader, writer) = (token(&node, "reader").await.unwrap(), token(&node, "writer").await.unwrap());
+    let level = async || unary(channel.clone(), &reader, LevelsRequest {}).await.unwrap().active;
+    let huge = pb::PutRequest { key: "b".into(), value: vec![7; 61 << 20].into(), ..Default::default() };
+
+    assert_eq!(unary(channel.clone(), &reader, huge.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    assert_eq!(finalize(&node, &writer).await, Err(tonic::Code::PermissionDenied));
+    assert_eq!(level().await, 1);
+    unary(channel.clone(), &writer, huge).await.unwrap();
+    assert_eq!(level().await, 2);
+    finalize(&node, &token(&node, "root").await.unwrap()).await.unwrap();
+    assert_eq!(level().await, FEATURE_LEVEL.0);
 }

@@ -1,4 +1,4 @@
-//! This version opens the data directories of released versions without losing data.
+//! This version opens the data directories of released versions without losing data, and keeps their feature level.
 //!
 //! `released/format-<n>` was written by the first release of a format, and `released/format-<n>-<commit>` by a later
 //! release. The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
@@ -9,8 +9,10 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_core::entry::FEATURE_LEVEL;
 use sha2::{Digest as _, Sha256};
 
+use crate::level::{active_level, finalize};
 use crate::process::{Node, cluster, released, unpack};
 
 fn keys(from: &str, to: &str, revision: i64) -> pb::RangeRequest {
@@ -58,10 +60,13 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
     assert!(kv.put(put).await.unwrap().into_inner().header.unwrap().revision > 764);
 }
 
-/// For each release: its directory, and the hash and the lease of `one-clean`, `one-killed` and `three`.
-const RELEASES: [(&str, [(u32, i64); 3]); 2] = [
+/// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
+type Release = (&'static str, u32, [(u32, i64); 3]);
+
+const RELEASES: [Release; 3] = [
     (
         "format-1",
+        1,
         [
             (4_141_123_786, 7_083_664_116_812_049_135),
             (1_101_708_910, 7_083_811_140_765_083_746),
@@ -70,10 +75,20 @@ const RELEASES: [(&str, [(u32, i64); 3]); 2] = [
     ),
     (
         "format-1-3284556",
+        3,
         [
             (2_206_258_978, 7_083_815_945_574_842_045),
             (2_796_951_523, 7_083_762_851_827_146_911),
             (569_570_410, 7_083_812_971_149_951_741),
+        ],
+    ),
+    (
+        "format-1-af9b246",
+        4,
+        [
+            (2_900_132_560, 7_083_835_004_431_003_563),
+            (3_151_487_031, 7_083_865_235_366_225_108),
+            (2_119_575_839, 7_083_764_672_116_870_101),
         ],
     ),
 ];
@@ -81,7 +96,7 @@ const RELEASES: [(&str, [(u32, i64); 3]); 2] = [
 /// One test, since all of these members are at the same addresses.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_directories_of_format_1_open_whole() {
-    for (release, [clean, killed, three]) in RELEASES {
+    for (release, level, [clean, killed, three]) in RELEASES {
         for (archive, (hash, lease)) in [("one-clean", clean), ("one-killed", killed)] {
             let folder = tempfile::tempdir().unwrap();
             unpack(&format!("released/{release}/{archive}.tar.xz"), folder.path());
@@ -90,6 +105,7 @@ async fn data_directories_of_format_1_open_whole() {
                 nodes[0].start();
                 nodes[0].wait_ready(starts);
                 check(&nodes[0], hash, lease, 1).await;
+                assert_eq!(active_level(&nodes[0]).await, level, "{release}");
                 nodes[0].kill();
             }
         }
@@ -100,6 +116,12 @@ async fn data_directories_of_format_1_open_whole() {
         nodes.iter_mut().for_each(Node::start);
         nodes.iter_mut().for_each(|node| node.wait_ready(1));
         for node in &nodes {
+            check(node, three.0, three.1, 3).await;
+            assert_eq!(active_level(node).await, level, "{release}");
+        }
+        finalize(&nodes[0], "").await.unwrap();
+        for node in &nodes {
+            assert_eq!(active_level(node).await, FEATURE_LEVEL.0);
             check(node, three.0, three.1, 3).await;
         }
     }
@@ -130,4 +152,5 @@ async fn merged_tables_and_a_compacted_log_open_whole() {
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let reply = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
     assert_eq!((reply.hash, reply.hash_revision), (524_922_559, 56_002));
+    assert_eq!(active_level(&node).await, 3);
 }

@@ -54,4 +54,11 @@ pub mod quorate {
             include!("generated/quorate.peer.v1.rs");
         }
     }
+
+    #[doc(hidden)]
+    pub mod upgrade {
+        pub mod v1 {
+            include!("generated/quorate.upgrade.v1.rs");
+        }
+    }
 }

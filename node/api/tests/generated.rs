@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use prost::Message as _;
 
-const PROTOS: [&str; 7] = [
+const PROTOS: [&str; 8] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
@@ -15,6 +15,7 @@ const PROTOS: [&str; 7] = [
     "v3electionpb/v3election.proto",
     "grpc/health/v1/health.proto",
     "quorate/peer/v1/peer.proto",
+    "quorate/upgrade/v1/upgrade.proto",
 ];
 
 /// Writes messages, services and descriptors into `folder`.

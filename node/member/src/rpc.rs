@@ -5,6 +5,7 @@
 mod row;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::upgrade::v1 as upgrade;
 
 use self::row::Outdated::{Keys, Permissions};
 use self::row::Shape::{BidiStream, ServerStream};
@@ -131,6 +132,9 @@ rpcs! {
         => STREAM.shape(BidiStream).unmeasured(),
     ReflectionAlpha = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
         => STREAM.shape(BidiStream).unmeasured(),
+
+    Levels(upgrade::LevelsRequest) => READ,
+    Finalize(upgrade::FinalizeRequest) => WRITE,
 }
 
 impl Rpc {

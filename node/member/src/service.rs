@@ -19,6 +19,7 @@ pub mod maintenance;
 mod range_stream;
 mod reply_size;
 pub mod subject;
+mod upgrade;
 pub mod watch;
 
 use std::time::{Duration, SystemTime};
