@@ -32,6 +32,7 @@ mod status;
 mod survivor;
 pub(crate) mod table;
 mod txn;
+mod upgrade;
 mod user;
 mod watch;
 

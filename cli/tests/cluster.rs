@@ -16,3 +16,4 @@ mod server;
 mod status;
 mod survivor;
 mod terminal;
+mod upgrade;

@@ -8,6 +8,8 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
+use quorate_api::quorate::upgrade::v1::upgrade_client::UpgradeClient;
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, FinalizeResponse, LevelsRequest, LevelsResponse};
 use quorate_member::client::{Call, Kind};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method as _;
@@ -128,6 +130,12 @@ calls! {
     downgrade(DowngradeRequest) -> DowngradeResponse = MaintenanceClient;
     /// Transfers leadership to another member. (etcd: MoveLeader)
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient;
+    /// Returns one member's feature levels.
+    #[doc(hidden)]
+    levels(LevelsRequest) -> LevelsResponse = UpgradeClient;
+    /// Raises the cluster's feature level.
+    #[doc(hidden)]
+    finalize(FinalizeRequest) -> FinalizeResponse = UpgradeClient;
 }
 
 impl Client {

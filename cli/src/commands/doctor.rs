@@ -11,6 +11,7 @@ use quorate_api::etcdserverpb::AlarmRequest;
 
 use crate::client::Client;
 use crate::commands::examine::{catch_up, examine_all, reports};
+use crate::commands::upgrade::pending;
 use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::check_file;
@@ -48,6 +49,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         list_alarms(&client, cluster).await?;
         catch_up(&client, cluster).await;
         notes.extend(move_notes(cluster, &reports(&client, cluster, &records).await, &context.program.name));
+        notes.extend(pending(&client, cluster).await.into_iter().flat_map(|step| step.note(&context.program.name)));
     }
     let expiring = certificates::findings(client.config(), &examined, &records).await;
     let folder = context.args.string("backups");

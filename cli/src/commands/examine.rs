@@ -1,5 +1,5 @@
-//! Finds the members behind a list of endpoints and collects their state, for `doctor`, `status` and
-//! `migrate status`.
+//! Finds the members behind a list of endpoints and collects their state, for `doctor`, `status`,
+//! `migrate status` and `upgrade finalize`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::cause::{Cause, awaited_members, probe};
 use crate::client::Client;
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
 use crate::{expiry, web};
 
@@ -59,6 +59,16 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Recor
         examined.clusters.push(cluster);
     }
     Ok((examined, records))
+}
+
+/// Returns the examined cluster. Fails unless there is exactly one.
+pub(super) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
+    if clusters.len() > 1 {
+        let text = format!("the endpoints belong to {} clusters: pass only those of one cluster", clusters.len());
+        return Err(Failure::error(text));
+    }
+    let causes = unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}"));
+    clusters.pop().ok_or_else(|| Failure::error(causes.collect::<Vec<_>>().join("; ")))
 }
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
@@ -204,7 +214,7 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
 }
 
 /// Returns a client with a token from a voter, if a learner of `cluster` would otherwise be asked for a login.
-async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Client> {
+pub(super) async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Client> {
     if client.config().user.is_some()
         && cluster.answers().any(|answer| answer.status.is_learner)
         && let Some(voter) = cluster.answers().find(|answer| !answer.status.is_learner)

@@ -17,9 +17,9 @@ use self::instructions::Shell;
 use self::output::Output;
 use crate::cause::Cause;
 use crate::client::{Client, Config};
-use crate::commands::examine::{Records, catch_up, examine_all, reports};
+use crate::commands::examine::{Records, catch_up, examine_all, only_cluster, reports};
 use crate::commands::{Context, client_of};
-use crate::doctor::{self, Cluster, Examined};
+use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::migration::plan::{Plan, needs_hashes};
@@ -63,15 +63,6 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let plan = Plan::new(&facts);
     context.printer.show(&Output::new(cluster.id, &facts, &plan, &Shell::new(context)))?;
     if plan.is_safe() { Ok(()) } else { Err(Failure::silent(1)) }
-}
-
-fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
-    if clusters.len() > 1 {
-        let text = format!("the endpoints belong to {} clusters: pass only those of one cluster", clusters.len());
-        return Err(Failure::error(text));
-    }
-    let causes = unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}"));
-    clusters.pop().ok_or_else(|| Failure::error(causes.collect::<Vec<_>>().join("; ")))
 }
 
 /// Returns the URLs in `--http-endpoints` by member ID. A member that is down is left out.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cause::Cause;
 use crate::commands::examine::{Records, examine_all};
+use crate::commands::upgrade::{Step, pending};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
@@ -27,8 +28,11 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let (examined, records) = examine_all(&client).await?;
+    let mut overview = Overview::new(&examined, &records, &context.program.name);
+    for (summary, cluster) in overview.clusters.iter_mut().zip(&examined.clusters) {
+        summary.upgrade = pending(&client, cluster).await;
+    }
     drop(progress);
-    let overview = Overview::new(&examined, &records, &context.program.name);
     context.printer.show(&overview)?;
     let is_available = !overview.clusters.is_empty() && overview.clusters.iter().all(|it| it.leader.is_some());
     if is_available { Ok(()) } else { Err(Failure::silent(1)) }
@@ -51,6 +55,8 @@ struct Summary {
     revision: i64,
     alarms: BTreeSet<String>,
     rows: Vec<Row>,
+    /// The upgrade that has not been finalized.
+    upgrade: Option<Step>,
 }
 
 /// The state of one member.
@@ -77,6 +83,7 @@ impl<'a> Overview<'a> {
             paragraphs.extend([
                 sentences(cluster.heading()),
                 table(HEADER, cluster.rows.iter().map(Row::cells)),
+                sentences(cluster.upgrade.map(|step| step.note(self.program)).unwrap_or_default()),
                 sentences(cluster.problems()),
             ]);
         }
@@ -105,6 +112,7 @@ impl Summary {
             revision: revisions.max().unwrap_or(0),
             alarms: cluster.alarms_in_status(),
             rows: cluster.members.iter().map(row).collect(),
+            upgrade: None,
         }
     }
 
@@ -145,6 +153,7 @@ impl Summary {
             .raw("revision", self.revision)
             .raw("alarms", json::list(self.alarms.iter().map(|alarm| json::string(alarm))))
             .raw("members", json::list(self.rows.iter().map(Row::json)))
+            .some("pending_upgrade", self.upgrade.map(Step::json))
             .build()
     }
 }

@@ -209,6 +209,10 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(migrate::FLAGS)
         .formats(&[Json, Simple, Table])
         .of(OWN),
+    command(Cluster, "upgrade finalize", |c| upgrade::finalize(c).boxed())
+        .about("Enables the features of the new version, which prevents a rollback")
+        .formats(&[Json, Simple])
+        .of(OWN),
     command(Utility, "make-mirror", |c| mirror::mirror(c).boxed())
         .about("Mirrors keys to another cluster until interrupted")
         .usage("[options] <destination>")
@@ -407,6 +411,7 @@ const GROUPS: &[Group] = &[
     Group { name: "role", about: "Manages roles", flags: &[] },
     Group { name: "snapshot", about: "Saves, inspects and restores snapshots", flags: &[] },
     Group { name: "survivor", about: "Chooses the member to keep after a lost quorum", flags: &[] },
+    Group { name: "upgrade", about: "Finalizes an upgrade of Quorate", flags: &[] },
     Group { name: "user", about: "Manages users", flags: &[] },
 ];
 

@@ -1,0 +1,160 @@
+//! `upgrade finalize`, and the note about a pending upgrade that `status` and `doctor` print.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use crate::client::Client;
+use crate::commands::examine::{client_for_learners, examine_all, only_cluster};
+use crate::commands::{Context, client_of};
+use crate::doctor::{Cluster, Member};
+use crate::failure::{Failure, Result, status_text};
+use crate::json::Object;
+use crate::print::{Show, Style, Text};
+use crate::progress::Progress;
+
+/// `upgrade finalize`. The cluster's leader decides, so the command also works if it reaches only one member.
+pub(super) async fn finalize(context: &Context) -> Result<()> {
+    context.no_arguments("upgrade finalize does not accept arguments")?;
+    let client = Arc::new(client_of(context.config()?)?.silent());
+    let progress = Progress::endless("asking the members");
+    let cluster = only_cluster(examine_all(&client).await?.0)?;
+    let levels = Levels::fetch(&client, &cluster).await;
+    let step = levels.step();
+    let is_suitable = |member: &&Member| !member.is_learner && levels.obstacle(member).is_none();
+    let voter = cluster.members.iter().find(is_suitable).and_then(|member| member.answer.as_ref().ok());
+    let voter = voter.ok_or_else(|| Failure::error(levels.refusal(&cluster)))?;
+    let one = client.at(&voter.endpoint).silent();
+    one.finalize(FinalizeRequest { level: step.to }).await.map_err(|status| match status.code() {
+        Code::FailedPrecondition => Failure::error(levels.refusal(&cluster)),
+        _ => status.into(),
+    })?;
+    drop(progress);
+    context.printer.show(&Finalized(step))
+}
+
+/// Returns the step that `upgrade finalize` would take, if there is one.
+pub(super) async fn pending(client: &Arc<Client>, cluster: &Cluster) -> Option<Step> {
+    // A cluster at level 0 is new or still follows etcd, and raises its level by itself.
+    Some(Levels::fetch(client, cluster).await.step()).filter(|step| 0 < step.from && step.from < step.to)
+}
+
+/// The cluster's feature level, and the highest level that any member supports.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    from: u32,
+    to: u32,
+}
+
+impl Step {
+    /// Returns the sentences that describe a pending step.
+    pub(super) fn note(self, program: &str) -> Vec<String> {
+        vec![
+            format!(
+                "An upgrade from feature level {} to {} is pending, and can still be rolled back.",
+                self.from, self.to
+            ),
+            format!("Once all members are upgraded, run \"{program} upgrade finalize\"."),
+        ]
+    }
+
+    pub(super) fn json(self) -> String {
+        Object::new().raw("from", self.from).raw("to", self.to).build()
+    }
+}
+
+/// The feature levels of the members that respond, by member ID.
+struct Levels(BTreeMap<u64, std::result::Result<LevelsResponse, Status>>);
+
+impl Levels {
+    async fn fetch(client: &Arc<Client>, cluster: &Cluster) -> Self {
+        let for_learners = client_for_learners(client, cluster).await;
+        let mut calls = JoinSet::new();
+        for member in &cluster.members {
+            let (id, client) = (member.id, if member.is_learner { &for_learners } else { client });
+            if let Ok(answer) = &member.answer {
+                let one = client.at(&answer.endpoint).silent();
+                calls.spawn(async move { (id, one.levels(LevelsRequest::default()).await) });
+            }
+        }
+        Self(calls.join_all().await.into_iter().collect())
+    }
+
+    fn step(&self) -> Step {
+        let highest = |level: fn(&LevelsResponse) -> u32| self.0.values().flatten().map(level).max().unwrap_or(0);
+        Step { from: highest(|it| it.active), to: highest(|it| it.supported) }
+    }
+
+    /// Returns why `member` may prevent the step, phrased to follow its name.
+    fn obstacle(&self, member: &Member) -> Option<String> {
+        let answer = match &member.answer {
+            Ok(answer) => answer,
+            Err(cause) => return Some(cause.problem.clone()),
+        };
+        match (self.0.get(&member.id)?, &answer.quorate) {
+            (Ok(levels), _) if levels.supported < self.step().to => {
+                Some(format!("supports only feature level {}", levels.supported))
+            }
+            (Ok(_), _) => (answer.status.leader == 0).then(|| "has no leader".to_owned()),
+            (Err(status), Some(version)) if status.code() == Code::Unimplemented => {
+                Some(format!("still runs Quorate {version}"))
+            }
+            (Err(status), _) => Some(format!("does not report its feature level ({})", status_text(status))),
+        }
+    }
+
+    /// Explains why the step was not taken.
+    fn refusal(&self, cluster: &Cluster) -> String {
+        let named = |member: &Member| Some(format!("{} {}", member.label(), self.obstacle(member)?));
+        let obstacles: Vec<String> = cluster.members.iter().filter_map(named).collect();
+        if obstacles.is_empty() {
+            return "the leader did not confirm the upgrade in time, but may still finalize it: try again".to_owned();
+        }
+        format!("cannot finalize the upgrade until every member is running and upgraded: {}", obstacles.join("; "))
+    }
+}
+
+/// The output of `upgrade finalize`.
+struct Finalized(Step);
+
+impl Show for Finalized {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        let Step { from, to } = self.0;
+        let result = if from < to { "Upgrade finalized" } else { "Nothing to finalize" };
+        out.line(format!("{result}. The cluster is at feature level {to}."));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        Some(self.0.json())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::etcdserverpb::StatusResponse;
+
+    use super::*;
+    use crate::cause::Cause;
+    use crate::doctor::Answer;
+
+    #[test]
+    fn a_refusal_names_the_members_that_are_old_or_down() {
+        let running = |leader| {
+            let status = StatusResponse { leader, ..Default::default() };
+            Ok(Answer { status, quorate: Some("0.1.0".to_owned()), ..Default::default() })
+        };
+        let answers = [running(1), running(1), running(1), running(0), Err(Cause::of("connection refused"))];
+        let member = |(id, answer)| Member { id, name: format!("m{id}"), is_learner: false, answer };
+        let cluster = Cluster { members: (1..).zip(answers).map(member).collect(), ..Default::default() };
+        let supports = |supported| Ok(LevelsResponse { active: 4, supported });
+        let levels = [supports(5), supports(4), Err(Status::unimplemented("unknown service")), supports(5)];
+        assert_eq!(
+            Levels((1..).zip(levels).collect()).refusal(&cluster),
+            "cannot finalize the upgrade until every member is running and upgraded: m2 supports only feature level 4; \
+             m3 still runs Quorate 0.1.0; m4 has no leader; m5 refuses connections"
+        );
+    }
+}
