@@ -5,7 +5,8 @@
 #   ci/faults/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
 #   ci/faults/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
 #   ci/faults/jepsen.sh kill9 [FLAGS]        50 kills with three members and 50 with five, with a bound on the failover time
-#   ci/faults/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD
+#   ci/faults/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD,
+#                                            and with upgrades from OLD and rollbacks to it
 # After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
 # 20 s, which is enough on a busy machine.
 # FLAGS go to `quorate-jepsen run`. MINUTES overrides the duration, and FAULTS the number of power cuts or kills.
@@ -82,6 +83,8 @@ case ${1:-} in
     old=${2:?pass the path of the older server} recovery_max=20s load=(--time "${MINUTES:-5}m" --rate 500)
     start one-old --server "$server" --server "$old" "${load[@]}" "${@:3}"
     start two-old --server "$old" --server "$old" "${load[@]}" "${@:3}"
+    # A short list of faults, so that even a short run has a rollback.
+    start upgrade --upgrade-from "$old" --nemesis upgrade,kill,partition,replace "${load[@]}" "${@:3}"
     finish
     ;;
   *)

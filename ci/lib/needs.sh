@@ -30,6 +30,7 @@ need() {
       quorate-load) program QUORATE_LOAD_BIN quorate-load ;;
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
+      release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-load) from_go jepsen/clients/go build -o "$target/clients/go-load" ./load ;;
       rust-smoke)
@@ -128,6 +129,19 @@ build_program() {
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
+}
+
+# released_server COMMIT: builds the server of an earlier release from the Git history, as releases/quorate-COMMIT.
+released_server() {
+  local source=$target/releases/source profile=release
+  [ ! -x "$target/releases/quorate-$1" ] || return 0
+  [ "${QUORATE_BUILD:-}" != dev ] || profile=dev
+  git cat-file -e "$1^{commit}" || skip "the Git history back to $1"
+  rm -rf "$source" && mkdir -p "$source"
+  # Without new modification times, Cargo would reuse the build of another release.
+  git archive "$1" | tar --extract --touch --directory "$source"
+  (cd "$source" && cargo build --locked --profile "$profile" --bin quorate --target-dir ../build) >&2
+  mv "$target/releases/build/${profile/#dev/debug}/quorate" "$target/releases/quorate-$1"
 }
 
 # kubernetes VERSION: adds the programs of Kubernetes to PATH, from the directory QUORATE_KUBERNETES if that is set.

@@ -17,6 +17,7 @@ mod proxy;
 mod recorder;
 mod report;
 mod rot;
+mod upgrade;
 mod workload;
 
 use std::path::PathBuf;
@@ -41,6 +42,7 @@ use self::nemesis::{Episode, Fault};
 use self::network::Kind;
 use self::recorder::Recorder;
 use self::report::Report;
+use self::upgrade::Versions;
 use self::workload::Workload;
 
 /// The flags of `quorate-jepsen run`.
@@ -54,6 +56,10 @@ pub(crate) struct Flags {
     /// each step, and whether the migration is undone. Going back after the switch needs etcdutl in the same directory
     #[arg(long, value_name = "ETCD", conflicts_with_all = ["via", "nemesis", "faults", "time"])]
     from: Option<PathBuf>,
+    /// Start the cluster with this older Quorate, which enables the fault `upgrade`. At the end, all members are upgraded to
+    /// the first --server, and the upgrade is finalized
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "from")]
+    upgrade_from: Option<PathBuf>,
     /// How clients reach the cluster
     #[arg(long, value_enum, default_value = "members")]
     via: Via,
@@ -136,7 +142,8 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let nodes = usize::from(flags.nodes);
     let workloads = all_unless_named(&flags.workload, |_| true);
     let plan = flags.from.as_deref().map(|etcd| Plan::new(etcd, flags)).transpose()?;
-    let programs = flags.from.as_ref().map_or(&flags.server[..], std::slice::from_ref);
+    let versions = flags.upgrade_from.clone().map(|old| Versions { old, new: flags.server[0].clone() });
+    let programs = flags.from.as_ref().or(flags.upgrade_from.as_ref()).map_or(&flags.server[..], std::slice::from_ref);
     anyhow::ensure!(programs.len() <= nodes, "--server is given {} times for {nodes} members", programs.len());
     let faketime = programs.iter().map(|program| cluster::faketime(program)).reduce(Option::and).flatten();
     let has_disks = disk::is_possible();
@@ -146,6 +153,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             && (!fault.needs_disk() || has_disks)
             && (*fault != Fault::Slow || flags.network == Kind::Proxies)
             && (*fault != Fault::KillProxy || flags.via == Via::GrpcProxy)
+            && (*fault != Fault::Upgrade || versions.is_some())
     };
     let faults = if flags.calm || plan.is_some() {
         Vec::new()
@@ -165,6 +173,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         faketime: faketime.filter(|_| faults.contains(&Fault::Clock)),
         disks: faults.iter().any(|fault| fault.needs_disk()),
         certificates: faults.contains(&Fault::Certificates) || plan.as_ref().is_some_and(|plan| plan.has_peer_tls),
+        versions,
         server_flags: plan.iter().flat_map(Plan::server_flags).chain(flags.server_flags.clone()).collect(),
     };
     anyhow::ensure!(!flags.dir.exists(), "{} exists: remove it or choose another --dir", flags.dir.display());
@@ -201,6 +210,9 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let test = async {
         let Some(plan) = &plan else {
             inflict(flags, &faults, &mut cluster, &mut operator, &mut episodes, &progress).await?;
+            if let Some(versions) = cluster.versions() {
+                notes.push(versions.finalize(&mut cluster, &mut operator.rng).await?);
+            }
             writers.shutdown().await;
             return conclude(&cluster, &mut operator, &mut watchers).await;
         };

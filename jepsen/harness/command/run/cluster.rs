@@ -23,6 +23,7 @@ use crate::run::disk::Disk;
 use crate::run::gateway::Gateway;
 use crate::run::network::{Kind, Network};
 use crate::run::proxy::Proxy;
+use crate::run::upgrade::Versions;
 
 /// The timeout of a single call to a member.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -46,6 +47,8 @@ pub(crate) struct Tools {
     pub(crate) disks: bool,
     /// Whether members use TLS between each other.
     pub(crate) certificates: bool,
+    /// The servers between which members are upgraded and rolled back.
+    pub(crate) versions: Option<Versions>,
     /// More flags for every server.
     pub(crate) server_flags: Vec<String>,
 }
@@ -206,6 +209,11 @@ impl Cluster {
     /// Returns the program that a member runs.
     pub(crate) fn program(&self, number: usize) -> PathBuf {
         self.members[&number].program.clone()
+    }
+
+    /// Returns the old and the new server, if the run tests an upgrade.
+    pub(crate) fn versions(&self) -> Option<Versions> {
+        self.tools.versions.clone()
     }
 
     /// Starts a member that is down.

@@ -68,6 +68,8 @@ pub(crate) enum Fault {
     /// Kill a member with SIGKILL, usually the leader, and measure how soon the others accept a write. The run fails unless 96%
     /// of these failovers take at most 3 election timeouts, and all at most 6. Needs three members, and is used only if named
     Kill9,
+    /// Upgrade all members, roll all of them back, and upgrade some again. Needs --upgrade-from
+    Upgrade,
 }
 
 /// A fault, or a step of a migration from etcd, that has ended.
@@ -311,6 +313,7 @@ impl Fault {
                 cluster.spawn(victim)?;
                 Ok(format!("certificates renewed, m{victim} restarted"))
             }
+            Self::Upgrade => cluster.versions().context("no --upgrade-from")?.upgrade_and_roll_back(cluster, rng).await,
             Self::Rot => rot(cluster, victim, rng).await,
             Self::KillProxy => Ok(format!("{} killed", cluster.restart_proxy(rng)?)),
         }
