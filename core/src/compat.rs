@@ -15,7 +15,8 @@ pub use self::store::{Applied, Batch};
 ///
 /// A field is moved unchanged, unless `= expression` follows its type. That expression converts it in both directions.
 /// The fields of tuple variants need names too. After an enum, `except PATTERN` names the variants that only the current
-/// type has. The caller must filter them out before it converts.
+/// type has. The caller must filter them out before it converts. After a struct, `except` lists the newer fields, which
+/// get their defaults.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! released {
@@ -39,14 +40,20 @@ macro_rules! released {
     };
     ($(#[$meta:meta])* struct $name:ident $(<$generic:ident>)? for $current:path {
         $($field:ident: $field_type:ty $(= $new_field:expr)?,)*
-    }) => {
+    } $(except $($newer:ident),*)?) => {
         #[doc = concat!("The form of [`", stringify!($current), "`] in release 0.1.0.")]
         #[allow(missing_docs)]
         $(#[$meta])*
         pub struct $name $(<$generic>)? {$(pub $field: $field_type,)*}
 
-        $crate::released!(@from [$($generic)?] $name $(<$generic>)?, $current, Other, {
+        $crate::released!(@one_way [$($generic)?] $name $(<$generic>)?, $current, Other, {
             Other { $($field),* } => {
+                $($(let $field = $new_field;)?)*
+                Self { $($field,)* $($($newer: Default::default()),*)? }
+            }
+        });
+        $crate::released!(@one_way [$($generic)?] $current, $name $(<$generic>)?, Other, {
+            Other { $($field,)* .. } => {
                 $($(let $field = $new_field;)?)*
                 Self { $($field),* }
             }

@@ -1,10 +1,10 @@
 //! The member logic on top of Raft: client requests, linearizable reads, lease expiry, snapshot transfer and state hash
 //! comparison.
 //!
-//! A [`Replica`] is a state machine without I/O. Its caller, the *driver*, passes [`io::Input`]s to [`Replica::handle`] and
-//! executes the resulting [`io::Output`]s. A step never accesses stored values and never runs for long. Work that is slow
-//! or needs the store is delegated to the *applier*, which owns the store: the replica emits an output, and the result
-//! returns as an input.
+//! A [`Replica`] is a state machine without I/O. Its caller, the *driver*, passes [`io::Input`]s to [`Replica::handle`]
+//! and executes the resulting [`io::Output`]s. A step never accesses stored values and never runs for long. Work that
+//! is slow or needs the store is delegated to the *applier*, which owns the store: the replica emits an output, and the
+//! result returns as an input.
 //!
 //! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
 //! data. A [`BootId`] identifies one run of the member's process.

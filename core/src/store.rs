@@ -1,9 +1,9 @@
 //! The replicated state machine: keys with their history, leases, members, users and alarms. Members that have applied
 //! the same log entries have the same state.
 //!
-//! [`Store::execute`] turns committed entries into a [`io::Batch`], which contains the rows to write, the results for clients
-//! and the events for watchers. The driver commits the rows atomically and then publishes [`Store::view`], so readers
-//! never see a partly applied batch.
+//! [`Store::execute`] turns committed entries into an [`io::Batch`], which contains the rows to write, the results for
+//! clients and the events for watchers. The driver commits the rows atomically and then publishes [`Store::view`], so
+//! readers never see a partly applied batch.
 //!
 //! Memory holds the key index (`store::index`), the leases and the members. They are copy-on-write structures, so
 //! taking a [`View`] is O(1) and a view never changes. Values are not held in memory but read from the backend

@@ -40,7 +40,8 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
             Ok(()) = states.changed() => {}
             Ok(()) = statuses.changed() => {}
             Some(answer) = proposals.next() => {
-                let took_effect = matches!(answer, Ok(Response::Outcome(OperationResult::V2(it))) if *it == Reply::Ticked(true));
+                let took_effect =
+                    matches!(answer, Ok(Response::Outcome(OperationResult::V2(it))) if *it == Reply::Ticked(true));
                 ticker.answered(member.now(), took_effect);
             }
             () = tokio::time::sleep(deadline.max(now).since(now)), if deadline != Instant::FAR => {}
