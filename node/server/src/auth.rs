@@ -5,6 +5,7 @@ mod jwt;
 pub(crate) mod v2;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use jwt::{Jwt, JwtOptions, Signed};
 use quorate_core::auth::AuthRevision;
@@ -55,13 +56,13 @@ impl Authenticator {
     /// Hashes a new password.
     ///
     /// # Errors
-    /// The password is too long.
+    /// The password is too long, or too many passwords are waiting.
     pub async fn hash(&self, password: &str) -> Result<String, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
         }
         let (password, cost) = (password.to_owned(), self.bcrypt_cost);
-        let hash = self.run_blocking(move || bcrypt::hash_with_result(password, cost)).await;
+        let hash = self.run_blocking(move || bcrypt::hash_with_result(password, cost)).await?;
         let hash = hash.map_err(|error| Status::new(Code::Unknown, error.to_string()))?;
         // The version prefix that etcd's library writes.
         Ok(hash.format_for_version(bcrypt::Version::TwoA))
@@ -79,7 +80,7 @@ impl Authenticator {
         hash: String,
         revision: AuthRevision,
     ) -> Result<Token, Status> {
-        if !self.matches(password.to_owned(), hash).await {
+        if !self.matches(password.to_owned(), hash).await? {
             return Err(Error::AuthFailed.into());
         }
         match &self.tokens {
@@ -93,17 +94,20 @@ impl Authenticator {
     }
 
     /// Whether `password` has this hash. A malformed hash matches nothing.
-    pub(crate) async fn matches(&self, password: String, hash: String) -> bool {
+    pub(crate) async fn matches(&self, password: String, hash: String) -> Result<bool, Status> {
         self.run_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("the semaphore is never closed");
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+        /// Enough time for thousands of clients that log in at once.
+        const QUEUE_TIMEOUT: Duration = Duration::from_secs(300);
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.hashing).acquire_owned()).await;
+        let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("the semaphore is never closed");
         let work = move || {
             let _permit = permit; // Held until the work is done, even if the client has gone.
             work()
         };
-        tokio::task::spawn_blocking(work).await.expect("hashing does not panic")
+        Ok(tokio::task::spawn_blocking(work).await.expect("hashing does not panic"))
     }
 }
 
@@ -140,10 +144,10 @@ mod tests {
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         assert_ne!(hash, authenticator.hash("secret").await.unwrap(), "salted");
         let matches = |password: &str| authenticator.matches(password.to_owned(), hash.clone());
-        assert!(matches("secret").await);
-        assert!(!matches("Secret").await);
-        assert!(!matches("").await);
-        assert!(!authenticator.matches("secret".into(), "secret".into()).await, "a malformed hash");
+        assert!(matches("secret").await.unwrap());
+        assert!(!matches("Secret").await.unwrap());
+        assert!(!matches("").await.unwrap());
+        assert!(!authenticator.matches("secret".into(), "secret".into()).await.unwrap(), "a malformed hash");
         let too_long = authenticator.hash(&"x".repeat(73)).await.unwrap_err();
         assert_eq!(too_long, Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
         assert!(authenticator.hash(&"x".repeat(72)).await.is_ok());
@@ -155,7 +159,7 @@ mod tests {
     async fn hashes_of_other_libraries_match() {
         let authenticator = Authenticator::new(4, Tokens::Simple);
         let hash = "$2a$06$m0CrhHm10qJ3lXRY.5zDGO3rS2KdeeWLuGmsfGlMfOxih58VYVfxe".to_owned(); // a public test vector
-        assert!(authenticator.matches("a".into(), hash).await);
+        assert!(authenticator.matches("a".into(), hash).await.unwrap());
     }
 
     #[test]

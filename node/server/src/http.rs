@@ -9,6 +9,7 @@ mod profile;
 
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -136,13 +137,20 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
 async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
     /// Limits the number of threads that a flood of requests can occupy.
     static RENDERING: Semaphore = Semaphore::const_new(2);
-    let permit = RENDERING.acquire().await.expect("it is never closed");
-    let rendered = tokio::task::spawn_blocking(move || {
-        let _permit = permit; // Held until the page is built, even if the client has gone.
-        page()
-    });
-    // The task is cancelled only if the process is exiting.
-    rendered.await.unwrap_or_else(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    let rendered = async {
+        let permit = RENDERING.acquire().await.expect("it is never closed");
+        let build = move || {
+            let _permit = permit; // Held until the page is built, even if the client has gone.
+            page()
+        };
+        tokio::task::spawn_blocking(build).await
+    };
+    match tokio::time::timeout(TIMEOUT, rendered).await {
+        Ok(Ok(page)) => page,
+        // The task is cancelled only if the process is exiting.
+        Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
 }
 
 /// Serves `/version`: the etcd version that this server is compatible with, and Quorate's own version.

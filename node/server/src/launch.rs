@@ -460,9 +460,10 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
         info!(bytes, bytes_in_use, threshold, "Skipping defragmentation");
         return;
     }
-    match server.member.defragment().await {
-        Ok(()) => info!(bytes, bytes_in_use, threshold, "finished defragmentation at startup"),
-        Err(error) => warn!(error = error.to_string(), "defragmentation at startup failed"),
+    match server.member.disk_timeout().wait("the defragmentation", server.member.defragment()).await {
+        Ok(Ok(())) => info!(bytes, bytes_in_use, threshold, "finished defragmentation at startup"),
+        Ok(Err(error)) => warn!(error = error.to_string(), "defragmentation at startup failed"),
+        Err(late) => warn!(error = %late.message, "defragmentation at startup continues in the background"),
     }
 }
 
@@ -483,11 +484,11 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
     const RETRY_MAX: Duration = Duration::from_secs(10);
     loop {
         tokio::time::sleep(interval).await;
-        let mut found = server.member.verify().await;
+        let mut found = verify(&server).await;
         if let Err(BackendError::Damaged(damage)) = &found {
             warn!(error = damage, "the applied state on disk seems to be damaged; verifying it again");
             tokio::time::sleep(interval.min(RETRY_MAX)).await;
-            found = server.member.verify().await;
+            found = verify(&server).await;
         }
         match found {
             Ok(()) => {}
@@ -496,6 +497,18 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
                 error!(error = damage, "the applied state on disk is damaged");
                 server.member.report_damage();
             }
+        }
+    }
+}
+
+/// Verifies the applied state once, and warns while that is overdue. It keeps waiting, because each new attempt would
+/// leave another thread stuck on a hung disk.
+async fn verify(server: &Server<Rows>) -> Result<(), BackendError> {
+    let mut verified = std::pin::pin!(server.member.verify());
+    loop {
+        match server.member.disk_timeout().wait("the verification", &mut verified).await {
+            Ok(found) => return found,
+            Err(late) => warn!(error = %late.message, "the verification of the applied state is overdue"),
         }
     }
 }

@@ -40,5 +40,6 @@ pub mod runtime;
 mod task;
 pub mod telemetry;
 mod terminal;
+mod timeouts;
 mod v2;
 mod workers;

@@ -45,6 +45,7 @@ use quorate_member::wal::Wal;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::listener::{after_neighbours, has_neighbours};
+use crate::timeouts::DiskTimeout;
 
 mod apply_worker;
 mod combiner;
@@ -345,6 +346,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         }
     }
 
+    /// Returns the time for which work on the applied state may wait for the disk.
+    pub(crate) fn disk_timeout(&self) -> DiskTimeout {
+        DiskTimeout::for_store(self.shared.read_side.disk_bytes.load(Ordering::Relaxed))
+    }
+
     /// Returns this member's active configurations, for a peer that has lost its log or its state.
     #[must_use]
     pub fn quorum_info(&self) -> QuorumInfo {
@@ -486,9 +492,9 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         });
         if tokio::time::timeout(STOP_TIMEOUT, joined).await.is_err() {
             self.shared.observer.fatal(&format!(
-"cannot stop cleanly, because writes have not finished after {STOP_TIMEOUT:?}; check the disk. The next \
+                "cannot stop cleanly, because writes have not finished after {STOP_TIMEOUT:?}; check the disk. The next \
                  start recovers from the write-ahead log"
-));
+            ));
         }
     }
 }

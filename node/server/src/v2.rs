@@ -84,7 +84,7 @@ async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) 
                 Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))
             }
             Step::CheckPassword { password, hash } => {
-                Event::PasswordChecked(server.v2_passwords.matches(&server.authenticator, password, hash).await)
+                Event::PasswordChecked(server.v2_passwords.matches(&server.authenticator, password, hash).await?)
             }
             Step::HashPassword(password) => Event::Hashed(server.authenticator.hash(&password).await),
             Step::Report(report) => return Ok(statistics::page(report, api)),

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use quorate_member::status::Status;
 use quorate_member::v2::{Credentials, lossy};
 use sha2::{Digest as _, Sha256};
 
@@ -20,13 +21,18 @@ const ENTRIES_MAX: usize = 10_000;
 pub(crate) struct Passwords(Mutex<HashSet<[u8; 32]>>);
 
 impl Passwords {
-    pub(crate) async fn matches(&self, authenticator: &Authenticator, password: String, hash: String) -> bool {
+    pub(crate) async fn matches(
+        &self,
+        authenticator: &Authenticator,
+        password: String,
+        hash: String,
+    ) -> Result<bool, Status> {
         let digest = Sha256::new().chain_update(Sha256::digest(&hash)).chain_update(&password).finalize().into();
         let known = || self.0.lock().expect("no holder panics");
         if known().contains(&digest) {
-            return true;
+            return Ok(true);
         }
-        let is_match = authenticator.matches(password, hash).await;
+        let is_match = authenticator.matches(password, hash).await?;
         if is_match {
             let mut known = known();
             if known.len() >= ENTRIES_MAX {
@@ -34,7 +40,7 @@ impl Passwords {
             }
             known.insert(digest);
         }
-        is_match
+        Ok(is_match)
     }
 }
 

@@ -137,7 +137,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     pub(super) async fn authorize_v2_backup(&self, caller: &Caller, view: &View) -> Result<(), Status> {
         let credentials = credentials(caller.token().unwrap_or_default(), caller.common_name());
         let Some(check) = authorize_backup(credentials, view)? else { return Ok(()) };
-        let is_match = self.v2_passwords.matches(&self.authenticator, check.password, check.hash).await;
+        let is_match = self.v2_passwords.matches(&self.authenticator, check.password, check.hash).await?;
         if is_match { Ok(()) } else { Err(backup_denied()) }
     }
 }

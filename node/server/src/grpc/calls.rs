@@ -148,7 +148,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     Event::Authenticated(token)
                 }
                 Step::AwaitCompaction(revision) => {
-                    Box::pin(self.member.compacted(revision)).await;
+                    Box::pin(self.member.disk_timeout().wait("the compaction", self.member.compacted(revision)))
+                        .await?;
                     Event::Done
                 }
                 Step::Defragment => {
@@ -205,7 +206,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let attempt = move |server: &Self, caller: &Caller| {
                 server.attempt(caller, call, Place::Blocking, charge, format.as_ref())
             };
-            progress = match self.offload(caller, cost, attempt).await? {
+            progress = match self.member.disk_timeout().wait("the read", self.offload(caller, cost, attempt)).await?? {
                 Attempted::Answered(answer) => return Ok(answer),
                 Attempted::Pending(progress) => progress,
             };
@@ -253,7 +254,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     async fn defragment(&self) -> Result<(), Status> {
         let _inflight = GaugeGuard::new(&self.metrics.defrag_inflight);
         let _timer = self.metrics.defrag.start_timer();
-        self.member.defragment().await.map_err(|error| Status::new(Code::Unknown, error.to_string()))
+        let result = self.member.disk_timeout().wait("the defragmentation", self.member.defragment()).await?;
+        result.map_err(|error| Status::new(Code::Unknown, error.to_string()))
     }
 
     /// Submits a command of about `bytes` to consensus when it is the turn of `caller`.

@@ -5,7 +5,7 @@
 
 use std::future::ready;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tonic::{Status, Streaming};
 use super::format::{Format, PREFIX_BYTES};
 use super::message::{AnyCodec, Reply};
 use super::{Prepaid, Resources, messages};
+use crate::timeouts::RequestData;
 
 /// Calls `method` with the message in `request`, and encodes the reply. Rejects messages larger than `bytes_max`.
 pub async fn answer<M>(mut method: M, request: Request, bytes_max: usize) -> Response
@@ -43,7 +44,7 @@ pub(super) async fn receive(
     resources: Option<&Resources>,
 ) -> Result<(tonic::Request<Bytes>, Option<Charge>), Box<Response>> {
     let (head, body) = request.into_parts();
-    let mut body = body.into_data_stream();
+    let mut body = RequestData::new(body);
     let mut frames = [body.next().await, None];
     let first = frames[0].as_ref().and_then(|first| first.as_ref().ok());
     let stated = first.and_then(|first| first.first_chunk::<PREFIX_BYTES>());

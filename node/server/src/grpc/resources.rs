@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
-use http_body_util::BodyExt as _;
+use futures_util::StreamExt as _;
 use quorate_core::Instant;
 use quorate_core::store::ReplyLimits;
 use quorate_member::applier::Applier;
@@ -20,6 +20,7 @@ use super::format::Format;
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::refusals::Limit;
+use crate::timeouts::RequestData;
 use crate::workers::Workers;
 
 /// A member's memory budget and thread pool. Clones share them.
@@ -72,15 +73,14 @@ impl Resources {
     /// before more of it is read.
     pub(crate) async fn read_body(
         &self,
-        mut body: Body,
+        body: Body,
         extensions: &Extensions,
         limit: usize,
     ) -> Result<(Bytes, Option<Charge>), Status> {
         let stated = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let (mut text, mut charge) = (Vec::new(), None);
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
-            text.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+        let (mut body, mut text, mut charge) = (RequestData::new(body), Vec::new(), None);
+        while let Some(data) = body.next().await {
+            text.extend_from_slice(&data.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?);
             if text.len() > limit {
                 Limit::RequestBytes.count();
                 break;

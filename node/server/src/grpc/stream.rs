@@ -220,7 +220,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(read);
         thread.map_err(|error| Status::new(Code::ResourceExhausted, error.to_string()))?;
-        while let Some(reply) = messages.recv().await.transpose()? {
+        while let Some(reply) = self.member.disk_timeout().wait("the read", messages.recv()).await?.transpose()? {
             metrics.sent(reply.encoded_len());
             if replies.send(Ok(reply)).await.is_err() {
                 break;
@@ -276,7 +276,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let charge = OptionFuture::from(ticket.take()).await.transpose()?;
             let (author, format) = (author.clone(), format.clone());
             let read = move |server: &Self, caller: &Caller| server.read_chunk(caller, &author, range, &format, charge);
-            range = match self.offload(caller, Cost::Long, read).await? {
+            range = match self.member.disk_timeout().wait("the read", self.offload(caller, Cost::Long, read)).await?? {
                 Chunk::Read(range, Encoded { frame, length }) => {
                     metrics.sent(length);
                     slot.send(Ok(frame));

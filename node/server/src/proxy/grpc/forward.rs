@@ -27,6 +27,7 @@ use super::Proxy;
 use super::kv::PendingChange;
 use super::upstream::Attempt;
 use crate::grpc::{is_grpc, messages, transport_error, unknown};
+use crate::timeouts::RequestData;
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -68,6 +69,7 @@ async fn send(proxy: &Proxy, rpc: Rpc, request: Request) -> Result<Response<toni
         return member.call(request.map(tonic::body::Body::new)).await;
     }
     let (parts, body) = request.into_parts();
+    let body = Body::from_stream(RequestData::new(body));
     let message = Messages::new(body, proxy.send_bytes_max, "trying to send message");
     let message = Limited::new(message, proxy.send_bytes_max.saturating_add(PREFIX_BYTES)).collect().await;
     let message = message.map_err(|error| match error.downcast::<Status>() {
