@@ -33,6 +33,9 @@ use self::scratch::Scratch;
 use crate::listener::{self, Security, Tuning};
 use crate::{console, task};
 
+/// The time that the members have to become ready. They may have to load a large store.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Why `quorate dev` fails.
 #[derive(Debug, thiserror::Error)]
 enum DevError {
@@ -46,6 +49,8 @@ enum DevError {
     Scratch { parent: PathBuf, error: io::Error },
     #[error("the cluster did not start: {0}")]
     MemberExited(String),
+    #[error("the cluster did not start: {0} is not ready after {START_TIMEOUT:?}")]
+    NotReady(String),
     #[error("cannot {0}: {1}")]
     Io(&'static str, io::Error),
 }
@@ -139,7 +144,8 @@ async fn serve(options: &Options) -> Result<SignalKind, DevError> {
 async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
-    let mut noticed = Instant::now();
+    let began = Instant::now();
+    let mut noticed = began;
     // A member publishes its endpoint before it is ready. The second round makes every member apply those entries.
     for member in cluster.members().iter().chain(cluster.members()) {
         while member.is_running() && !client::is_ready(member.port()).await {
@@ -148,6 +154,9 @@ async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
                     return Err(DevError::MemberExited(exit));
                 }
                 print(&exit);
+            }
+            if began.elapsed() >= START_TIMEOUT {
+                return Err(DevError::NotReady(member.name().to_owned()));
             }
             if noticed.elapsed() >= NOTICE_INTERVAL {
                 print(&format!("Still waiting for {}. Its log is {}.", member.name(), member.log().display()));

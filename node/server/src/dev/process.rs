@@ -9,7 +9,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
@@ -144,10 +144,19 @@ impl Member {
     /// Kills the process, if there is one, and waits until it has exited.
     pub(super) async fn kill(&self) -> io::Result<()> {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        let began = Instant::now();
         let Some(mut child) = std::mem::take(&mut *self.state()).child else { return Ok(()) };
         child.kill()?;
         // A blocking wait would stall the relays, because a process that is syncing a file can take a while to exit.
         while child.try_wait()?.is_none() {
+            if began.elapsed() >= TIMEOUT {
+                self.state().child = Some(child);
+                return Err(io::Error::other(format!(
+                    "{} has not exited after {TIMEOUT:?}; check the disk",
+                    self.name
+                )));
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
