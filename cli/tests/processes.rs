@@ -22,7 +22,8 @@ fn member_with_v2() {
 }
 
 fn serve(extras: Extras) {
-    let Some(flags) = test_program::member_arguments() else { return };
+    let Some(mut flags) = test_program::member_arguments() else { return };
+    flags.push("--bcrypt-cost=4".to_owned());
     let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -9,7 +9,7 @@ use super::server::Server;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_watch_on_an_old_stream_logs_in_again() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start_with(folder.path(), "unix", &["--bcrypt-cost=4".to_owned()]).await;
+    let server = Server::start(folder.path()).await;
     let as_root = |words: &[&str]| {
         let (code, _, error) = run(&server.endpoint, &[&["--user=root:pw"], words].concat());
         assert_eq!(code, Some(0), "{words:?}: {error}");

@@ -114,7 +114,7 @@ async fn a_delayed_write_does_not_recreate_a_deleted_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_that_may_only_write_its_keys_runs_until_an_outcome_is_unknown() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start_with(folder.path(), "unix", &["--bcrypt-cost=4".to_owned()]).await;
+    let server = Server::start(folder.path()).await;
     let relay = Relay::start(folder.path(), HELD);
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
     let setup = "put a/1 one,user add root:pw,user add w:pw,role add w,role grant-permission w write b/ --prefix,\

@@ -32,6 +32,7 @@ impl Server {
             format!("--listen-peer-urls={peer}"),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster=default={peer}"),
+            "--bcrypt-cost=4".to_owned(),
         ];
         let args = [&args, flags].concat();
         let Invocation::Serve(config) = Invocation::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
