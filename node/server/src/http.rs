@@ -8,7 +8,7 @@ mod metrics;
 mod profile;
 
 use std::fmt::{Display, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -25,6 +25,7 @@ use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::maintenance::own_alarms;
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
 pub use self::browser::BrowserAccess;
@@ -114,7 +115,10 @@ async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
 /// Returns the metrics and health routes. (etcd: `--listen-metrics-urls`)
 pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let it = Arc::clone(server);
-    let page = move |headers: HeaderMap| render(move || metrics::page(&it, &headers));
+    let page = move |headers: HeaderMap| async move {
+        let certificates = it.metrics.certificates.render().await;
+        render(move || metrics::page(&it, &certificates, &headers)).await
+    };
     let mut router = Router::new().route("/metrics", any(page));
     let it = Arc::clone(server);
     router = router.route("/health", get(move |uri: Uri| async move { health(&it, &uri).await }));
@@ -135,20 +139,24 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
 /// Builds a page on a blocking thread. Pages that read `/proc` need this, because the kernel walks all open files or
 /// mappings, and may wait for a lock that another thread holds during a page fault.
 async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
-    /// Limits the number of threads that a flood of requests can occupy.
+    /// One thread builds all pages, because each thread that has built the metrics keeps 2 to 3 MB of freed memory.
+    static POOL: LazyLock<Runtime> =
+        LazyLock::new(|| Builder::new_current_thread().max_blocking_threads(1).build().expect("it has no I/O driver"));
+    /// Limits the work that a flood of requests can queue.
     static RENDERING: Semaphore = Semaphore::const_new(2);
     const TIMEOUT: Duration = Duration::from_secs(60);
     let rendered = async {
         let permit = RENDERING.acquire().await.expect("it is never closed");
+        let runtime = Handle::current();
         let build = move || {
             let _permit = permit; // Held until the page is built, even if the client has gone.
+            let _context = runtime.enter(); // The process metrics count its tasks.
             page()
         };
-        tokio::task::spawn_blocking(build).await
+        POOL.spawn_blocking(build).await
     };
     match tokio::time::timeout(TIMEOUT, rendered).await {
         Ok(Ok(page)) => page,
-        // The task is cancelled only if the process is exiting.
         Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }

@@ -13,12 +13,15 @@ use quorate_member::service::maintenance::alarms;
 use crate::grpc::Server;
 use crate::telemetry::metrics::Metrics;
 
-/// Renders all metrics, with gzip compression if `headers` accept it. This blocks the thread.
-pub(super) fn page<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> Response {
+/// Renders all metrics and appends `certificates`, with gzip compression if `headers` accept it. This blocks the thread.
+pub(super) fn page<S: Rows + Send + Sync + 'static>(
+    server: &Server<S>,
+    certificates: &str,
+    headers: &HeaderMap,
+) -> Response {
     refresh(server);
-    let certificates = tokio::runtime::Handle::current().block_on(server.metrics.certificates.render());
     let (content_type, text) =
-        ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], server.metrics.render() + &certificates);
+        ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], server.metrics.render() + certificates);
     let accepted = headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !accepted.split(',').any(|encoding| encoding.trim() == "gzip") {
         return (content_type, text).into_response();
