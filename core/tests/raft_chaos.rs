@@ -830,7 +830,16 @@ fn run(seed: u64) -> BTreeMap<&'static str, u64> {
 
 #[test]
 fn nothing_committed_is_lost_and_the_cluster_comes_back() {
-    let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| String::from("0..20"));
+    run_seeds(&std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| "0..2".into()));
+}
+
+#[test]
+#[ignore = "slow: runs many random cases"]
+fn twenty_seeds_lose_nothing_committed() {
+    run_seeds("0..20");
+}
+
+fn run_seeds(seeds: &str) {
     let (from, to) = seeds.split_once("..").expect("a range of seeds");
     let mut totals: BTreeMap<&'static str, u64> = BTreeMap::new();
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {

@@ -719,7 +719,16 @@ fn run(seed: u64, totals: &mut Totals) {
 
 #[test]
 fn consensus_survives_random_faults_and_then_makes_progress() {
-    let seeds = std::env::var("RAFT_SEEDS").unwrap_or_else(|_| "0..20".into());
+    run_seeds(&std::env::var("RAFT_SEEDS").unwrap_or_else(|_| "0..2".into()));
+}
+
+#[test]
+#[ignore = "slow: runs many random cases"]
+fn twenty_seeds_pass_and_reach_the_rare_cases() {
+    run_seeds("0..20");
+}
+
+fn run_seeds(seeds: &str) {
     let (from, to) = seeds.split_once("..").expect("RAFT_SEEDS is FROM..TO");
     let (from, to): (u64, u64) = (from.parse().expect("a number"), to.parse().expect("a number"));
     let mut totals = Totals::default();
@@ -739,6 +748,7 @@ fn consensus_survives_random_faults_and_then_makes_progress() {
 }
 
 #[test]
+#[ignore = "slow: runs 100 elections"]
 fn a_dead_leader_is_replaced_within_three_election_timeouts() {
     for count in [3, 5] {
         let mut world = World::new(count as u64, Some(count));

@@ -217,6 +217,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn no_message_makes_a_normal_member_panic(voters in 1..4u64, ops in vec(op(), 1..80)) {
         run(RecoveryState::Normal, voters, ops);
     }

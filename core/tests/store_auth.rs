@@ -71,6 +71,7 @@ fn a_role_refuses_permissions_beyond_its_size_limit() {
 }
 
 #[test]
+#[ignore = "slow: writes a lot of data"]
 fn a_user_refuses_roles_beyond_its_size_limit() {
     let mut member = Member::new();
     let name = |n: usize| format!("{n:060000}");

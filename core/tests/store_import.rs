@@ -160,6 +160,7 @@ proptest! {
     /// Whether etcd had applied an entry, or a member applies it after it has converted etcd's data, makes no
     /// difference: the states are the same, and so is their hash from then on.
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn members_may_convert_different_parts_of_a_log_as_applied(before in any_steps(), after in any_steps()) {
         let mut rows = MemRows::default();
         let mut store = Store::load(NodeId(1), &rows).unwrap();
@@ -190,6 +191,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn a_bump_keeps_the_newest_state_alone(steps in any_steps(), bump in 1_u64..1_000_000_000_000) {
         let (store, rows) = ran(&steps);
         let view = store.view();

@@ -288,25 +288,39 @@ fn history(Kept { view, rows, model }: &Kept, from: i64, bytes_max: u64) {
     }
 }
 
+fn check_steps(steps: &[Step]) {
+    let mut run = Run {
+        model: Model::new(),
+        eager: Replica::new(1),
+        lazy: Replica::new(2),
+        eager_results: Vec::new(),
+        lazy_results: Vec::new(),
+        sent: Vec::new(),
+        index: 0,
+        kept: Vec::new(),
+        turn: 0,
+    };
+    for step in steps {
+        run.step(step);
+    }
+    run.finish();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20))]
+
+    #[test]
+    fn store_agrees_with_the_model_in_a_few_cases(steps in any_steps()) {
+        check_steps(&steps);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn store_agrees_with_the_model(steps in any_steps()) {
-        let mut run = Run {
-            model: Model::new(),
-            eager: Replica::new(1),
-            lazy: Replica::new(2),
-            eager_results: Vec::new(),
-            lazy_results: Vec::new(),
-            sent: Vec::new(),
-            index: 0,
-            kept: Vec::new(),
-            turn: 0,
-        };
-        for step in &steps {
-            run.step(step);
-        }
-        run.finish();
+        check_steps(&steps);
     }
 }

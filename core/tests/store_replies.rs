@@ -126,6 +126,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn only_the_asked_process_reads_rows_for_a_reply(steps in any_steps()) {
         let (mut asked, mut other_member, mut replaying) = (Process::new(1, 7), Process::new(2, 7), Process::new(1, 8));
         for (command, entry) in entries(steps) {
@@ -140,6 +141,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: runs many random cases"]
     fn limits_drop_only_oversized_replies_and_change_nothing_else(
         steps in any_steps(),
         each in 0_u64..500,

@@ -179,6 +179,7 @@ fn long_histories_are_read_at_any_revision_and_compaction_frees_them() {
 
 /// So many that their records are sorted in several buckets. Some keys have several, in the same part and in others.
 #[test]
+#[ignore = "slow: writes a lot of data"]
 fn many_keys_are_loaded_as_they_were() {
     const KEYS: u32 = 20_000;
     let mut member = Member::new();

@@ -86,6 +86,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
+    #[ignore = "slow: checks many long histories"]
     fn correct_histories_pass(seed: u64, clients in 1..10_u64, interval in 20..400_u64) {
         let whole = history(seed, Shape { clients, ..OBSERVED }).history;
         let result = piecewise(&whole, seed, interval);

@@ -53,7 +53,7 @@ fn every_mutant_in_a_checker_is_noticed() {
     for mutant in Mutant::ALL.iter().filter(|mutant| mutant.id().starts_with('J')) {
         let tests = TESTS.iter().find(|(_, mutants)| mutants.contains(mutant)).expect("every mutant has its tests").0;
         let run = Command::new(env::current_exe().expect("this program"))
-            .args(["--test-threads=1", "a_mutant", tests])
+            .args(["--test-threads=1", "--include-ignored", "a_mutant", tests])
             .env(VARIABLE, mutant.id())
             .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
             .output()

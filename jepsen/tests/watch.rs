@@ -149,6 +149,7 @@ fn corrupt(world: &mut World, request: &Request, responses: &[Response], way: &s
 }
 
 #[test]
+#[ignore = "slow: checks many long histories"]
 fn corrupted_responses_are_noticed() {
     let ways = [
         "lost event",

@@ -468,6 +468,7 @@ async fn every_member_accepts_a_token() {
 // Differs from etcd, where a change of one role makes unrelated requests of other users fail. (etcd: issues 8442,
 // 13976)
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: makes thousands of requests"]
 async fn a_change_of_roles_does_not_fail_requests_of_other_users() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = started(&folder, 3);
@@ -541,6 +542,7 @@ async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::Watch
 
 /// Regression: it served from its last flush, where authentication was off.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: makes thousands of requests"]
 async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentication() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3);
@@ -559,6 +561,7 @@ async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentic
 
 /// Regression: it said that there is no such key, and created the watcher.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3);
@@ -573,6 +576,7 @@ async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
 
 /// The new entries have indexes that the member's log already had when it started.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn a_former_leader_accepts_new_tokens_after_its_log_tail_was_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3);

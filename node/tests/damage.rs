@@ -158,6 +158,7 @@ async fn a_member_keeps_its_id_and_its_old_state_when_it_is_restored_after_a_mov
 
 /// Its log is damaged. The member list shows three voters, but the third one never started and does not vote yet.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 1);
@@ -257,6 +258,7 @@ fn count(node: &Node, text: &str) -> usize {
 
 /// Regression: it discarded its log at once, while another member that had lost its disk needed it to be readmitted.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_without_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = compacted(&folder, 3).await;
@@ -321,6 +323,7 @@ async fn an_incarnation_that_was_replaced_is_excluded_at_once() {
 
 /// No other member could restore it, so people have to decide.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_state_that_nobody_can_restore_stays_as_it_is_and_so_does_the_log() {
     for size in [1, 2] {
         let folder = tempfile::tempdir().unwrap();

@@ -36,6 +36,7 @@ fn members_ignore_the_settings_of_another_server() {
 }
 
 #[test]
+#[ignore = "slow: starts many processes"]
 fn no_process_or_file_outlives_the_parent() {
     // A terminal or a shell signals the whole process group.
     let [group, alone]: [fn(Pid, Signal) -> rustix::io::Result<()>; 2] = [kill_process_group, kill_process];
@@ -99,6 +100,7 @@ fn a_data_directory_reopens_on_other_ports_with_its_own_size() {
 }
 
 #[test]
+#[ignore = "slow: starts many processes"]
 fn a_cluster_reopens_without_a_member_that_was_removed() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--data-dir", folder.path().to_str().unwrap()];

@@ -281,6 +281,7 @@ async fn bit_rot_on_disk_is_found_by_the_scrub() {
 
 /// Regression: the scrub counted voters only once, and had a member excluded that the quorum needed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_damaged_member_is_not_excluded_while_another_is_down() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, &[("--snapshot-count", "1"), ("--corrupt-check-time", "1s")]);

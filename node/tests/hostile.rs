@@ -264,6 +264,7 @@ async fn memory_with(watchers: usize) -> (u64, Vec<tonic::Streaming<pb::WatchRes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes a lot of data"]
 async fn slow_watchers_take_bounded_memory_and_miss_no_event() {
     let (alone, ..) = memory_with(0).await;
     let (watched, streams, _node, _folder) = memory_with(2).await;

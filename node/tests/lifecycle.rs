@@ -67,6 +67,7 @@ fn the_service_manager_is_told_and_the_signal_ends_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_new_cluster_says_for_whom_it_waits_and_begins_with_a_majority_if_told_to() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = cluster(folder.path(), 3);

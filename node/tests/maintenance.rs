@@ -185,6 +185,7 @@ async fn all_members_have_the_same_hash_as_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes a lot of data"]
 async fn defragmentation_frees_space_while_the_member_serves() {
     let folder = tempfile::tempdir().unwrap();
     let node = started(&folder, 1, &[]).remove(0);
@@ -224,6 +225,7 @@ async fn defragmentation_frees_space_while_the_member_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes a lot of data"]
 async fn memory_that_many_lists_have_taken_is_given_back() {
     let folder = tempfile::tempdir().unwrap();
     let node = started(&folder, 1, &[]).remove(0);

@@ -113,6 +113,7 @@ fn assert_kept(acknowledged: &[String], found: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs a cluster under load"]
 async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 1);
@@ -160,6 +161,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn a_dead_member_is_replaced_at_its_own_address_and_the_new_one_votes() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3);

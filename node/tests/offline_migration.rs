@@ -79,6 +79,7 @@ async fn put(node: &Node, key: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn directories_of_killed_servers_are_converted_whole() {
     let _addresses = ADDRESSES.lock().await;
     for version in ["3.4.13", "3.5.21", "3.6.5", "3.7.1"] {

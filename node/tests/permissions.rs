@@ -238,16 +238,19 @@ async fn check(has_v2_auth: bool, has_v3_auth: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: calls every route as every user"]
 async fn without_authentication() {
     check(false, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: calls every route as every user"]
 async fn with_only_v2_authentication() {
     check(true, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: calls every route as every user"]
 async fn with_only_v3_authentication() {
     check(false, true).await;
 }

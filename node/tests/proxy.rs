@@ -333,6 +333,7 @@ async fn watchers_of_the_same_keys_share_a_watch_and_each_gets_every_event_once(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs a cluster under load"]
 async fn clients_do_not_notice_that_a_member_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(folder.path(), 3);

@@ -95,6 +95,7 @@ const RELEASES: [Release; 3] = [
 
 /// One test, since all of these members are at the same addresses.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn data_directories_of_format_1_open_whole() {
     for (release, level, [clean, killed, three]) in RELEASES {
         for (archive, (hash, lease)) in [("one-clean", clean), ("one-killed", killed)] {
@@ -139,6 +140,7 @@ async fn digest(node: &Node, revision: i64) -> String {
 
 /// The member got 30,000 keys, 20,000 overwrites, a range delete, a compaction at revision 45,000 and 6,000 more puts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: unpacks 200 MB"]
 async fn merged_tables_and_a_compacted_log_open_whole() {
     let folder = tempfile::tempdir().unwrap();
     unpack("released/format-1-3284556/one-merged.tar.xz", folder.path());

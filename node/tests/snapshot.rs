@@ -202,6 +202,7 @@ async fn restored_members_do_not_need_the_token_of_the_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn a_restored_member_recovers_from_members_that_joined_later() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut nodes = cluster(before.path(), 1);

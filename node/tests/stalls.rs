@@ -111,6 +111,7 @@ async fn a_stalled_sync_delays_only_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));

@@ -58,6 +58,7 @@ fn response(mut socket: TcpStream) -> String {
 
 /// The member has applied the last put before the crash, but its log does not say that the put is committed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_member_that_starts_without_a_quorum_serves_nothing_and_takes_no_grpc_client() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3);

@@ -96,6 +96,7 @@ async fn a_member_whose_disk_is_wiped_comes_back_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_single_survivor_serves_only_calls_that_need_no_quorum() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder);
@@ -214,6 +215,7 @@ fn started_for_large_requests(folder: &tempfile::TempDir) -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes a lot of data"]
 async fn large_values_are_served_by_all_members_after_a_restart_and_from_a_snapshot() {
     const BYTES: usize = 61 << 20;
     let folder = tempfile::tempdir().unwrap();

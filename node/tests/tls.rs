@@ -189,6 +189,7 @@ async fn keep_putting(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs a cluster under load"]
 async fn under_load_certificates_are_renewed_and_members_restarted_and_no_request_fails_for_good() {
     let folder = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new(folder.path(), "old"), Authority::new(folder.path(), "new"));

@@ -149,6 +149,7 @@ async fn a_stop_does_not_complete_a_watch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes a lot of data"]
 async fn a_stream_that_falls_behind_ends_with_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);

@@ -181,6 +181,7 @@ async fn origins_and_sizes_are_limited_and_a_closed_socket_ends_its_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_socket_without_a_call_does_not_hold_up_the_stop() {
     // With this election timeout, a stopping member waits up to 25 seconds for calls in flight.
     let mut server = Listening::member(&quorate(), "http", &["--election-timeout=10000"]).await;

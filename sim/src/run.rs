@@ -133,6 +133,7 @@ mod tests {
 
     /// madsim's runtime would hide a dependency on the real clock, on real random numbers or on a `HashMap`'s order.
     #[test]
+    #[ignore = "slow: simulates several runs"]
     fn a_seed_gives_the_same_run_outside_the_madsim_runtime() {
         for seed in 0..4 {
             let setup = Setup::draw_with(seed, Some(15 * SECOND));

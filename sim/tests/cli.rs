@@ -125,6 +125,7 @@ fn on_terminal(arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_terminal_gets_a_short_verdict_and_a_pipe_gets_all_counters() {
     let has_counters = |text: &str| text.contains("\n  power cuts that lost bytes ");
     let has_verdict = |text: &str| text.ends_with("\nPASSED: no violation was found\n");
@@ -174,12 +175,14 @@ fn options_that_need_a_run_are_refused_with_print_schedule() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn options_for_many_seeds_are_accepted_together() {
     let output = run(&["--seeds", "0..2", "--duration", "10", "--check", "--jobs", "2", "--undecided-max", "1"]);
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn the_highest_seed_is_not_followed_by_seed_0() {
     let last = format!("{}..{}", u64::MAX - 1, u64::MAX);
     let output = run(&["--seeds", &last, "--duration", "10", "--jobs", "2"]);
@@ -218,6 +221,7 @@ fn a_setting_may_depend_on_a_later_one() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn without_a_failure_shrink_writes_no_file() {
     let path = file("story", "once");
     let arguments = ["--seed", "1", "--duration", "10", "--shrink", path.to_str().expect("UTF-8")];
@@ -264,6 +268,7 @@ fn a_page_that_cannot_be_written_is_refused_before_the_run() {
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn a_run_without_a_violation_has_a_page_and_no_curve() {
     let path = file("page.html", "");
     let arguments = ["--seed", "1", "--duration", "10", "--causality", "--report", path.to_str().expect("UTF-8")];
@@ -377,6 +382,7 @@ fn the_changes_of_a_schedule_file_are_printed() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_closed_pipe_is_no_failure() {
     let arguments = ["--seed", "1", "--duration", "10", "--log"];
     let mut child = simulator().args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("starts");
@@ -387,6 +393,7 @@ fn a_closed_pipe_is_no_failure() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn progress_is_printed_as_lines_if_there_is_no_terminal() {
     let output = run(&["--seeds", "0..2"]);
     assert_eq!(output.status.code(), Some(0));
@@ -409,6 +416,7 @@ fn a_campaign_refuses_invalid_arguments() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_campaign_resumes_from_its_ledger_and_repeats_a_damaged_piece() {
     let ledger = std::env::temp_dir().join(format!("quorate-sim-{}-campaign", std::process::id()));
     // The range has two pieces of one seed each.

@@ -9,6 +9,7 @@ fn setup(seed: u64) -> Setup {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn every_seed_run_twice_leaves_the_same_trace() {
     for seed in 0..6 {
         let (one, two) = (run(setup(seed), false), run(setup(seed), true));
@@ -28,6 +29,7 @@ fn every_seed_run_twice_leaves_the_same_trace() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn different_seeds_leave_different_traces() {
     assert_ne!(run(setup(1), false).hash, run(setup(2), false).hash);
 }

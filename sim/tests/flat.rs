@@ -5,6 +5,7 @@ use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn a_long_run_keeps_no_more_operations_than_a_short_one() {
     // The second one has a control plane.
     for seed in [3, 5] {

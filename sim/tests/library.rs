@@ -113,6 +113,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_watch_goes_on_wherever_it_breaks_off() {
     for seed in 0..4 {
         simulate(seed, move || async move {

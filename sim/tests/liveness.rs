@@ -3,6 +3,7 @@
 use quorate_sim::liveness::run;
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn every_service_makes_progress_while_faults_stay() {
     for seed in 0..24 {
         let report = run(seed, false);

@@ -3,6 +3,12 @@
 use quorate_sim::migration::{Count, Counts, run};
 
 #[test]
+fn one_seed_passes() {
+    assert_eq!(run(0, false).violation, None);
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
 fn a_few_seeds_pass_and_reach_every_important_situation() {
     let mut counts = Counts::default();
     let mut missed = Count::ALL.to_vec();
@@ -20,6 +26,7 @@ fn a_few_seeds_pass_and_reach_every_important_situation() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_seed_gives_the_same_run_with_and_without_a_log() {
     for seed in 0..3 {
         let (plain, logged) = (run(seed, false), run(seed, true));

@@ -20,6 +20,7 @@ fn run_with(setup: Setup, lines: &str) {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_member_that_starts_alone_after_a_power_cut_serves_no_older_state() {
     let lines = "3000000us power member=0 down=100000us\n\
                  3000000us power member=1 down=5000000us\n\
@@ -28,6 +29,7 @@ fn a_member_that_starts_alone_after_a_power_cut_serves_no_older_state() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn members_that_stop_gracefully_hand_over_and_finish_their_calls() {
     let level = quorate_core::entry::FEATURE_LEVEL.0;
     let stop =

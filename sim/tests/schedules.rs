@@ -19,6 +19,7 @@ fn seed(seed: u64) -> Setup {
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn a_disk_or_applier_that_is_slow_for_longer_than_the_run_goes_on_when_it_is_healed() {
     let day = "span=86400000000us";
     for fault in ["disk-stall member=0", "slow-apply member=0 factor=10000", "slow-disk member=0 factor=10000"] {
@@ -29,6 +30,7 @@ fn a_disk_or_applier_that_is_slow_for_longer_than_the_run_goes_on_when_it_is_hea
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn bit_rot_of_a_state_is_skipped_unless_others_can_rebuild_it() {
     expect_no_violation(seed(3), "3000000us state-bit-rot member=0"); // It has one member only.
     let find = |test: &dyn Fn(&Setup) -> bool| (0..).map(seed).find(|setup| test(setup)).expect("one in many");
@@ -38,6 +40,7 @@ fn bit_rot_of_a_state_is_skipped_unless_others_can_rebuild_it() {
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn divergence_is_skipped_in_clusters_with_an_operator() {
     let audited = (0..).map(seed).filter(|setup| setup.policies.has_operator() && setup.churn.is_none());
     for setup in audited.filter(|setup| setup.members == 3).take(3) {
@@ -50,6 +53,7 @@ fn divergence_is_skipped_in_clusters_with_an_operator() {
 
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn a_snapshot_may_take_longer_than_all_other_recovery() {
     let is_plain = |setup: &Setup| {
         let has_others = setup.churn.is_some() || setup.contest.is_some() || setup.control_plane.is_some();

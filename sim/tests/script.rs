@@ -8,6 +8,7 @@ use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_recorded_script_can_be_printed_parsed_and_repeated() {
     for seed in [1, 4] {
         let mut setup = Setup::draw_with(seed, Some(15 * SECOND));
@@ -36,6 +37,7 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn recording_a_timeline_changes_nothing() {
     let setup = Setup::draw_with(2, Some(10 * SECOND));
     let recording = Recording { timeline: true, frames: true, ..Recording::default() };

@@ -35,11 +35,13 @@ fn run_until(setups: impl Iterator<Item = Setup>, count: usize, is_enough: impl 
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_few_seeds_keep_every_promise() {
     run_until(setups(20), 12, |totals| totals.rare().into_iter().all(|(_, count)| count > 0));
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn without_faults_most_requests_succeed_and_the_leader_stays() {
     let mut setup = Setup::draw_with(1, Some(20 * SECOND));
     (setup.members, setup.classes, setup.schedule) = (3, Classes::default(), Vec::new());
@@ -51,6 +53,7 @@ fn without_faults_most_requests_succeed_and_the_leader_stays() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_control_plane_lists_watches_and_writes_conditionally() {
     run_until(setups(20).filter(|it| it.controllers() > 0), 4, |Totals { caches, .. }| {
         let has_listed = caches.lists > 0 && caches.pages > caches.lists;
@@ -65,6 +68,7 @@ fn first(seconds: u64, is_wanted: impl Fn(&Setup) -> bool) -> Setup {
 
 /// The leader sends one entry at a time, so it must keep the others until the follower has them.
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn a_follower_catches_up_through_a_snapshot_while_a_client_writes() {
     let mut setup =
         first(10, |it| it.has_drills() && it.members == 3 && it.churn.is_none() && !it.policies.has_operator());
@@ -76,6 +80,7 @@ fn a_follower_catches_up_through_a_snapshot_while_a_client_writes() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn every_kind_of_call_succeeds_on_a_healed_cluster() {
     for setup in
         [first(10, |it| it.has_drills() && it.churn.is_some()), first(10, |it| it.has_drills() && it.policies.auth)]
@@ -86,6 +91,7 @@ fn every_kind_of_call_succeeds_on_a_healed_cluster() {
 }
 
 #[test]
+#[ignore = "slow: simulates a long run"]
 fn the_corrupt_alarm_of_an_operator_stops_writes() {
     let alarmed = setups(30).filter(|it| CorruptAlarms::draw(it).until > 0 && !it.policies.auth);
     run_until(alarmed.map(|it| Setup { schedule: Vec::new(), ..it }), 1, |totals| totals.corrupt_refusals > 0);

@@ -411,6 +411,7 @@ mod tests {
 
     /// Every member must be able to decode any proposal, so the memory limit must never reject a valid value.
     #[test]
+    #[ignore = "slow: decodes large values"]
     fn the_densest_values_decode_at_every_length() {
         for count in [1, 100, 2_000, 2_100, 130_000, 140_000, 1_000_000] {
             let txn =

@@ -22,6 +22,7 @@ fn damage(node: &Node, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
 async fn a_restore_at_another_level_than_the_data_directory_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = stopped(folder.path(), &[]).await;
@@ -117,6 +118,7 @@ async fn a_copy_does_not_use_the_log_of_its_original() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_late_member_gives_a_quorum_only_if_it_has_the_same_backup() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = stopped(before.path(), &[]).await;

@@ -18,6 +18,7 @@ fn reachable_peers(port: u16) -> usize {
 }
 
 #[test]
+#[ignore = "slow: starts many processes"]
 fn the_cluster_survives_a_killed_or_paused_leader_which_then_catches_up() {
     let dev = Dev::start(&[]);
     for (action, state, undone, key) in

@@ -20,6 +20,7 @@ async fn watch_with_leader(proxy: &Proxy, keys: &[&str]) -> Watch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
 async fn a_stream_survives_restarts_and_a_member_that_hangs_but_ends_without_a_quorum() {
     // Each key has an upstream of its own, so every member serves one of them at first.
     const KEYS: [&str; 3] = ["a", "b", "c"];

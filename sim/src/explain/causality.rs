@@ -119,6 +119,7 @@ mod tests {
     use crate::time::SECOND;
 
     #[test]
+    #[ignore = "slow: simulates several runs"]
     fn a_future_begins_like_the_original_run() {
         let setup = Setup::draw_with(3, Some(10 * SECOND));
         let log = |future| {

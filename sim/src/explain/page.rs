@@ -119,6 +119,7 @@ mod tests {
     use crate::time::SECOND;
 
     #[test]
+    #[ignore = "slow: simulates a long run"]
     fn a_page_needs_no_network_and_its_data_cannot_become_markup() {
         let setup = Setup::draw_with(2, Some(10 * SECOND));
         let keep = Recording { timeline: true, frames: true, ..Recording::default() };

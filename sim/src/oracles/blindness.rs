@@ -44,7 +44,7 @@ fn the_tests_of_an_oracle_notice_its_mutants() {
     let mut unnoticed = Vec::new();
     for (module, mutant) in NOTICED_BY.iter().flat_map(|(module, all)| all.iter().map(move |one| (module, one))) {
         let run = Command::new(env::current_exe().expect("this program"))
-            .args(["--test-threads=1", "a_mutant_is_planted_first", module])
+            .args(["--test-threads=1", "--include-ignored", "a_mutant_is_planted_first", module])
             .env(MUTANT, mutant.id())
             .output()
             .expect("this program runs");

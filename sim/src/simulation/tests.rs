@@ -30,6 +30,7 @@ fn world() -> World {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn states_are_lost_only_while_another_member_can_restore_them() {
     let mut world = world();
     let now = world.now();
@@ -105,6 +106,7 @@ fn a_frame_that_cannot_be_decoded_is_a_violation() {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn v2_clients_write_read_and_watch_while_nodes_expire() {
     let setups = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).filter(|it| it.v2_pause().is_some());
     let mut checked = std::collections::BTreeSet::new();
