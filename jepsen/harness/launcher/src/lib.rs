@@ -6,7 +6,7 @@
 //! - [`Member`] builds the command line of a member.
 //! - [`Process`] starts a server, waits for it, signals it, reads its log, and kills it when dropped.
 //! - [`Cluster`] combines these for a cluster whose membership does not change.
-//! - [`etcd`] finds or builds a real etcd to compare with.
+//! - [`etcd`] finds or builds a real etcd to compare with. Our own tests use `programs`, which builds nothing.
 //! - [`test_program`] runs members inside copies of the current test program.
 
 mod cluster;
