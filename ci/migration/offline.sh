@@ -21,7 +21,7 @@ done
 need quorate quorate-jepsen
 
 compare() {
-  "$JEPSEN_BIN" takeover --quorate "$QUORATE_BIN" --ops "${OPS:-400}" "$@"
+  "$JEPSEN_BIN" conversion --quorate "$QUORATE_BIN" --ops "${OPS:-400}" "$@"
 }
 
 seeds=${1:-0..6}
