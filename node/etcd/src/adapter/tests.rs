@@ -178,3 +178,19 @@ fn a_message_with_a_wrong_sender_or_receiver_is_ignored() {
         assert_eq!(member.driver.replica().raft().status().term, Term(4));
     }
 }
+
+#[test]
+fn a_snapshot_that_cannot_be_converted_halts_the_member() {
+    let mut member = Member::following(4);
+    member.turn(vec![Input::Unsupported("it has v2 keys".into())]);
+    assert_eq!(member.adapter.status().halted.as_deref(), Some("it has v2 keys"));
+}
+
+#[test]
+fn a_rejected_transfer_starts_again_at_the_hint() {
+    let mut member = Member::following(4);
+    member.lose_leader();
+    assert_eq!(member.receive(pre_vote(CANDIDATE, 4, (3, 5))), [LAST]);
+    let reply = Message::new(Kind::AppendReply, CANDIDATE, OWN, 4);
+    assert_eq!(member.receive(Message { reject: true, index: 5, reject_hint: 4, log_term: 2, ..reply }), [5, LAST]);
+}
