@@ -47,9 +47,10 @@ impl Raft {
     }
 
     /// Returns whether this member is a leader with too many entries that are not committed, or not on its own disk. If
-    /// a quorum answers heartbeats but cannot sync, every retry of a client would otherwise stay in memory.
-    pub(crate) fn is_log_full(&self) -> bool {
-        let waiting_bytes = self.log.unapplied_bytes() - self.backlog_bytes;
+    /// a quorum answers heartbeats but cannot sync, every retry of a client would otherwise stay in memory. The limit is
+    /// raised by `reserve_bytes`.
+    pub(crate) fn is_log_full(&self, reserve_bytes: u64) -> bool {
+        let waiting_bytes = (self.log.unapplied_bytes() - self.backlog_bytes).saturating_sub(reserve_bytes);
         self.leader.is_some() && waiting_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
     }
 

@@ -311,8 +311,8 @@ impl Proposals {
 
     /// Returns whether a client's command of this size is within the limits of the queue and of the waiting proposals.
     fn has_room(&self, command_bytes: usize) -> bool {
-        let reserve = if command_bytes <= SMALL_COMMAND_BYTES { SMALL_RESERVE_BYTES } else { 0 };
-        self.held.len() < self.held_max && self.held_bytes.max(self.waiting_bytes) < WAITING_BYTES_MAX + reserve
+        self.held.len() < self.held_max
+            && self.held_bytes.max(self.waiting_bytes) < WAITING_BYTES_MAX + reserve(command_bytes)
     }
 
     /// Returns a new random lease ID.
@@ -323,6 +323,11 @@ impl Proposals {
         let own = i64::try_from(self.rng.next_u64() >> 16).expect("48 bits");
         LeaseId((member << 48 | own).max(1))
     }
+}
+
+/// Returns the number of bytes by which a command of this size may exceed the memory limits.
+fn reserve(command_bytes: usize) -> u64 {
+    if command_bytes <= SMALL_COMMAND_BYTES { SMALL_RESERVE_BYTES } else { 0 }
 }
 
 /// Returns the minimum lease TTL, which is 1.5 election timeouts rounded up to whole seconds, as in etcd. A lease must
@@ -353,13 +358,12 @@ impl Replica {
             return self.respond(id, Ok(Response::Outcome(OperationResult::V3(Outcome::Done))), out);
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
-        let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full();
-        if is_behind || !self.proposals.has_room(codec::encoded_len(&operation)) {
+        let size = codec::encoded_len(&operation);
+        let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full(reserve(size));
+        if is_behind || !self.proposals.has_room(size) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
-        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
-            && codec::encoded_len(&operation) > SMALL_COMMAND_BYTES
-        {
+        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until) && size > SMALL_COMMAND_BYTES {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         let (sequence, bytes) = self.proposals.encode(author, operation);
@@ -421,12 +425,12 @@ impl Replica {
         let has_no_way = self.status.leader.is_none_or(|leader| leader == from) || hops >= HOPS_MAX;
         let held_bytes = self.proposals.held_bytes;
         let is_full = if is_for_another { self.proposals.is_full() } else { held_bytes >= WAITING_BYTES_MAX };
-        if is_full || self.raft.is_log_full() || is_for_another && has_no_way {
+        if is_full || is_for_another && has_no_way {
             reach!(ForwardDropped);
             return; // The proposer is not notified, so its requests time out unless it resubmits them.
         }
         reach!(ForwardedAgain if is_for_another);
-        for command in commands {
+        for command in commands.into_iter().filter(|command| !self.raft.is_log_full(reserve(command.len()))) {
             self.proposals.hold(command, Meta { sequence: None, hops: hops + u8::from(is_for_another) });
         }
     }
