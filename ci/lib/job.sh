@@ -14,11 +14,11 @@ seeds() { echo "$((day * $1))..$(((day + 1) * $1))"; }
 # none. It selects the whole workspace, so that all jobs share one build.
 tests() {
   [ $# -gt 1 ] || set -- "$1" --tests
-  cargo test --workspace --locked --profile "$test_profile" "${@:2}" -- --include-ignored --test-threads "$(nproc)" "$1" |
+  cargo test --workspace --locked --config .cargo/optimised.toml "${@:2}" -- --include-ignored --test-threads "$(nproc)" "$1" |
     awk '{ print; fflush() } /^test result:/ { ran += $4 + $6 } END { if (!ran) print "no test ran"; exit !ran }'
 }
 
 need "${@:4}"
 export -f seeds tests
-export target etcds test_profile size=$2 day=$QUORATE_DAY
+export target etcds size=$2 day=$QUORATE_DAY
 exec ci/lib/limit.py "$1" bash -euo pipefail -c "$3"

@@ -9,7 +9,6 @@
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # Has a subdirectory for each version of etcd that `need` has provided.
 etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$target/etcd}")
-test_profile=ci
 mkdir -p "$target"
 # On Debian, only root has programs such as nft in its PATH.
 PATH=$PATH:/usr/sbin:/sbin
@@ -121,14 +120,14 @@ program() {
 
 # build_program PROGRAM [FEATURE]: builds one of our programs, and prints its path.
 build_program() {
-  local profile=${QUORATE_BUILD:-release} targets=(--bin "$1")
+  local profile=${QUORATE_BUILD:-release} settings=() targets=(--bin "$1")
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/*) profile=$test_profile targets=(--workspace --bins --tests) ;;
+    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --tests) ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
-  cargo build --locked --profile "$profile" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
+  cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
 }
 
 # released_server COMMIT: builds the server of an earlier release from the Git history, as releases/quorate-COMMIT.
