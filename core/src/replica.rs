@@ -361,6 +361,7 @@ impl Replica {
     /// Returns whether `message` should take the bulk stream to `to`. In addition to [`PeerMessage::is_bulk`], that holds
     /// for urgent messages that would otherwise wait behind entries on a slow link.
     #[must_use]
+    #[doc(hidden)]
     pub fn takes_bulk_stream(&self, to: NodeId, message: &PeerMessage) -> bool {
         match message {
             PeerMessage::Raft(raft::Message { body: raft::Body::Heartbeat { round, .. }, .. }) => {

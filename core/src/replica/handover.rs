@@ -30,6 +30,7 @@ const DOUBLINGS_MAX: usize = 4;
 /// Why a leader gives up its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum HandoverReason {
     /// A quorum of other voters has synced entries that the leader has not.
     SlowLog,
@@ -55,6 +56,7 @@ impl fmt::Display for HandoverReason {
 /// An attempt of a lagging leader to transfer its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Handover {
     /// When the attempt began.
     pub at: Instant,
@@ -93,6 +95,7 @@ impl Pace {
 impl Replica {
     /// Returns this process's latest attempt to give up the leadership because it was lagging. It is meant for logging.
     #[must_use]
+    #[doc(hidden)]
     pub fn last_handover(&self) -> Option<Handover> {
         self.pace.last
     }

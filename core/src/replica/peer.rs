@@ -114,6 +114,7 @@ impl PeerMessage {
 /// warning and drops it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ExtensionMessage {
     /// Asks the leader to raise the cluster to this feature level.
     WantLevel(FeatureLevel),
@@ -179,6 +180,7 @@ pub struct MembersReport {
 /// A follower's answer to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ChunkAck {
     /// The chunk with this sequence number is stored.
     Stored(u64),

@@ -17,6 +17,7 @@ use crate::format::codec;
 /// The hash of a state. It converts to and from the number that members store and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum StateHash {
     /// The state is empty, or all of it comes from the etcd cluster that is being migrated.
     NotStarted,
@@ -35,6 +36,7 @@ impl StateHash {
 impl View {
     /// Returns the hash of this state.
     #[must_use]
+    #[doc(hidden)]
     pub fn state_hash(&self) -> StateHash {
         self.state_hash
     }

@@ -172,6 +172,7 @@ impl Adapter {
 
     /// Returns the stalemate that keeps the cluster from electing a leader, as of the last turn.
     #[must_use]
+    #[doc(hidden)]
     pub fn stalemate(&self) -> Option<Stalemate> {
         self.stalemate
     }

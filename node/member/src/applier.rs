@@ -4,6 +4,7 @@
 //! The applier is synchronous. The server's `runtime` runs it on a dedicated thread, because a backend occasionally
 //! stalls writes and consensus must not wait for that. The simulator calls the same [`Applier::run_turn`].
 
+#[doc(hidden)]
 pub mod io;
 mod read;
 mod reclaim;
@@ -381,6 +382,7 @@ impl<B: Backends> Applier<B> {
     /// # Errors
     /// The backend failed, a snapshot was not a valid state, or the cluster is too new for this build. The member must
     /// stop.
+    #[doc(hidden)]
     pub fn run_turn(
         &mut self,
         now: Instant,
@@ -395,6 +397,7 @@ impl<B: Backends> Applier<B> {
     ///
     /// # Errors
     /// See [`Applier::run_turn`].
+    #[doc(hidden)]
     pub fn run_inputs(
         &mut self,
         now: Instant,
@@ -576,6 +579,7 @@ impl<B: Backends> Applier<B> {
     ///
     /// # Errors
     /// The backend failed.
+    #[doc(hidden)]
     pub fn run_compaction(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         if !self.compacting {
             return Ok(());

@@ -3,6 +3,7 @@
 //! The driver is synchronous and does no I/O. The server carries out the effects with threads, files and sockets. The
 //! simulator calls the same [`Driver::run_turn`] and carries them out on its models.
 
+#[doc(hidden)]
 pub mod io;
 
 use std::time::Duration;
@@ -87,6 +88,7 @@ impl Driver {
     /// Processes all `events` at time `now` and appends the results to `effects`.
     ///
     /// All records of a turn need one write and one sync. All requests of a turn form one proposal and one read round.
+    #[doc(hidden)]
     pub fn run_turn(&mut self, now: Instant, events: &mut Vec<io::Event>, effects: &mut io::Effects) {
         for event in events.drain(..) {
             match event {

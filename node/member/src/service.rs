@@ -229,6 +229,7 @@ pub trait Method: prost::Message + Default + 'static {
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
+    #[doc(hidden)]
     fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         self.prepare(state).map(|(request, context)| (request.map(Into::into), context))
     }
@@ -274,6 +275,7 @@ pub trait Method: prost::Message + Default + 'static {
     ///
     /// # Panics
     /// If `answer` belongs to a different kind of request.
+    #[doc(hidden)]
     fn finish(
         context: Self::Context,
         answer: Option<Response>,

@@ -82,6 +82,7 @@ pub trait Observer: Send + Sync + 'static {
     /// A log write took `write`, and its sync took `sync`. `written_bytes` is the total written since startup.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
+    #[doc(hidden)]
     fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]) {
         self.applied(took, counts, &Vec::from_iter(reports.iter().cloned().map(Into::into)));
     }
@@ -274,6 +275,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// # Errors
     /// Returns etcd's error for the request. [`Error::Stopped`] means that the member stopped first, and the outcome is
     /// unknown.
+    #[doc(hidden)]
     pub async fn submit(&self, request: Request) -> Result<Response, Error> {
         let (answer, answered) = oneshot::channel();
         if let Request::Command(command) | Request::CommandBy(_, command) = &request {

@@ -30,6 +30,7 @@ pub trait Call {
     ///
     /// # Errors
     /// The status that ends the call.
+    #[doc(hidden)]
     fn advance(
         &mut self,
         event: io::Event,

@@ -41,6 +41,7 @@ impl RangeStream {
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
+    #[doc(hidden)]
     pub fn begin(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
         // A negative limit is none, and the first chunk then has all keys. (etcd)
         let chunk = if request.limit < 0 { 0 } else { Self::FIRST_CHUNK };
