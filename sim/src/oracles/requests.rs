@@ -94,7 +94,7 @@ impl Oracles {
         match answer {
             Ok(response) if status.role == Role::Leader => {
                 let ids = (id, process.last_request());
-                let since = self.starvation.observe_answer(now, (member, status.term), ids, response);
+                let since = self.starvation.observe_response(now, (member, status.term), ids, response);
                 since.map_or(Ok(()), |since| self.leases.check_all_ended(now, now - since).map(drop))
             }
             Ok(_) => Ok(()),

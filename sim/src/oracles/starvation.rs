@@ -63,7 +63,7 @@ impl Starvation {
 
     /// Records that the leader of `term` has answered request `id`. `last` is its newest request. If this ends a round,
     /// returns a time such that all work due before it must be finished.
-    pub fn observe_answer(
+    pub(crate) fn observe_response(
         &mut self,
         now: Nanos,
         (member, term): (usize, Term),
@@ -86,6 +86,17 @@ impl Starvation {
         }
         rounds.begun.push_back((now, last));
         rounds.long_ago().map(|(since, _)| since)
+    }
+
+    /// Calls `observe_response` with the types of release 0.1.0.
+    pub fn observe_answer(
+        &mut self,
+        now: Nanos,
+        leader: (usize, Term),
+        ids: (RequestId, RequestId),
+        response: &quorate_core::replica::Response,
+    ) -> Option<Nanos> {
+        self.observe_response(now, leader, ids, &response.clone().into())
     }
 
     /// Checks a failure of request `id`, which needs only a quorum to succeed.
@@ -117,7 +128,7 @@ mod tests {
         let mut starvation = Starvation::new(100);
         for id in 2..2 + 2 * pairs {
             let response = if id % 2 == 0 { &Response::Readable } else { second };
-            starvation.observe_answer(id / 2 * pause, (0, Term(1)), (RequestId(id), RequestId(id)), response);
+            starvation.observe_response(id / 2 * pause, (0, Term(1)), (RequestId(id), RequestId(id)), response);
         }
         starvation.check_failure(0, RequestId(1), &Error::Timeout).is_ok()
     }
