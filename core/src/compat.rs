@@ -7,9 +7,15 @@ mod command;
 mod replica;
 mod store;
 
+use core::panic::{RefUnwindSafe, UnwindSafe};
+
 pub use self::command::Envelope;
 pub use self::replica::{Input, Output, Request, Response};
 pub use self::store::{Applied, Batch};
+
+// Release 3284556 had these auto traits, which private fields have since removed.
+impl UnwindSafe for crate::watch::WatchHub {}
+impl RefUnwindSafe for crate::watch::WatchHub {}
 
 /// Defines the released form of a type, and `From` in both directions.
 ///

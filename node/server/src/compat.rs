@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use axum::Router;
@@ -10,6 +11,7 @@ use quorate_core::rows::Rows;
 use crate::grpc::Server;
 use crate::http::{self, HttpOptions};
 use crate::listener::Routes;
+use crate::runtime::{Member, WatchStream};
 
 /// Returns the routes of a client port that serves both gRPC and plain HTTP.
 pub fn client_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Routes {
@@ -20,3 +22,9 @@ pub fn client_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, o
 pub fn plain_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
     http::without_grpc(http::plain_routes(server, options), &options.browser_access)
 }
+
+// Release 3284556 had these auto traits, which private fields have since removed.
+impl<S> UnwindSafe for Member<S> {}
+impl<S> RefUnwindSafe for Member<S> {}
+impl<S: Send + Sync> UnwindSafe for WatchStream<S> {}
+impl<S: Send + Sync> RefUnwindSafe for WatchStream<S> {}

@@ -18,6 +18,7 @@
 
 use std::fs;
 use std::ops::ControlFlow;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -410,3 +411,11 @@ impl Filling for FjallFilling {
         sync_dir(target.parent().expect("generations are in a folder")).map_err(failed)
     }
 }
+
+// Release 3284556 had these auto traits, which private fields have since removed.
+impl UnwindSafe for FjallBackends {}
+impl RefUnwindSafe for FjallBackends {}
+impl UnwindSafe for FjallFilling {}
+impl RefUnwindSafe for FjallFilling {}
+impl UnwindSafe for FjallSnapshot {}
+impl RefUnwindSafe for FjallSnapshot {}

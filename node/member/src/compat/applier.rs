@@ -1,6 +1,7 @@
 //! The interface of [`Applier`] in release 0.1.0.
 
 use std::collections::VecDeque;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use quorate_core::store::RevisionEvents;
@@ -72,3 +73,7 @@ impl<B: Backends> Applier<B> {
         with_current(effects, |effects| self.run_compaction(effects))
     }
 }
+
+// Release 3284556 had these auto traits, which private fields have since removed.
+impl<B: Backends> UnwindSafe for Applier<B> {}
+impl<B: Backends> RefUnwindSafe for Applier<B> {}
