@@ -14,7 +14,6 @@ mod liveness;
 mod migration;
 mod page;
 mod proxy;
-mod released;
 mod restarts;
 mod schedules;
 mod script;
