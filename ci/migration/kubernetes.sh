@@ -18,7 +18,7 @@ need namespaces kubernetes openssl quorate
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 for version; do
-  echo "moving from etcd $version"
+  echo "migrating from etcd $version"
   etcd=$(realpath "$(ci/lib/etcd.sh "$version" etcd)/etcd")
   directory=$(mktemp -d -p "$tmp")
   node/deploy/certs.sh "$directory"
