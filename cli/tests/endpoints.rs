@@ -98,5 +98,5 @@ async fn commands_without_a_timeout_leave_a_connection_that_answers_no_call() {
         tokio::time::timeout(Duration::from_secs(90), replaced).await.is_ok()
     };
     let lines = ["watch key", "make-mirror unix://none", "--user=root:pw snapshot save x.db"];
-    assert_eq!(futures_util::future::join_all(lines.map(|line| reconnects(line))).await, [true; 3]);
+    assert_eq!(futures_util::future::join_all(lines.map(reconnects)).await, [true; 3]);
 }

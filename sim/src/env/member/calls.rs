@@ -44,6 +44,7 @@ enum Next {
 }
 
 /// How far a call has come.
+#[allow(clippy::large_enum_variant, reason = "a box would change a released type")]
 pub enum CallProgress {
     /// It has ended.
     Answered(Result<Bytes, Status>),
