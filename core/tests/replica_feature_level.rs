@@ -187,3 +187,14 @@ fn older_builds_cannot_mistake_a_request_for_a_level_for_another_message() {
     assert!(codec::decode::<PeerMessage>(message.to_frame()).is_err());
     assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
 }
+
+#[test]
+fn the_released_interface_raises_the_level_without_a_request() {
+    let mut cluster = upgraded([3; 3]);
+    let (leader, now) = (cluster.leader(), cluster.now);
+    let mut outputs = Vec::new();
+    cluster.members.get_mut(&leader).unwrap().replica.step(now, Input::Wake, &mut outputs);
+    // The outputs are lost. The next write makes the raise durable too.
+    assert_eq!(cluster.result(leader, put("k", "v")), Ok(()));
+    assert_eq!(cluster.levels(), [3; 3]);
+}

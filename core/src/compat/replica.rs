@@ -91,8 +91,10 @@ released! {
 }
 
 impl Replica {
-    /// Calls [`Replica::handle`] with the types of release 0.1.0.
+    /// Calls [`Replica::handle`] with the types of release 0.1.0. As in that release, the feature level then rises without
+    /// a request.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
+        self.raise_level_eagerly();
         collect(out, |out| self.handle(now, input.into(), out));
     }
 

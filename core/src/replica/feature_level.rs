@@ -75,6 +75,8 @@ pub(super) fn check_encoded(proposal: &Blob) -> Result<(), Error> {
 pub(super) struct ClusterLevel {
     /// The level in this member's applied state.
     active: FeatureLevel,
+    /// See [`Replica::raise_level_eagerly`].
+    is_eager: bool,
     /// The requests of this member's clients that wait for each level.
     parked: BTreeMap<FeatureLevel, Parked>,
     /// The levels that members have asked this leader for.
@@ -117,6 +119,12 @@ impl ClusterLevel {
 }
 
 impl Replica {
+    /// Makes this member raise the level whenever it leads and all members support a higher one. The interface of release
+    /// 0.1.0 needs this, because it cannot carry a follower's request for a level.
+    pub(crate) fn raise_level_eagerly(&mut self) {
+        self.level.is_eager = true;
+    }
+
     /// Handles a member's request for `level`. Only a leader takes note of it.
     pub(super) fn on_want_level(&mut self, level: FeatureLevel) {
         if let Some(round) = self.raft.next_round() {
@@ -136,8 +144,11 @@ impl Replica {
             return;
         }
         let current = self.level.proposed.filter(|(at, _)| *at == term).map_or(self.level.active, |(_, level)| level);
-        let target =
-            if current == NEW_CLUSTER { self.raft.feature_level_supported_by_all() } else { self.confirmed_level() };
+        let target = if current == NEW_CLUSTER || self.level.is_eager {
+            self.raft.feature_level_supported_by_all()
+        } else {
+            self.confirmed_level()
+        };
         if let Some(level) = target.filter(|level| *level > current)
             && self.propose_here(Command::RaiseFeatureLevel(level), out)
         {
