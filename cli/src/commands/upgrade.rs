@@ -29,7 +29,11 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
     let voter = voter.ok_or_else(|| Failure::error(levels.refusal(&cluster)))?;
     let one = client.at(&voter.endpoint).silent();
     one.finalize(FinalizeRequest { level: step.to }).await.map_err(|status| match status.code() {
-        Code::FailedPrecondition => Failure::error(levels.refusal(&cluster)),
+        // The member also refuses if the raise is in the log, but slow to be applied.
+        Code::FailedPrecondition => Failure::error(format!(
+            "{}\nIf the leader has reached all members, the level may still rise: check the status before you roll back.",
+            levels.refusal(&cluster)
+        )),
         _ => status.into(),
     })?;
     drop(progress);
@@ -111,7 +115,7 @@ impl Levels {
         let named = |member: &Member| Some(format!("{} {}", member.label(), self.obstacle(member)?));
         let obstacles: Vec<String> = cluster.members.iter().filter_map(named).collect();
         if obstacles.is_empty() {
-            return "the leader did not confirm the upgrade in time, but may still finalize it: try again".to_owned();
+            return "the leader did not confirm the upgrade in time: try again".to_owned();
         }
         format!("cannot finalize the upgrade until every member is running and upgraded: {}", obstacles.join("; "))
     }

@@ -22,7 +22,7 @@ use crate::format::codec;
 use crate::operation::{Operation, Proposal};
 use crate::{Blob, FeatureLevel, Instant, Term};
 
-/// The level of a cluster that was just created, restored or migrated from etcd. No release stays at this level, so
+/// The level of a cluster that was just created, restored or migrated from etcd. A cluster leaves it once all members have run, so
 /// there is nothing to roll back to.
 const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
 /// The lowest feature level at which an encoded proposal may be larger than [`SHORT_BYTES_MAX`].
