@@ -114,7 +114,6 @@ impl PeerMessage {
 /// warning and drops it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum ExtensionMessage {
     /// Asks the leader to raise the cluster to this feature level.
     WantLevel(FeatureLevel),
