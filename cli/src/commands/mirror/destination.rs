@@ -79,7 +79,7 @@ impl<'a> Destination<'a> {
                     self.fence.store(found(&response, 0).map_or(0, |kv| kv.mod_revision), Ordering::Relaxed);
                 }
                 Err(status) if may_pass(&status) => {
-                    if self.settle(changes).await.map_err(|status| unsettled(&status))? {
+                    if self.settle(changes).await.map_err(|it| unsettled(&it, it.code() == Code::PermissionDenied))? {
                         return Ok(());
                     }
                 }
@@ -95,7 +95,7 @@ impl<'a> Destination<'a> {
         }
         match self.send(is_not_executed, unconditional(changes)).await {
             Ok(_) => Ok(()),
-            Err(status) if may_pass(&status) => Err(unsettled(&status)),
+            Err(status) if may_pass(&status) => Err(unsettled(&status, !self.may_read_fence.load(Ordering::Relaxed))),
             Err(status) => Err(status.into()),
         }
     }
@@ -181,10 +181,11 @@ fn found(response: &TxnResponse, position: usize) -> Option<&KeyValue> {
     range.kvs.first()
 }
 
-fn unsettled(status: &Status) -> Failure {
-    Failure::error(format!(
-        "a write to the destination has an unknown outcome ({}). To continue after such a write, make-mirror needs \
-         permission to read and write both the mirrored keys and {FENCE}",
-        status_text(status)
-    ))
+fn unsettled(status: &Status, lacks_permission: bool) -> Failure {
+    let mut text = format!("a write to the destination has an unknown outcome ({})", status_text(status));
+    if lacks_permission {
+        text += ". To continue after such a write, make-mirror needs permission to read and write both the mirrored keys and ";
+        text += FENCE;
+    }
+    Failure::error(text)
 }
