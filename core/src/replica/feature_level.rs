@@ -22,8 +22,8 @@ use crate::format::codec;
 use crate::operation::{Operation, Proposal};
 use crate::{Blob, FeatureLevel, Instant, Term};
 
-/// The level of a cluster that was just created, restored or migrated from etcd. A cluster leaves it once all members have run, so
-/// there is nothing to roll back to.
+/// The level of a cluster that was just created, restored or migrated from etcd. In every release, a cluster leaves
+/// this level as soon as all its members run, so there is nothing to roll back to.
 const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
 /// The lowest feature level at which an encoded proposal may be larger than [`SHORT_BYTES_MAX`].
 const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);

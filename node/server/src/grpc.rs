@@ -132,6 +132,7 @@ where
     T: NamedService + Clone + Send + Sync + 'static,
 {
     let methods = Rpc::ALL.iter().filter(|rpc| rpc.service() == T::NAME);
+    let service = tower::util::MapRequest::new(service.clone(), crate::timeouts::limit_silence);
     methods.fold(router, |router, rpc| router.route_service(rpc.path(), service.clone()))
 }
 

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody as _};
+use axum::extract::Request;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use quorate_member::status::{Code, Status};
 use tokio::time::Sleep;
@@ -33,6 +34,11 @@ impl DiskTimeout {
             Status::new(Code::DeadlineExceeded, message)
         })
     }
+}
+
+/// Makes the body of `request` fail if the client stops sending it. The request must not be a stream.
+pub(crate) fn limit_silence(request: Request) -> Request {
+    request.map(|body| Body::from_stream(RequestData::new(body)))
 }
 
 /// The data of a request that is not a stream. It ends with an error if the client stops sending.

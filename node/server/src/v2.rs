@@ -70,7 +70,7 @@ async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) 
     let bytes = body.len() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len());
     let is_large = bytes as u64 > server.resources.budget.limits().small_bytes;
     let parse = move || Call::new(convert(&parts, body), &limits);
-    let mut call = if is_large { server.offload(&caller, Cost::Short, |_, _| parse()).await } else { parse() };
+    let mut call = if is_large { server.offload(&caller, Cost::Short, |_, _| parse()).await? } else { parse() };
     if let Err(error) = server.pass_gate(false).await {
         return Ok(call.failed(&error.into()));
     }

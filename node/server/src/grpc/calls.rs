@@ -101,15 +101,16 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         caller.client().unwrap_or(&self.resources.own_client)
     }
 
-    /// Runs `work` on the thread pool, in a turn of `caller`.
+    /// Runs `work` on the thread pool, in a turn of `caller`. Any job can time out, because a hung disk may block all threads.
     pub(crate) async fn offload<T: Send + 'static>(
         &self,
         caller: &Caller,
         cost: Cost,
         work: impl FnOnce(&Self, &Caller) -> T + Send + 'static,
-    ) -> T {
+    ) -> Result<T, Status> {
         let (server, owned): (Arc<Self>, _) = (self.this.upgrade().expect("it is borrowed"), caller.clone());
-        Box::pin(self.resources.workers.run(self.client(caller), cost, move || work(&server, &owned))).await
+        let job = self.resources.workers.run(self.client(caller), cost, move || work(&server, &owned));
+        Box::pin(self.member.disk_timeout().wait("the call", job)).await
     }
 
     /// Performs the steps of `call` up to its reply. Rare steps are boxed to keep the future of every call small.
@@ -130,7 +131,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             };
             let step;
             (step, call) =
-                if is_heavy { self.offload(caller, Cost::Short, advance).await } else { advance(self, caller) }?;
+                if is_heavy { self.offload(caller, Cost::Short, advance).await? } else { advance(self, caller) }?;
             event = match step {
                 Step::Request(request) => {
                     timed.asks(&request);
@@ -206,14 +207,14 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let attempt = move |server: &Self, caller: &Caller| {
                 server.attempt(caller, call, Place::Blocking, charge, format.as_ref())
             };
-            progress = match self.member.disk_timeout().wait("the read", self.offload(caller, cost, attempt)).await?? {
+            progress = match self.offload(caller, cost, attempt).await?? {
                 Attempted::Answered(answer) => return Ok(answer),
                 Attempted::Pending(progress) => progress,
             };
         };
         let (cost, format) = (format.and_then(|format| format.cost(built.bytes)), format.cloned());
         match cost {
-            Some(cost) => self.offload(caller, cost, move |_, _| finish(built, format.as_ref())).await,
+            Some(cost) => self.offload(caller, cost, move |_, _| finish(built, format.as_ref())).await?,
             None => finish(built, format.as_ref()),
         }
     }

@@ -37,6 +37,7 @@ use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, exchange, messages, wants_leader};
 use crate::listener::spawn_neighbour;
 use crate::telemetry::metrics::MethodMetrics;
+use crate::timeouts::limit_silence;
 
 /// The number of replies buffered for a slow client before the server stops producing more.
 const REPLIES_AHEAD: usize = 4;
@@ -73,7 +74,7 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
             post(move |request: Request| async move {
                 let codec = ProstCodec::<pb::SnapshotResponse, pb::SnapshotRequest>::default();
                 let mut grpc = messages(codec, snapshot.message_bytes_max(), request.headers());
-                grpc.server_streaming(Snapshots(snapshot), request).await.into_response()
+                grpc.server_streaming(Snapshots(snapshot), limit_silence(request)).await.into_response()
             }),
         )
 }
@@ -276,7 +277,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let charge = OptionFuture::from(ticket.take()).await.transpose()?;
             let (author, format) = (author.clone(), format.clone());
             let read = move |server: &Self, caller: &Caller| server.read_chunk(caller, &author, range, &format, charge);
-            range = match self.member.disk_timeout().wait("the read", self.offload(caller, Cost::Long, read)).await?? {
+            range = match self.offload(caller, Cost::Long, read).await?? {
                 Chunk::Read(range, Encoded { frame, length }) => {
                     metrics.sent(length);
                     slot.send(Ok(frame));

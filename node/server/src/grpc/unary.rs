@@ -125,7 +125,7 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
         let decode = move || decode(request, is_anonymous, learner_serves_all);
         let (call, subject) = match server.is_heavy(method, bytes) {
-            true => server.offload(&caller, Cost::Short, move |_, _| decode()).await,
+            true => server.offload(&caller, Cost::Short, move |_, _| decode()).await?,
             false => decode(),
         }?;
         let answer = server.answer(&caller, Incoming { method, subject, call, bytes, charge }, Some(format)).await?;

@@ -150,7 +150,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     let bytes = batch.bytes;
                     let frame;
                     (frame, output) = match output.format.cost(bytes) {
-                        Some(cost) => self.offload(caller, cost, move |_, _| (output.encode(term, batch), output)).await,
+                        Some(cost) => {
+                            match self.offload(caller, cost, move |_, _| (output.encode(term, batch), output)).await {
+                                Ok(encoded) => encoded,
+                                Err(status) => return status,
+                            }
+                        }
                         None => (output.encode(term, batch), output),
                     };
                     match frame {

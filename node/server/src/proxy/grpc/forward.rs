@@ -27,7 +27,7 @@ use super::Proxy;
 use super::kv::PendingChange;
 use super::upstream::Attempt;
 use crate::grpc::{is_grpc, messages, transport_error, unknown};
-use crate::timeouts::RequestData;
+use crate::timeouts::limit_silence;
 
 /// The bytes before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -68,8 +68,7 @@ async fn send(proxy: &Proxy, rpc: Rpc, request: Request) -> Result<Response<toni
         let mut member = proxy.upstream.attempt(Call::new(Kind::Stream, None), None).await?;
         return member.call(request.map(tonic::body::Body::new)).await;
     }
-    let (parts, body) = request.into_parts();
-    let body = Body::from_stream(RequestData::new(body));
+    let (parts, body) = limit_silence(request).into_parts();
     let message = Messages::new(body, proxy.send_bytes_max, "trying to send message");
     let message = Limited::new(message, proxy.send_bytes_max.saturating_add(PREFIX_BYTES)).collect().await;
     let message = message.map_err(|error| match error.downcast::<Status>() {
@@ -109,7 +108,7 @@ where
         let answered = answer.take().expect("a unary call has one request")(metadata, message);
         async move { answered.await.map(tonic::Response::new) }
     });
-    let response = grpc.unary(service, request).await;
+    let response = grpc.unary(service, limit_silence(request)).await;
     match Status::from_header_map(response.headers()).as_ref().and_then(transport_error) {
         Some(status) => Status::from(status).into_http(),
         None => response.into_response(),

@@ -17,6 +17,7 @@ use super::forward::{onward, token};
 use super::upstream::Attempt;
 use super::{Proxy, offload};
 use crate::grpc::messages;
+use crate::timeouts::limit_silence;
 
 /// A call that may change cached data. Dropping it updates the cache, so that also happens if the client cancels the call.
 pub(super) struct PendingChange<'a> {
@@ -163,6 +164,6 @@ pub(super) async fn range_stream(State(proxy): State<Arc<Proxy>>, request: Reque
         }
     });
     let client = offload::client(&request);
-    let response = grpc.server_streaming(open, request).await;
+    let response = grpc.server_streaming(open, limit_silence(request)).await;
     response.map(|body| offload::body(proxy.workers.clone(), client, axum::body::Body::new(body)))
 }
