@@ -61,6 +61,7 @@ DIRECT = [
     [Step("status", "^Leader (?!{victim})")],
     [Step("doctor", "{victim}", (1, 2))],
     [Step("migrate status", "{victim}", (0, 1, 2))],
+    [Step("upgrade finalize", "Nothing to finalize|does not report its feature level", EACH)],
     [Step("v2 cluster-health", "got healthy result from {good}", (5,))],
     [
         Step("compaction --physical 2", "compacted"),
