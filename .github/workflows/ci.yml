@@ -27,4 +27,4 @@ jobs:
         shell: bash
         run: |
           ci/run --json merge | jq --raw-output '.[] | select(.root).name' |
-            xargs sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run
+            xargs sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run faults-short
