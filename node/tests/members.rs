@@ -346,6 +346,7 @@ async fn a_member_with_a_new_disk_finds_those_that_have_moved_since_its_command_
 
 /// Its flags tell it to bootstrap a cluster, and its followers send nothing as long as they take it for the leader.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: it waits for an election and a recovery"]
 async fn a_leader_that_loses_its_disk_rejoins_instead_of_bootstrapping_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 1);

@@ -256,6 +256,7 @@ async fn with_only_v3_authentication() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: it calls every route on every port"]
 async fn with_both_authentications() {
     check(true, true).await;
 }

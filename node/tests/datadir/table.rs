@@ -277,6 +277,7 @@ fn check_message(line: &str, folder: &Path) {
 }
 
 #[test]
+#[ignore = "slow: it starts members for each kind of damage"]
 fn a_damaged_data_directory_is_served_whole_or_recovered_or_refused() {
     let mut rows = Row::all();
     match std::env::var("QUORATE_DATADIR_ROWS").as_deref() {

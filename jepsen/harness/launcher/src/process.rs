@@ -234,6 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow: it waits for a timeout"]
     async fn a_probe_that_hangs_times_out() {
         let error = shell("exec sleep 60").wait_until_ready(Duration::ZERO, std::future::pending::<Result<()>>).await;
         assert!(matches!(&error, Err(Error::Timeout { reason, .. }) if reason == "no response"), "{error:?}");

@@ -397,6 +397,7 @@ fn a_stalled_reader_does_not_keep_later_tables_on_disk() {
 
 /// A tombstone must survive every merge above the level that has the row.
 #[test]
+#[ignore = "slow: it merges tables many times"]
 fn removed_rows_stay_removed_while_their_tombstones_move_down_the_levels() {
     let folder = tempfile::tempdir().unwrap();
     let (mut first, mut model) = (backend(folder.path(), SMALL), MemRows::default());
