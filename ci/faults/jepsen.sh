@@ -23,6 +23,8 @@ need quorate quorate-jepsen
 seed=${JEPSEN_SEED:-1} server=$QUORATE_BIN
 run() {
   local dir=$target/jepsen-$1
+  # A run that was killed leaves its disks mounted.
+  findmnt --list --noheadings --source quorate-jepsen --output TARGET | grep -F "$dir/" | xargs -r -d '\n' umount --lazy || true
   rm -rf "$dir"
   "$JEPSEN_BIN" run --server "$server" --seed "$seed" --dir "$dir" "${@:2}"
 }
