@@ -43,9 +43,9 @@ start() {
 finish() {
   local status=0 job
   for job in "${jobs[@]}"; do wait "$job" || status=1; done
-  grep -hv '^ *[0-9.]* \.\. \|served again' "${logs[@]}"
+  grep -hv '^ *[0-9.]* \.\. \|served again.* at most' "${logs[@]}"
   printf '\n| fault | clusters | times | all members serve again within |\n|---|---|---|---|\n'
-  awk '/served again/ && $2 != ".." { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
+  awk '/served again.* at most/ { runs[$2]++; times[$2] += $1; if ($8 > slowest[$2]) slowest[$2] = $8 }
     END { for (fault in runs) printf "| %s | %d | %d | %.1f s |\n", fault, runs[fault], times[fault], slowest[fault] }' "${logs[@]}" | sort
   return "$status"
 }
