@@ -254,6 +254,7 @@ impl World {
             return Vec::new();
         };
         if from < self.history.floor {
+            self.floor_told = self.history.floor;
             return self.step(Input::HistoryCompacted { job, compacted: self.history.floor });
         }
         let (mut events, mut last, mut bytes) = (Vec::new(), through, 0);
@@ -349,7 +350,7 @@ impl World {
             self.watches.get_mut(&name).unwrap_or_else(|| panic!("response for unknown {name:?}: {response:?}"));
         if let Some(floor) = response.compact_revision {
             assert!(response.canceled && response.revision.is_none() && response.events.is_empty(), "{response:?}");
-            assert!(floor == self.floor_told || floor == self.history.floor, "compacted at {floor}");
+            assert_eq!(floor, self.floor_told);
             assert!(watch.seen.next() < floor, "{name:?} has seen {} and needs nothing below {floor}", watch.seen);
             self.watches.remove(&name);
         } else if response.canceled {
