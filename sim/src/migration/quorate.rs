@@ -67,6 +67,8 @@ pub(crate) struct Quorate {
     is_hash_wanted: bool,
     /// The time at which this process last asked an etcd for a hash.
     hash_asked: Option<Instant>,
+    /// The etcd that has not yet answered this process's request for a hash.
+    pub(crate) hashing_etcd: Option<NodeId>,
     /// The true time at which the adapter last reported a stalemate.
     pub(crate) stalemate_reported: Option<Nanos>,
     /// The true time of the last message that a restored etcd could have sent as well.
@@ -102,6 +104,7 @@ impl Quorate {
             watch: None,
             is_hash_wanted: false,
             hash_asked: None,
+            hashing_etcd: None,
             stalemate_reported: None,
             new_log_heard: None,
             disk: disk.clone(),
@@ -150,6 +153,7 @@ impl Quorate {
                 cx.send(from, Packet::Answer { question, process, answer });
             }
             Packet::Answer { question, answer, .. } => {
+                self.hashing_etcd.take_if(|etcd| *etcd == from && matches!(question, Question::HashKv(_)));
                 return Some(adapter::io::Input::Answer { from, question, answer });
             }
             Packet::Gone if cx.oracles.state.members.is_removed(cx.id) => cx.out.push(Action::Exit),
@@ -209,8 +213,11 @@ impl Quorate {
         match output {
             adapter::io::Output::Send(message) => cx.send_message(&message)?,
             adapter::io::Output::Ask { to, question } => {
-                if cx.plan.is_large && matches!(question, Question::HashKv(_)) {
-                    self.check_hash_request(cx)?;
+                if matches!(question, Question::HashKv(_)) {
+                    self.hashing_etcd = Some(to);
+                    if cx.plan.is_large {
+                        self.check_hash_request(cx)?;
+                    }
                 }
                 cx.ask(to, question);
             }

@@ -113,6 +113,10 @@ impl Comparison {
         matches!(self.verdict(), Verdict::Different(_))
     }
 
+    pub(super) fn awaits_hash_from(&self, etcd: NodeId) -> bool {
+        self.round.as_ref().is_some_and(|round| round.asked.is_some() && round.etcds.last() == Some(&etcd))
+    }
+
     /// Asks the next etcd for its hash, or ends the round if none is left.
     fn ask_next(&mut self, turn: &mut Turn<'_>) {
         let Some(Round { own: Some(own), etcds, differing, asked, .. }) = &mut self.round else { return };

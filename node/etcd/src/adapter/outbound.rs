@@ -37,13 +37,15 @@ impl Adapter {
     pub(super) fn forward_proposals(&mut self, turn: &mut Turn<'_>) {
         self.probe_etcd(turn);
         let leader = self.etcd_leader(turn);
-        if !self.throttle.allows(leader) {
+        let is_hashing = leader.is_some_and(|leader| self.comparison.awaits_hash_from(leader))
+            && turn.replica().status().config.voters.contains_key(&turn.own());
+        if !self.throttle.allows(leader, is_hashing) {
             return;
         }
         let (Some(leader), Some(version)) = (leader, self.peers.oldest_etcd()) else { return };
         let batch = turn.with_replica(|replica, _| replica.take_proposals_for_etcd());
         if !batch.is_empty() {
-            self.throttle.sent(leader, turn.now);
+            self.throttle.sent(leader, batch.len(), turn.now);
             self.probe_etcd(turn);
         }
         for bytes in batch {

@@ -5,6 +5,9 @@
 //! is [`Question::Downgrade`], which etcd answers only after a linearizable read.
 //!
 //! The probe goes to the leader. If that fails or stalls, for example during a defragmentation, it goes to another etcd voter.
+//!
+//! An etcd also stalls while it hashes its database for this member. If it is the last etcd, nobody else can be probed, and
+//! all writes in the cluster would wait. A voter therefore sends a limited number of proposals during its own hash request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +20,9 @@ use crate::peer::Question;
 
 /// The time after which a probe without any result counts as lost.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of unconfirmed proposals at which a voter waits even during its hash request. etcd rejects the writes of its own
+/// clients once it has 5,000 entries to apply.
+const PROPOSALS_DURING_HASH: usize = 2000;
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
@@ -24,6 +30,8 @@ pub(super) struct Throttle {
     batches: u64,
     /// While the last batch is unconfirmed: the leader that it went to, and the time of the next probe.
     unconfirmed: Option<(NodeId, Instant)>,
+    /// The number of proposals since the last confirmed batch.
+    proposals: usize,
     /// The etcd members whose last probe has not succeeded: its batch, and the time until which they get no other probe.
     busy: BTreeMap<NodeId, (u64, Instant)>,
 }
@@ -33,14 +41,15 @@ impl Throttle {
         self.unconfirmed.map_or(Instant::FAR, |(_, due)| due)
     }
 
-    /// Returns whether the next batch may be sent to `leader`.
-    pub(super) fn allows(&mut self, leader: Option<NodeId>) -> bool {
+    /// Returns whether the next batch may be sent to `leader`, which `is_hashing` if it has a hash request of this voter.
+    pub(super) fn allows(&mut self, leader: Option<NodeId>, is_hashing: bool) -> bool {
         self.unconfirmed.take_if(|(former, _)| Some(*former) != leader);
-        self.unconfirmed.is_none()
+        self.unconfirmed.is_none() || (is_hashing && self.proposals < PROPOSALS_DURING_HASH)
     }
 
     /// Notes that a batch was sent to `leader`.
-    pub(super) fn sent(&mut self, leader: NodeId, now: Instant) {
+    pub(super) fn sent(&mut self, leader: NodeId, proposals: usize, now: Instant) {
+        self.proposals = self.unconfirmed.map_or(0, |_| self.proposals) + proposals;
         (self.batches, self.unconfirmed) = (self.batches + 1, Some((leader, now)));
     }
 
@@ -68,6 +77,27 @@ impl Throttle {
         }
         if batch == self.batches {
             self.unconfirmed = self.unconfirmed.filter(|_| !has_succeeded).map(|(leader, _)| (leader, turn.now));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of proposals that reach `leader` if it confirms none.
+    fn send_until_held(throttle: &mut Throttle, leader: NodeId, is_hashing: bool) -> usize {
+        let send = |_| throttle.allows(Some(leader), is_hashing).then(|| throttle.sent(leader, 1, Instant(0)));
+        (0..10_000).map_while(send).count()
+    }
+
+    #[test]
+    fn a_limited_number_of_proposals_passes_during_a_hash() {
+        let mut throttle = Throttle::default();
+        for leader in [NodeId(1), NodeId(2)] {
+            assert_eq!(send_until_held(&mut throttle, leader, false), 1);
+            assert_eq!(send_until_held(&mut throttle, leader, true), 1999);
+            assert_eq!(send_until_held(&mut throttle, leader, true), 0);
         }
     }
 }

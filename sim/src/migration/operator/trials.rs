@@ -67,6 +67,11 @@ impl World {
         if self.now() >= until + SECOND {
             return Err(Oracle::Liveness.violation(format!("member {to} holds a put although etcd has caught up")));
         }
+        let hashing_etcd = self.machine(to).quorate().and_then(|member| member.hashing_etcd);
+        if is_answered && hashing_etcd.is_some() && hashing_etcd == self.leader() && self.voters().contains(&to) {
+            // A voter does not wait for a leader that hashes for it.
+            puts.clear();
+        }
         if is_answered && puts.len() > UNAPPLIED_PUTS_MAX {
             return Err(Oracle::Harm.violation(format!("a client of member {to} outruns the etcd members")));
         }
