@@ -113,8 +113,12 @@ impl Comparison {
         matches!(self.verdict(), Verdict::Different(_))
     }
 
-    pub(super) fn awaits_hash_from(&self, etcd: NodeId) -> bool {
-        self.round.as_ref().is_some_and(|round| round.asked.is_some() && round.etcds.last() == Some(&etcd))
+    /// Returns whether `etcd` is computing a hash for this member. A new request does not count, because an etcd that
+    /// lags refuses it at once.
+    pub(super) fn is_hashing(&self, etcd: NodeId, turn: &Turn<'_>) -> bool {
+        let round = self.round.as_ref().filter(|round| round.etcds.last() == Some(&etcd));
+        let refusal_time = turn.replica().config().raft.heartbeat / 2;
+        round.and_then(|round| round.asked).is_some_and(|asked| turn.now.since(asked) >= refusal_time)
     }
 
     /// Asks the next etcd for its hash, or ends the round if none is left.

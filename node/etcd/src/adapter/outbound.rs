@@ -37,7 +37,7 @@ impl Adapter {
     pub(super) fn forward_proposals(&mut self, turn: &mut Turn<'_>) {
         self.probe_etcd(turn);
         let leader = self.etcd_leader(turn);
-        let is_hashing = leader.is_some_and(|leader| self.comparison.awaits_hash_from(leader))
+        let is_hashing = leader.is_some_and(|leader| self.comparison.is_hashing(leader, turn))
             && turn.replica().status().config.voters.contains_key(&turn.own());
         if !self.throttle.allows(leader, is_hashing) {
             return;
