@@ -28,6 +28,8 @@ pub(crate) struct Cluster {
     arguments: Vec<Vec<String>>,
     /// How clients connect, if the members use TLS.
     tls: Option<Connector>,
+    /// The directory of each member's cgroup. Empty if the members stay in the cgroup of this process.
+    cgroups: Vec<PathBuf>,
 }
 
 impl Cluster {
@@ -56,6 +58,18 @@ impl Cluster {
         certificates: &Certificates,
     ) -> Result<Cluster, Failure> {
         Self::new(setup, binary, count, dir, &[], Some(certificates))?.started().await
+    }
+
+    /// Starts a cluster like [`Cluster::start_with`], with each member in one of `cgroups` unless that is empty.
+    pub(crate) async fn start_in_cgroups(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        more: &[(&str, &str)],
+        cgroups: Vec<PathBuf>,
+    ) -> Result<Cluster, Failure> {
+        Cluster { cgroups, ..Self::new(setup, binary, count, dir, more, None)? }.started().await
     }
 
     /// Starts `count` servers that [do nothing](crate::do_nothing).
@@ -101,6 +115,7 @@ impl Cluster {
             servers,
             arguments,
             tls: tls.map(Certificates::connector).transpose()?,
+            cgroups: Vec::new(),
         })
     }
 
@@ -117,7 +132,17 @@ impl Cluster {
     /// Starts a member that is down.
     pub(crate) fn restart(&mut self, member: usize) -> Result<(), Failure> {
         let mut command = Command::new(&self.binary);
+        if let Some(cgroup) = self.cgroups.get(member) {
+            // The server reads its memory limit at startup, so it must already be in the cgroup.
+            command = Command::new("sh");
+            command.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(&self.binary);
+        }
         self.servers.processes[member].start(command.args(&self.arguments[member])).map(drop).map_err(failure)
+    }
+
+    /// Fails if a member has exited by itself.
+    pub(crate) fn check_running(&mut self) -> Result<(), Failure> {
+        self.servers.processes.iter_mut().try_for_each(|process| process.check_running().map_err(failure))
     }
 
     /// Kills a member's process with SIGKILL.

@@ -2,7 +2,7 @@
 //! cost should follow the size of its answer, not the size of the store.
 
 mod calls;
-mod client;
+pub(crate) mod client;
 mod fixture;
 
 use std::collections::HashMap;

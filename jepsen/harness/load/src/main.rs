@@ -16,6 +16,7 @@ mod large;
 mod neighbours;
 mod production;
 mod report;
+mod soak;
 mod users;
 mod watchers;
 
@@ -54,6 +55,8 @@ enum Command {
     Neighbours(neighbours::Flags),
     /// Measures throughput with etcd's Go client and mutual TLS
     Production(production::Flags),
+    /// Ages a cluster on a small disk and with little memory, and checks that it stays within both
+    Soak(soak::Flags),
     /// The server that `bench --do-nothing` starts
     #[command(hide = true)]
     DoNothing(do_nothing::Flags),
@@ -91,7 +94,9 @@ fn main() -> ExitCode {
     let runtime = match command {
         // Use a single thread, because the servers under test need the other cores.
         Command::Kubernetes(_) | Command::Large(_) => Builder::new_current_thread().enable_all().build(),
-        Command::Neighbours(_) | Command::Production(_) => Builder::new_current_thread().enable_all().build(),
+        Command::Neighbours(_) | Command::Production(_) | Command::Soak(_) => {
+            Builder::new_current_thread().enable_all().build()
+        }
         _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
     let outcome = match runtime {
@@ -104,6 +109,7 @@ fn main() -> ExitCode {
                 Command::Large(flags) => large::large(flags).await,
                 Command::Neighbours(flags) => until_interrupted(neighbours::neighbours(flags)).await,
                 Command::Production(flags) => until_interrupted(production::production(flags)).await,
+                Command::Soak(flags) => until_interrupted(soak::soak(flags)).await,
                 Command::DoNothing(flags) => do_nothing::do_nothing(flags).await,
             }
         }),

@@ -1,7 +1,7 @@
 //! Measures how a demanding client, the *neighbour*, affects a quiet client and the cluster that they share.
 
 mod http1;
-mod noise;
+pub(crate) mod noise;
 mod outcome;
 mod quiet;
 

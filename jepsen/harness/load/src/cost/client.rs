@@ -14,14 +14,14 @@ use crate::deadline::bounded;
 
 /// A method and its only request.
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(crate) struct Call {
     path: String,
     request: Bytes,
 }
 
 impl Call {
     /// `method` is a service and a method, such as `KV/Range`.
-    pub(super) fn new(method: &str, request: impl Message) -> Self {
+    pub(crate) fn new(method: &str, request: impl Message) -> Self {
         let package = match method.split('/').next() {
             Some("Lock") => "v3lockpb",
             Some("Election") => "v3electionpb",
@@ -33,14 +33,14 @@ impl Call {
 
 /// A connection to a server. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
 }
 
 impl Client {
     /// Connects to `host:port`.
-    pub(super) async fn open(endpoint: &str) -> Result<Self, Failure> {
+    pub(crate) async fn open(endpoint: &str) -> Result<Self, Failure> {
         let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
         let pings = Pings { interval: Duration::from_secs(30), timeout: Duration::from_secs(30) };
         let channel = Channel::open(quorate_tls::Connector::plain(), url, pings);
@@ -50,12 +50,12 @@ impl Client {
     }
 
     /// Returns a client that sends `token` with its calls.
-    pub(super) fn with_token(&self, token: &str) -> Self {
+    pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { channel: self.channel.clone(), token: token.parse().ok() }
     }
 
     /// Makes a call and returns the size of its responses. Of a stream that never ends, reads only the first response.
-    pub(super) async fn run(&self, call: &Call) -> Result<usize, Status> {
+    pub(crate) async fn run(&self, call: &Call) -> Result<usize, Status> {
         let is_endless = call.path.ends_with("/Watch") || call.path.ends_with("/Observe");
         let (mut responses, mut bytes) = (self.start(call).await?, 0);
         while let Some(response) = bounded(responses.message()).await? {
@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// Makes a unary call and decodes its response.
-    pub(super) async fn ask<R: Message + Default>(&self, call: &Call) -> Result<R, Status> {
+    pub(crate) async fn ask<R: Message + Default>(&self, call: &Call) -> Result<R, Status> {
         let (mut responses, mut last) = (self.start(call).await?, Bytes::new());
         while let Some(response) = bounded(responses.message()).await? {
             last = response;

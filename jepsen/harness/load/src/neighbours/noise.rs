@@ -26,8 +26,8 @@ use crate::kubernetes::connection::Connection;
 use crate::kubernetes::objects::Values;
 
 /// The range of the neighbours' keys, and a request for that range in JSON, which encodes keys in base64.
-const PREFIX: &str = "noisy/";
-const PREFIX_END: &str = "noisy0";
+pub(crate) const PREFIX: &str = "noisy/";
+pub(crate) const PREFIX_END: &str = "noisy0";
 const JSON_RANGE: &str = r#"{"key":"bm9pc3kv","range_end":"bm9pc3kw"}"#;
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 
@@ -54,7 +54,7 @@ const AFTER_DELETE: Duration = Duration::from_secs(1);
 
 /// A demanding client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Neighbour {
+pub(crate) enum Neighbour {
     /// 8 clients list 10,000 values of 2 kB
     Lists,
     /// 8 clients list 10,000 values of 2 kB through the JSON gateway
@@ -71,15 +71,15 @@ pub(super) enum Neighbour {
 
 /// What a neighbour has achieved.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Work {
+pub(crate) struct Work {
     /// The amount of successful work, in the neighbour's [unit](Neighbour::unit).
-    pub(super) done: u64,
-    pub(super) failed_calls: u64,
-    pub(super) time: Duration,
+    pub(crate) done: u64,
+    pub(crate) failed_calls: u64,
+    pub(crate) time: Duration,
 }
 
 impl Neighbour {
-    pub(super) fn title(self, delete_keys: u32) -> String {
+    pub(crate) fn title(self, delete_keys: u32) -> String {
         match self {
             Self::Lists => "lists of 20 MB".into(),
             Self::JsonLists => "lists of 20 MB as JSON".into(),
@@ -91,7 +91,7 @@ impl Neighbour {
     }
 
     /// Returns what [`Work::done`] counts.
-    pub(super) fn unit(self) -> &'static str {
+    pub(crate) fn unit(self) -> &'static str {
         match self {
             Self::Lists | Self::JsonLists => "lists",
             Self::SmallPuts | Self::LargePuts => "puts",
@@ -101,7 +101,7 @@ impl Neighbour {
     }
 
     /// Writes the keys that the neighbour needs.
-    pub(super) async fn prepare(self, endpoint: &str, delete_keys: u32) -> Result<(), Failure> {
+    pub(crate) async fn prepare(self, endpoint: &str, delete_keys: u32) -> Result<(), Failure> {
         match self {
             Self::Lists | Self::JsonLists => fill(endpoint, LIST_KEYS, LIST_VALUE_BYTES).await,
             Self::SmallPuts | Self::LargePuts => Ok(()),
@@ -111,7 +111,7 @@ impl Neighbour {
     }
 
     /// Starts calls for `time`, and waits for their responses. Must run in a `LocalSet`.
-    pub(super) async fn run(self, endpoint: &str, time: Duration) -> Result<Work, Failure> {
+    pub(crate) async fn run(self, endpoint: &str, time: Duration) -> Result<Work, Failure> {
         let run = async {
             match self {
                 Self::Lists => lists(endpoint, time).await,

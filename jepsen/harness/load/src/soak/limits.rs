@@ -1,0 +1,127 @@
+//! Gives a member a small file system and a memory limit.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{self, Command};
+use std::{env, fs, io};
+
+/// Executes this program again in a private mount namespace, so that its mounts cannot outlive its processes. Returns
+/// `Ok` in that second execution.
+pub(super) fn enter_mount_namespace() -> io::Result<()> {
+    const MARKER: &str = "QUORATE_SOAK_UNSHARED_PID";
+    let pid = process::id().to_string();
+    if env::var(MARKER).is_ok_and(|marked| marked == pid) {
+        return Ok(());
+    }
+    let mut command = Command::new("unshare");
+    command.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    Err(command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(MARKER, pid).exec())
+}
+
+/// Makes `/proc/meminfo` in this mount namespace report `bytes`, so that a member without a cgroup sizes its buffers for
+/// that limit. The replacement file is stored in `dir`.
+pub(super) fn report_memory(dir: &Path, bytes: u64) -> io::Result<()> {
+    const MEMINFO: &str = "/proc/meminfo";
+    let text = format!("MemTotal: {} kB\n", bytes / 1024);
+    // The mount for an earlier cluster remains, even though its file has been deleted.
+    if fs::read_to_string(MEMINFO)? == text {
+        return Ok(());
+    }
+    let file = dir.join("meminfo");
+    fs::write(&file, text)?;
+    run(Command::new("mount").arg("--bind").arg(file).arg(MEMINFO))
+}
+
+/// A mounted file system. Dropping it discards its contents.
+#[derive(Debug)]
+pub(super) struct Disk {
+    path: PathBuf,
+    is_tmpfs: bool,
+}
+
+impl Disk {
+    /// Creates the directory `path`, and mounts ext4 there. Uses tmpfs if that fails, because loop devices need root.
+    pub(super) fn mount(path: PathBuf, bytes: u64) -> io::Result<Self> {
+        fs::create_dir(&path)?;
+        let image = path.with_extension("img");
+        fs::File::create_new(&image)?.set_len(bytes)?;
+        let ext4 = run(Command::new("mkfs.ext4").args(["-q", "-m0", "-b4096"]).arg(&image))
+            .and_then(|()| run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&path)));
+        fs::remove_file(&image)?;
+        if let Err(error) = &ext4 {
+            println!("Using tmpfs instead of ext4: {error}");
+            run(Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(&path))?;
+        }
+        Ok(Self { path, is_tmpfs: ext4.is_err() })
+    }
+
+    /// Returns the space in use, which includes deleted files that are still open.
+    pub(super) fn used_bytes(&self) -> io::Result<u64> {
+        let usage = rustix::fs::statvfs(&self.path)?;
+        Ok((usage.f_blocks - usage.f_bfree) * usage.f_frsize)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = run(Command::new("umount").arg(&self.path));
+    }
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    let reason = match command.output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("{} failed: {reason}", command.get_program().to_string_lossy())))
+}
+
+/// A cgroup with a memory limit. It is a child of this process's cgroup, whose limits therefore still apply.
+#[derive(Debug)]
+pub(super) struct MemoryGroup(PathBuf);
+
+impl MemoryGroup {
+    /// Creates the cgroup for a member that stores its data on `disk`.
+    pub(super) fn create(member: usize, bytes: u64, disk: &Disk) -> io::Result<Self> {
+        if disk.is_tmpfs {
+            return Err(io::Error::other("files on tmpfs would count as memory"));
+        }
+        let groups = fs::read_to_string("/proc/self/cgroup")?;
+        let own = |marker| groups.lines().find_map(|line| Some(line.split_once::<&str>(marker)?.1));
+        let (root, parent, limit, swap) = match (own(":memory:/"), own("0::/")) {
+            (Some(v1), _) => ("/sys/fs/cgroup/memory", v1, "memory.limit_in_bytes", "memory.swappiness"),
+            (None, Some(v2)) => ("/sys/fs/cgroup", v2, "memory.max", "memory.swap.max"),
+            (None, None) => return Err(io::Error::other("there is no memory controller")),
+        };
+        let path = Path::new(root).join(parent).join(format!("quorate-soak-{}-{member}", process::id()));
+        fs::create_dir(&path)?;
+        let group = Self(path);
+        if !group.0.join(limit).exists() {
+            return Err(io::Error::other("this cgroup does not delegate its memory controller"));
+        }
+        fs::write(group.0.join(limit), bytes.to_string())?;
+        if group.0.join(swap).exists() {
+            fs::write(group.0.join(swap), "0")?;
+        }
+        Ok(group)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns whether the kernel has killed a process of this cgroup for lack of memory.
+    pub(super) fn has_killed(&self) -> bool {
+        ["memory.oom_control", "memory.events"].iter().any(|file| {
+            let counters = fs::read_to_string(self.0.join(file)).unwrap_or_default();
+            counters.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|kills| kills != "0")
+        })
+    }
+}
+
+impl Drop for MemoryGroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
