@@ -190,7 +190,7 @@ impl<'a> Selection<'a> {
         let mut best = Best::new(limit);
         let mut offer = |group: Vec<Found<'a>>, allowance: &mut Allowance| {
             let mut pairs = self.pairs(group.clone(), allowance);
-            self.values.fill(&mut pairs);
+            self.values.fill(&mut pairs, self.floor);
             for (found, (kv, _)) in group.into_iter().zip(pairs) {
                 // A value that is kept must not keep the buffers of its group alive.
                 let value = Blob::copy(&kv.value);

@@ -69,7 +69,7 @@ impl View {
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
         let (mut changes, next) = self.changes_without_values(rows, from, values);
         if values {
-            read_values(rows, &mut puts_by_key(&mut changes));
+            read_values(rows, &mut puts_by_key(&mut changes), self.floor);
         }
         (changes, next)
     }
@@ -89,7 +89,7 @@ impl View {
         let (mut changes, next) = self.changes_without_values(rows, from, true);
         let mut puts = puts_by_key(&mut changes);
         let per_job = puts.len().div_ceil(READ_JOBS).max(1);
-        parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts));
+        parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts, self.floor));
         (changes, next)
     }
 
@@ -164,8 +164,8 @@ fn puts_by_key(changes: &mut [Change]) -> Vec<&mut Change> {
     puts
 }
 
-fn read_values(rows: &dyn Rows, puts: &mut [&mut Change]) {
+fn read_values(rows: &dyn Rows, puts: &mut [&mut Change], floor: Revision) {
     let mut filled: Vec<(KeyValue, u32)> = puts.iter().map(|put| (put.kv.clone(), put.sub)).collect();
-    Values::stored(rows).fill(&mut filled);
+    Values::stored(rows).fill(&mut filled, floor);
     puts.iter_mut().zip(filled).for_each(|(put, (kv, _))| put.kv = kv);
 }

@@ -46,7 +46,7 @@ impl View {
     /// Returns the keys that `request` addresses. `now` is the revision of the newest state.
     pub(super) fn select<'a>(&'a self, values: &'a Values, request: &'a RangeRequest, now: Revision) -> Selection<'a> {
         let at = request.revision.filter(|revision| revision.0 > 0 && *revision < now);
-        Selection { index: &self.index, values, request, at }
+        Selection { index: &self.index, values, request, at, floor: self.floor }
     }
 }
 
@@ -72,7 +72,7 @@ impl<'a> Selection<'a> {
                 kv.value = self.values.value_within(&kv.key, kv.mod_revision, *sub, allowance);
             }
         } else {
-            self.values.fill(&mut pairs);
+            self.values.fill(&mut pairs, self.floor);
         }
         (pairs.into_iter().map(|(kv, _)| kv).collect(), more)
     }

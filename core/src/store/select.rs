@@ -23,6 +23,8 @@ pub(super) struct Selection<'a> {
     pub(super) request: &'a RangeRequest,
     /// The past revision to read at, or `None` for the newest state.
     pub(super) at: Option<Revision>,
+    /// The compacted revision.
+    pub(super) floor: Revision,
 }
 
 /// A key that a [`Selection`] has found. It borrows from the index, so finding a key allocates nothing.

@@ -29,12 +29,30 @@ const SCAN_MIN: usize = 16;
 const PASSED_MAX: usize = 8;
 /// A skipped row counts as one more row per this many bytes, because it is read from disk even though it is not wanted.
 const ROW_BYTES: usize = 1024;
+/// A scan stops before a key of which compaction may have deleted more than this many versions.
+const DELETED_VERSIONS_MAX: i64 = 32;
+/// A scan of a queue stops between two keys if more than this many compacted revisions lie between their creations.
+const DELETED_REVISIONS_MAX: i64 = 256;
+/// Keys count as queues if at most one in this many was created before the key that precedes it.
+const QUEUE_KEYS_MIN: usize = 8;
 /// A value below this size may be a small part of a much larger buffer of the backend, such as a block of a table.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// Copies a small value, so that a reply does not keep the backend's buffer alive.
-fn detach(value: Blob) -> Blob {
+pub(super) fn detach(value: Blob) -> Blob {
     if value.len() < SHARED_BYTES_MIN { Blob::copy(&value) } else { value }
+}
+
+/// Whether compactions up to `floor` may have deleted many rows between the values of two neighbours in a list.
+///
+/// The backend steps over deleted rows until it merges them away, and a scan can neither count nor interrupt these
+/// steps. The estimate uses only the keys' metadata, so it also works after a restart.
+fn is_gap(before: &KeyValue, after: &KeyValue, is_queue: bool, floor: Revision) -> bool {
+    let has_lost_versions = after.create_revision < floor && after.version > DELETED_VERSIONS_MAX;
+    // If `after` is older, it is the head of another queue, whose consumed keys may be of any age.
+    let since = if before.create_revision <= after.create_revision { before.create_revision.0 } else { 0 };
+    let has_lost_keys = is_queue && after.create_revision.min(floor).0.saturating_sub(since) > DELETED_REVISIONS_MAX;
+    (has_lost_versions || has_lost_keys) && before.key != after.key
 }
 
 impl<'a> Values<'a> {
@@ -80,8 +98,8 @@ impl<'a> Values<'a> {
         self.rows.get(&rows::record(main, sub)).and_then(Record::decode)
     }
 
-    /// Fills in the values of `found`, which may be in any order.
-    pub(super) fn fill(&self, found: &mut [(KeyValue, u32)]) {
+    /// Fills in the values of `found`, which may be in any order. `floor` is the compacted revision.
+    pub(super) fn fill(&self, found: &mut [(KeyValue, u32)], floor: Revision) {
         let mut wanted: Vec<usize> = Vec::new();
         for (at, (kv, sub)) in found.iter_mut().enumerate() {
             match self.recent(kv.mod_revision, *sub) {
@@ -89,16 +107,19 @@ impl<'a> Values<'a> {
                 None => wanted.push(at),
             }
         }
-        let mut read = 0;
-        if wanted.len() >= SCAN_MIN {
-            if !wanted.is_sorted_by(|a, b| found[*a].0.key <= found[*b].0.key) {
-                wanted.sort_by(|a, b| found[*a].0.key.cmp(&found[*b].0.key));
-            }
-            read = self.scan(found, &wanted);
+        if !wanted.is_sorted_by(|a, b| found[*a].0.key <= found[*b].0.key) {
+            wanted.sort_by(|a, b| found[*a].0.key.cmp(&found[*b].0.key));
         }
-        for at in &wanted[read..] {
-            let (kv, sub) = &mut found[*at];
-            kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
+        let created = |at: usize| found[at].0.create_revision;
+        let descents = wanted.windows(2).filter(|pair| created(pair[0]) > created(pair[1])).count();
+        let is_queue = descents * QUEUE_KEYS_MIN <= wanted.len();
+        let runs: Vec<_> = wanted.chunk_by(|a, b| !is_gap(&found[*a].0, &found[*b].0, is_queue, floor)).collect();
+        for run in runs {
+            let read = if run.len() >= SCAN_MIN { self.scan(found, run) } else { 0 };
+            for at in &run[read..] {
+                let (kv, sub) = &mut found[*at];
+                kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
+            }
         }
     }
 
