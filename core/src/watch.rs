@@ -44,6 +44,9 @@ mod ring;
 mod stream;
 mod watcher;
 
+#[doc(hidden)]
+pub use catchup::WatchedKeys;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;

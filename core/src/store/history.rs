@@ -8,10 +8,10 @@ use super::revisions::Rev;
 use super::rows::{self, Record};
 use super::values::Values;
 use super::{Event, RevisionEvents, View};
-use crate::Revision;
 use crate::error::Error;
 use crate::request::KeyValue;
 use crate::rows::Rows;
+use crate::{Blob, Revision};
 
 /// The estimated memory overhead of an event, or of its previous key-value pair, in addition to the key and value.
 const EVENT_BYTES: u64 = 64;
@@ -50,6 +50,26 @@ impl View {
         bytes_max: u64,
         previous: bool,
     ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
+        self.history_of(rows, (from, through), bytes_max, previous, &|_| true)
+    }
+
+    /// Covers the same revisions as [`View::history`], but omits the events whose keys are not wanted, without reading
+    /// their values.
+    ///
+    /// # Errors
+    /// See [`View::history`].
+    ///
+    /// # Panics
+    /// See [`View::history`].
+    #[doc(hidden)]
+    pub fn history_of(
+        &self,
+        rows: &dyn Rows,
+        (from, through): (Revision, Revision),
+        bytes_max: u64,
+        previous: bool,
+        is_wanted: &dyn Fn(&Blob) -> bool,
+    ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
         if from < self.floor {
             return Err(Error::Compacted { oldest: self.floor });
         }
@@ -86,6 +106,10 @@ impl View {
         });
         let seen = found.last().map_or(Revision(whole.0 - 1), |events| events.revision);
         assert!(seen >= last, "records of revisions {}..={last} are missing", seen.next());
+        found.retain_mut(|revision| {
+            revision.events.retain(|event| is_wanted(&event.kv.key));
+            !revision.events.is_empty()
+        });
         let values = Values::stored(rows);
         for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
             event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);

@@ -14,7 +14,7 @@ use super::watcher::WatcherState;
 use super::{Delivered, Output, Previous, Response, WatchHub, WatcherId};
 use crate::request::KeyValue;
 use crate::store::RevisionEvents;
-use crate::{JobId, Revision, StreamId, WatchId};
+use crate::{Blob, JobId, Revision, StreamId, WatchId};
 
 /// The maximum number of watchers that share one pass over the ring or one history read.
 const GROUP_MAX: usize = 512;
@@ -30,7 +30,33 @@ pub(super) struct HistoryRead {
     group: Vec<WatcherId>,
 }
 
+/// The keys that a group of watchers watches.
+#[derive(Debug)]
+pub struct WatchedKeys(Index);
+
+impl WatchedKeys {
+    /// Whether the range of any watcher contains `key`.
+    #[must_use]
+    pub fn contains(&self, key: &Blob) -> bool {
+        let mut is_watched = false;
+        self.0.matches(key, &mut |_| is_watched = true);
+        is_watched
+    }
+}
+
 impl WatchHub {
+    /// Returns the keys whose events the history read in progress must return. No watcher joins a read after its start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_keys(&self) -> WatchedKeys {
+        let mut index = Index::new(0);
+        let group = self.reading.iter().flat_map(|reading| &reading.group);
+        for (id, watcher) in group.filter_map(|id| self.watchers.get_key_value(id)) {
+            index.insert(&watcher.range, *id);
+        }
+        WatchedKeys(index)
+    }
+
     /// Delivers published revisions to the synced watchers, and moves them to the ring. Watchers whose stream is full fall
     /// behind at their first event.
     pub(super) fn deliver_published(
@@ -189,7 +215,7 @@ impl WatchHub {
         group
     }
 
-    /// Delivers `revisions`, which must contain all changes up to `through`, to the watchers in `group`.
+    /// Delivers `revisions`, which must contain all watched changes up to `through`, to the watchers in `group`.
     fn deliver_pass(
         &mut self,
         group: Vec<WatcherId>,

@@ -568,7 +568,8 @@ impl<B: Backends> Applier<B> {
                 watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
                 watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
                     let published = Arc::clone(&self.published);
-                    let read = Read::Events { job, from, through, bytes_max, previous, published };
+                    let keys = Box::new(self.hub.history_keys());
+                    let read = Read::Events { job, from, through, bytes_max, previous, keys, published };
                     effects.history.push(HistoryRead(read));
                 }
             }

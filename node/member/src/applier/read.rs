@@ -22,6 +22,7 @@ pub(super) enum Read<S> {
         through: Revision,
         bytes_max: u64,
         previous: bool,
+        keys: Box<watch::WatchedKeys>,
         published: Arc<Published<S>>,
     },
     /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
@@ -33,9 +34,10 @@ impl<S: Rows> HistoryRead<S> {
     #[must_use]
     pub fn run(self) -> Input {
         match self.0 {
-            Read::Events { job, from, through, bytes_max, previous, published } => {
+            Read::Events { job, from, through, bytes_max, previous, keys, published } => {
                 let Published { view, rows, .. } = &*published;
-                Input::Watch(match view.history(rows, from, through, bytes_max, previous) {
+                let history = view.history_of(rows, (from, through), bytes_max, previous, &|key| keys.contains(key));
+                Input::Watch(match history {
                     Ok((events, through)) => watch::Input::History { job, through, events },
                     Err(_) => watch::Input::HistoryCompacted { job, compacted: view.compacted() },
                 })
