@@ -2,4 +2,6 @@
 //! write-ahead log.
 
 pub mod codec;
+#[doc(hidden)]
+pub mod crc32c;
 pub mod wal;

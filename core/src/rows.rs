@@ -34,6 +34,18 @@ pub trait Rows {
     fn divide(&self, _from: &[u8], _to: &[u8]) -> Vec<Blob> {
         Vec::new()
     }
+
+    /// Calls `job` with these rows and each number in `0..count`, possibly on several threads.
+    #[doc(hidden)]
+    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
+        (0..count).for_each(|number| job(&self, number));
+    }
+
+    /// Whether the caller has gone, so that a long read may stop with any result. Once true, it stays true.
+    #[doc(hidden)]
+    fn is_abandoned(&self) -> bool {
+        false
+    }
 }
 
 impl<R: Rows + ?Sized> Rows for &R {
@@ -51,6 +63,12 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
         (**self).divide(from, to)
+    }
+    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
+        (**self).run_jobs(count, job);
+    }
+    fn is_abandoned(&self) -> bool {
+        (**self).is_abandoned()
     }
 }
 

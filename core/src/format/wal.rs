@@ -79,10 +79,9 @@ const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(
 
 /// Returns the CRC-32C of a frame's payload.
 fn payload_crc(payload: &[u8]) -> u32 {
-    #[cfg(feature = "hardware-crc")]
-    return crc32c::crc32c(payload);
-    #[cfg(not(feature = "hardware-crc"))]
-    CRC.checksum(payload)
+    let mut crc = super::crc32c::Crc32c::default();
+    crc.update(payload);
+    crc.finalize()
 }
 
 /// The state of the log at the start of a segment, without the entries. Because each segment starts with a checkpoint,

@@ -1,16 +1,19 @@
 //! The HashKV hash, computed as etcd computes it. It depends only on the history and the compacted revision, not on the
 //! backend, so it equals etcd's hash of the same data. (etcd: HashKV, kvHasher)
 
+mod digest;
+
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use self::digest::{Digest, while_wanted};
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use super::values::Values;
 use super::{View, index::Versions};
 use crate::Revision;
 use crate::error::Error;
 use crate::format::codec;
+use crate::format::crc32c::Crc32c;
 use crate::request::KeyRange;
 use crate::rows::Rows;
 
@@ -26,7 +29,10 @@ pub struct KvHash {
     pub compacted: Revision,
 }
 
-const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
+/// One pass over the values serves this many puts, each of which takes 16 bytes of memory.
+const PASS_PUTS: usize = 1 << 21;
+/// One job of a pass reads the values of this many keys.
+const JOB_KEYS: usize = 1 << 13;
 
 /// The name of etcd's key bucket, which is the first input to the hash.
 const BUCKET: &[u8] = b"key";
@@ -69,10 +75,10 @@ impl View {
         let is_kept = |versions: Versions<'_>, main, sub| {
             versions.at(live_at).is_some_and(|rev: Rev| (rev.main(), rev.sub()) == (main, sub))
         };
-        let values = Values::stored(rows);
-        let mut digest = CRC.digest();
+        let bounds = rows::value_bounds(self.index.all().step_by(JOB_KEYS).skip(1).map(|(key, _)| key.to_blob()));
+        let mut digest = Digest::default();
         digest.update(BUCKET);
-        let (mut key_bytes, mut value_bytes) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
         let range = [rows::record(Revision(0), 0), rows::record(Revision(revision.0.max(0)).next(), 0)];
         rows.scan(&range[0], &range[1], &mut |row_key, row| {
             let (main, sub) =
@@ -85,31 +91,29 @@ impl View {
                 }
             }
             if let Some(mark) = bump_mark.take_if(|mark| *mark < main) {
-                etcd_key(mark, 0, false, &mut key_bytes);
-                digest.update(&key_bytes);
+                etcd_key(mark, 0, false, &mut buffer);
+                digest.update(&buffer);
             }
-            etcd_key(main, sub, record.put.is_none(), &mut key_bytes);
-            etcd_value(&values, main, sub, &record, &mut value_bytes);
-            digest.update(&key_bytes);
-            digest.update(&value_bytes);
-            ControlFlow::Continue(())
+            hash_change(main, sub, &record, &mut buffer, &mut digest);
+            let is_stopped = digest.holes() == PASS_PUTS && digest.fill(rows, &bounds).is_err();
+            if is_stopped { ControlFlow::Break(()) } else { while_wanted(rows) }
         });
         if let Some(mark) = bump_mark {
-            etcd_key(mark, 0, false, &mut key_bytes);
-            digest.update(&key_bytes);
+            etcd_key(mark, 0, false, &mut buffer);
+            digest.update(&buffer);
         }
-        Ok(KvHash { hash: digest.finalize(), revision, compacted: self.floor })
+        Ok(KvHash { hash: digest.fill(rows, &bounds)?, revision, compacted: self.floor })
     }
 
     /// Returns a CRC-32C of all rows in this member's backend. It may differ between members, because some rows are not
     /// replicated. (etcd: Hash)
     #[must_use]
     pub fn hash_rows(&self, rows: &dyn Rows) -> u32 {
-        let mut digest = CRC.digest();
+        let mut digest = Crc32c::default();
         rows::all(rows, rows::Kind::Any, |key, row| {
             digest.update(key);
             digest.update(&row);
-            ControlFlow::Continue(())
+            while_wanted(rows)
         });
         digest.finalize()
     }
@@ -126,24 +130,29 @@ fn etcd_key(main: Revision, sub: u32, is_tombstone: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// Encodes the value that etcd stores for a change: an `mvccpb.KeyValue`. A tombstone contains only the key.
-fn etcd_value(values: &Values<'_>, main: Revision, sub: u32, record: &Record, out: &mut Vec<u8>) {
-    out.clear();
-    bytes_field(1, &record.key, out);
-    let Some(put) = record.put else { return };
-    number_field(2, put.meta.create.0, out);
-    number_field(3, main.0, out);
-    number_field(4, put.meta.version, out);
-    bytes_field(5, &values.value(&record.key, main, sub), out);
-    number_field(6, put.meta.lease.map_or(0, |lease| lease.0), out);
+/// Hashes the key and the `mvccpb.KeyValue` that etcd stores for a change. A tombstone's message contains only the key.
+fn hash_change(main: Revision, sub: u32, record: &Record, buffer: &mut Vec<u8>, digest: &mut Digest) {
+    etcd_key(main, sub, record.put.is_none(), buffer);
+    bytes_header(1, record.key.len() as u64, buffer);
+    buffer.extend_from_slice(&record.key);
+    if let Some(put) = record.put {
+        number_field(2, put.meta.create.0, buffer);
+        number_field(3, main.0, buffer);
+        number_field(4, put.meta.version, buffer);
+        bytes_header(5, put.value_bytes.into(), buffer);
+        digest.update(buffer);
+        digest.skip_value(main, sub, put.value_bytes);
+        buffer.clear();
+        number_field(6, put.meta.lease.map_or(0, |lease| lease.0), buffer);
+    }
+    digest.update(buffer);
 }
 
-/// Appends a protobuf bytes field, unless it is empty.
-fn bytes_field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
-    if !bytes.is_empty() {
+/// Appends the tag and the length of a protobuf bytes field, unless the field is empty.
+fn bytes_header(number: u8, len: u64, out: &mut Vec<u8>) {
+    if len != 0 {
         out.push(number << 3 | 2);
-        rows::leb128(bytes.len() as u64, out);
-        out.extend_from_slice(bytes);
+        rows::leb128(len, out);
     }
 }
 

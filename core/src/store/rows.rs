@@ -304,6 +304,17 @@ pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>
     fits
 }
 
+/// Returns the main and sub revision in the row key of a value.
+pub(super) fn parse_value(row: &[u8]) -> Option<(Revision, u32)> {
+    parse_record(row.last_chunk::<12>()?)
+}
+
+/// Returns ascending row keys that enclose all values, and divide them at the ascending `keys`.
+pub(super) fn value_bounds(keys: impl Iterator<Item = Blob>) -> Vec<Blob> {
+    let inner = keys.map(|key| value(&key, Revision(0), 0)).filter(|row| row[0] == VALUE);
+    [Blob::copy(&[VALUE])].into_iter().chain(inner).chain([Blob::copy(&[LONG_VALUE + 1])]).collect()
+}
+
 /// Appends the escaped `key` to `row`. Stops and returns `false` if the result is too long for a row key.
 fn escape(key: &[u8], row: &mut Vec<u8>) -> bool {
     for part in key.split_inclusive(|byte| *byte == 0) {

@@ -1,10 +1,13 @@
 //! Runs the core's parallel jobs on threads.
 
+use std::ops::ControlFlow;
 use std::panic::resume_unwind;
-use std::sync::Mutex;
+use std::sync::{Mutex, Weak};
 use std::thread;
 
+use quorate_core::Blob;
 use quorate_core::parallel::{Parallel, Sequential};
+use quorate_core::rows::Rows;
 
 /// Runs jobs on one thread per processor. A single job runs on the calling thread.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +40,44 @@ impl Readers {
 impl Parallel for Readers {
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
         map_on_threads(Self::THREADS, self.on_start, inputs, job)
+    }
+}
+
+/// The rows for a call that may read the whole store. Its jobs run on several threads, and stop when the caller has gone.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LongRead<'a, R> {
+    /// The rows to read.
+    pub rows: &'a R,
+    /// The threads for the jobs.
+    pub readers: Readers,
+    /// The caller holds a strong reference for as long as it waits.
+    pub caller: &'a Weak<()>,
+}
+
+impl<R: Rows + Sync> Rows for LongRead<'_, R> {
+    fn get(&self, key: &[u8]) -> Option<Blob> {
+        self.rows.get(key)
+    }
+
+    fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+        self.rows.get_resident(key)
+    }
+
+    fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+        self.rows.get_uncached(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+        self.rows.scan(from, to, visit);
+    }
+
+    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
+        self.readers.map((0..count).collect(), &|number| job(self, number));
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.caller.strong_count() == 0
     }
 }
 
