@@ -73,6 +73,8 @@ use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
+#[doc(hidden)]
+pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
 

@@ -1,8 +1,11 @@
 //! Exports the retained history in revision order, for conversion to another storage format.
 
+mod window;
+
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+pub use self::window::ChangeWindow;
 use super::range::key_value;
 use super::revisions::Rev;
 use super::rows::{self, Record};
@@ -44,10 +47,23 @@ pub struct ChangeSize {
     pub deleted: bool,
 }
 
-/// One call to [`View::changes`] stops after it has collected this many bytes of keys and values.
-const PIECE_BYTES: usize = 1 << 20;
-/// One call to [`View::changes`] returns at most this many changes.
-const PIECE_CHANGES: usize = 1000;
+/// The limits at which a page of changes ends.
+#[derive(Clone, Copy)]
+struct PageSize {
+    changes: usize,
+    bytes: usize,
+    /// Each change counts as this many bytes, in addition to its key and value.
+    bytes_per_change: usize,
+}
+
+impl PageSize {
+    fn is_reached(self, changes: usize, bytes: usize) -> bool {
+        changes >= self.changes || bytes + changes * self.bytes_per_change >= self.bytes
+    }
+}
+
+/// The size of a page of [`View::changes`].
+const PIECE: PageSize = PageSize { changes: 1000, bytes: 1 << 20, bytes_per_change: 0 };
 /// [`View::changes_in_parallel`] divides the values of a page among at most this many jobs.
 const READ_JOBS: usize = 8;
 
@@ -67,7 +83,7 @@ impl View {
         from: (Revision, u32),
         values: bool,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
-        let (mut changes, next) = self.changes_without_values(rows, from, values);
+        let (mut changes, next) = self.changes_without_values(rows, from, values, PIECE);
         if values {
             read_values(rows, &mut puts_by_key(&mut changes), self.floor);
         }
@@ -86,7 +102,7 @@ impl View {
         from: (Revision, u32),
         parallel: &impl Parallel,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
-        let (mut changes, next) = self.changes_without_values(rows, from, true);
+        let (mut changes, next) = self.changes_without_values(rows, from, true, PIECE);
         let mut puts = puts_by_key(&mut changes);
         let per_job = puts.len().div_ceil(READ_JOBS).max(1);
         parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts, self.floor));
@@ -99,6 +115,7 @@ impl View {
         rows: &dyn Rows,
         from: (Revision, u32),
         counts_values: bool,
+        size: PageSize,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
         let (mut found, mut bytes, mut next) = (Vec::new(), 0, None);
         let range = [rows::record(from.0, from.1), rows::record(self.revision.next(), 0)];
@@ -108,7 +125,7 @@ impl View {
         let is_compacted = self.index.compacted() >= self.floor;
         rows.scan(&range[0], &range[1], &mut |key, row| {
             let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
-            if bytes >= PIECE_BYTES || found.len() == PIECE_CHANGES {
+            if size.is_reached(found.len(), bytes) {
                 next = Some((main, sub));
                 return ControlFlow::Break(());
             }

@@ -14,8 +14,9 @@ use quorate_core::auth::{Permission, local_hash};
 use quorate_core::parallel::Parallel;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
-use quorate_core::store::{AuthState, Change, ChangeSize, LeaseRecord, User, View};
+use quorate_core::store::{AuthState, Change, ChangeSize, ChangeWindow, LeaseRecord, User, View};
 use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
+use quorate_member::budget::{Budget, Charge, Client, Lane};
 use quorate_member::wire::response;
 use sha2::{Digest as _, Sha256};
 
@@ -33,6 +34,10 @@ pub struct Export<R> {
     /// The [bump mark](View::bump_mark), until it is written.
     bump_mark: Option<Revision>,
     digest: Sha256,
+    /// The changes that are being read ahead, and the charge for their memory.
+    window: Option<(ChangeWindow, Charge)>,
+    /// The memory that a window of all changes would need.
+    history_bytes: u64,
 }
 
 /// The contents of every bucket except `key`, by bucket name.
@@ -77,7 +82,11 @@ impl<R: Rows> Export<R> {
     ) -> Self {
         let buckets = buckets(&view, position, incarnations);
         let mut bound = Bound::default();
-        view.change_sizes(|size| bound.add(REVISION_KEY_BYTES + usize::from(size.deleted), value_bytes_max(size)));
+        let mut history_bytes = 0;
+        view.change_sizes(|size| {
+            bound.add(REVISION_KEY_BYTES + usize::from(size.deleted), value_bytes_max(size));
+            history_bytes += ChangeWindow::bytes_of(size);
+        });
         let bump_mark = view.bump_mark(&rows);
         if bump_mark.is_some() {
             bound.add(REVISION_KEY_BYTES, 0);
@@ -89,7 +98,7 @@ impl<R: Rows> Export<R> {
         let mut writer = Writer::new(plan);
         before_keys(&mut writer, &buckets, bound);
         let phase = Phase::Keys(FIRST.0, FIRST.1);
-        Self { view, rows, buckets, plan, writer, phase, bump_mark, digest: Sha256::new() }
+        Self { view, rows, buckets, plan, writer, phase, bump_mark, digest: Sha256::new(), window: None, history_bytes }
     }
 
     /// The file's length without its checksum.
@@ -112,13 +121,45 @@ impl<R: Rows> Export<R> {
         self.next_piece_from(|view, rows, from| view.changes_in_parallel(rows, from, parallel))
     }
 
+    /// Returns the next piece, and reads ahead in large windows that are charged to `client`. While the budget has no room
+    /// for a window, this reads one page at a time, so a backup never waits for memory.
+    pub(super) fn next_piece_within(
+        &mut self,
+        budget: &Budget,
+        client: &Client,
+        parallel: &impl Parallel,
+    ) -> Option<Vec<u8>>
+    where
+        R: Sync,
+    {
+        let share = budget.limits().capacity(Lane::LargeReplies) / WINDOWS_PER_LANE;
+        let bytes = share.min(self.history_bytes).min(WINDOW_BYTES_MAX);
+        let mut current = self.window.take();
+        let piece = self.next_piece_from(|view, rows, from| {
+            let open = || {
+                let mut charge = budget.try_charge(client, Lane::LargeReplies, bytes)?;
+                // A receiver that stalls must not keep other calls waiting for this memory.
+                charge.expose(bytes);
+                Some((ChangeWindow::new(view, rows, from, usize::try_from(bytes).ok()?), charge))
+            };
+            let Some((mut window, charge)) = current.take().or_else(open) else {
+                return view.changes_in_parallel(rows, from, parallel);
+            };
+            let page = window.next_page(rows, parallel);
+            current = (!window.is_finished()).then_some((window, charge));
+            page
+        });
+        self.window = current;
+        piece
+    }
+
     fn write_bump_mark_if(&mut self, is_next: impl FnOnce(Revision) -> bool) {
         if let Some(mark) = self.bump_mark.take_if(|mark| is_next(*mark)) {
             self.writer.put(&revision_key(mark, 0, false), &[]);
         }
     }
 
-    fn next_piece_from(&mut self, read: impl Fn(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
+    fn next_piece_from(&mut self, mut read: impl FnMut(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
         loop {
             self.phase = match self.phase {
                 Phase::Keys(main, sub) => {
@@ -153,6 +194,10 @@ impl<R: Rows> Export<R> {
 }
 
 const FIRST: (Revision, u32) = (Revision(0), 0);
+/// A window takes at most one part in this many of the budget for large replies.
+const WINDOWS_PER_LANE: u64 = 4;
+/// The maximum memory of a window.
+const WINDOW_BYTES_MAX: u64 = 256 << 20;
 /// The number of free pages in one piece.
 const PIECE_PAGES: u64 = 256;
 /// The length of the [`revision_key`] of a put.

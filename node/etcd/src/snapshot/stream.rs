@@ -12,6 +12,7 @@ use quorate_core::parallel::Parallel;
 use quorate_core::raft::{UNKNOWN_INCARNATION, restored};
 use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
+use quorate_member::budget::{Budget, Client};
 use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
 
 use crate::snapshot::{CHECKSUM_BYTES, Export, RaftPosition};
@@ -75,6 +76,23 @@ impl<S: Rows> SnapshotStream<S> {
         S: Send + Sync,
     {
         self.next_message_from(|export| export.next_piece_in_parallel(parallel))
+    }
+
+    /// Returns the next message, and reads values ahead with memory that is charged to `client`.
+    ///
+    /// # Panics
+    /// If a row is missing, which means that the backend is corrupt.
+    #[doc(hidden)]
+    pub fn next_message_within(
+        &mut self,
+        budget: &Budget,
+        client: &Client,
+        parallel: &impl Parallel,
+    ) -> Option<pb::SnapshotResponse>
+    where
+        S: Send + Sync,
+    {
+        self.next_message_from(|export| export.next_piece_within(budget, client, parallel))
     }
 
     fn next_message_from(
