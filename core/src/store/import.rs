@@ -390,8 +390,8 @@ impl<'a> RecordBuilder<'a> {
     fn add(&mut self, change: &Change, record: &mut dyn FnMut(Revision, u32, &Record)) {
         let (main, sub) = (change.kv.mod_revision, change.sub);
         let IndexedHistory { store, floor, detached, .. } = self.indexed;
-        let versions = store.view.index.get(&change.kv.key);
-        if main <= *floor && !versions.is_some_and(|versions| versions.is_kept(main, sub, *floor)) {
+        let versions = || store.view.index.get(&change.kv.key);
+        if main <= *floor && !versions().is_some_and(|versions| versions.is_kept(main, sub, *floor)) {
             return;
         }
         if main != self.main {
@@ -408,8 +408,9 @@ impl<'a> RecordBuilder<'a> {
     fn end_revision(&mut self, record: &mut dyn FnMut(Revision, u32, &Record)) {
         let changes = core::mem::take(&mut self.current);
         for (change, _) in &changes {
-            let versions = self.indexed.store.view.index.get(&change.kv.key).expect("it is kept");
-            if let Some(previous) = versions.before(self.main, change.sub) {
+            let versions = || self.indexed.store.view.index.get(&change.kv.key).expect("it is kept");
+            let is_creation = !change.deleted && change.kv.version == 1;
+            if !is_creation && let Some(previous) = versions().before(self.main, change.sub) {
                 self.logical_size.supersede(change.kv.key.len(), previous.value_bytes());
             }
             if change.deleted {

@@ -49,7 +49,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 const VALUE_BYTES_MAX: usize = 512 << 20;
 const PAGE_BYTES_MIN: u64 = 512;
 const PAGE_BYTES_MAX: u64 = 64 << 10;
-/// The maximum number of cached pages. Pages with overflow are not cached.
+/// The maximum number of cached branches. Pages with overflow are not cached.
 const CACHED_MAX: usize = 2048;
 
 /// An open file.
@@ -61,6 +61,8 @@ pub struct Reader<S> {
     pages: u64,
     root: u64,
     cache: RefCell<BTreeMap<u64, Page>>,
+    /// Leaves stay out of `cache`, where they would displace the branches that every lookup needs.
+    last_leaf: RefCell<Option<Page>>,
 }
 
 /// A tree within a file.
@@ -143,7 +145,7 @@ impl<S: Source> Reader<S> {
         if found < expected {
             return Err(BoltError::Truncated { found, expected });
         }
-        Ok(Self { source, page_bytes, pages, root, cache: RefCell::default() })
+        Ok(Self { source, page_bytes, pages, root, cache: RefCell::default(), last_leaf: RefCell::default() })
     }
 
     /// Returns the underlying source.
@@ -204,7 +206,12 @@ impl<S: Source> Reader<S> {
         let (mut low, mut high) = (0, page.count);
         while low < high {
             let middle = usize::midpoint(low, high);
-            if *self.part(page, page.slot(middle)?.key)? <= *key { low = middle + 1 } else { high = middle }
+            let range = page.slot(middle)?.key;
+            let is_up_to = match page.bytes.get(range.clone()) {
+                Some(loaded) => loaded <= key,
+                None => *self.part(page, range)? <= *key,
+            };
+            if is_up_to { low = middle + 1 } else { high = middle }
         }
         Ok(low.checked_sub(1))
     }
@@ -225,14 +232,14 @@ impl<S: Source> Reader<S> {
     }
 
     fn page(&self, id: u64) -> Result<Page, BoltError> {
-        if let Some(page) = self.cache.borrow().get(&id) {
+        if let Some(page) = self.cache.borrow().get(&id).or(self.last_leaf.borrow().as_ref().filter(|it| it.id == id)) {
             return Ok(page.clone());
         }
         if id < 2 || id >= self.pages {
             return Err(damaged(id, format!("the page ID is outside the range 2 to {}", self.pages.saturating_sub(1))));
         }
         let at = id * self.page_bytes;
-        let header = self.source.read(at, PAGE_HEADER_BYTES)?;
+        let header = self.source.read(at, usize::try_from(self.page_bytes).expect("a page is small"))?;
         let overflow = u64::from(u32_at(&header, 12));
         let span = (overflow + 1) * self.page_bytes;
         if overflow >= self.pages - id {
@@ -240,11 +247,14 @@ impl<S: Source> Reader<S> {
         }
         let len = usize::try_from(span).map_err(|_| damaged(id, "it is too long"))?;
         let listed = PAGE_HEADER_BYTES + usize::from(u16_at(&header, 10)) * ELEMENT_BYTES;
-        let page = Page::parse(id, self.source.read(at, if span > LOADED_BYTES_MAX { listed } else { len })?, len)?;
+        let loaded = if span > LOADED_BYTES_MAX { listed } else { len };
+        let page = Page::parse(id, if overflow == 0 { header.clone() } else { self.source.read(at, loaded)? }, len)?;
         if u64_at(&header, 0) != id {
             return Err(damaged(id, format!("its header has page ID {}", u64_at(&header, 0))));
         }
-        if overflow == 0 {
+        if page.is_leaf {
+            self.last_leaf.replace(Some(page.clone()));
+        } else if overflow == 0 {
             let mut cache = self.cache.borrow_mut();
             if cache.len() >= CACHED_MAX {
                 cache.clear();

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::mvccpb;
 use quorate_core::Revision;
+use quorate_core::format::crc32c::Crc32c;
 use quorate_core::store::KvHash;
 
 use super::import::{EtcdFile, SnapshotError, malformed};
-use super::status::CRC;
 use super::{names, parse_revision_key};
 use crate::bolt::Source;
 
@@ -68,7 +68,7 @@ impl<S: Source> EtcdFile<S> {
         let is_empty = keys.values().all(|[last, _]| last.is_none());
         let live = keys.into_values().filter_map(|[last, at_floor]| if is_empty { at_floor } else { last });
         let live: std::collections::BTreeSet<(Revision, u32)> = live.filter(|(main, _)| *main <= floor).collect();
-        let mut digest = CRC.digest();
+        let mut digest = Crc32c::default();
         digest.update(names::KEY);
         self.raw_changes(|(main, sub, _), key, value| {
             if main <= revision && (main > floor || live.contains(&(main, sub))) {

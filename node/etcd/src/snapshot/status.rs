@@ -1,16 +1,14 @@
 //! Computes the statistics of a snapshot file. (etcdutl: snapshot status)
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
-use crc::{CRC_32_ISCSI, Crc, Table};
 use prost::Message as _;
 use quorate_api::mvccpb;
 use quorate_core::Revision;
+use quorate_core::format::crc32c::Crc32c;
 
 use super::{SnapshotError, names, parse_revision_key};
 use crate::bolt::{Reader, Source};
-
-pub(super) const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 /// The statistics of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +32,8 @@ pub struct FileStatus {
 pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
     let reader = Reader::open(source)?;
     let mut floor = Revision(0);
-    let mut digest = CRC.digest();
-    let (mut keys, mut revision, mut version) = (BTreeSet::new(), 0, String::new());
+    let mut digest = Crc32c::default();
+    let (mut keys, mut revision, mut version) = (HashSet::<Box<[u8]>>::new(), 0, String::new());
     for (name, bucket) in reader.buckets()? {
         digest.update(&name);
         let mut cursor = reader.walk(&bucket);
@@ -57,9 +55,9 @@ pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
             revision = main.0;
             let kv = mvccpb::KeyValue::decode(value).map_err(|error| malformed(&error.to_string()))?;
             if deleted {
-                keys.remove(&kv.key);
+                keys.remove(&kv.key[..]);
             } else {
-                keys.insert(bytes::Bytes::copy_from_slice(&kv.key));
+                keys.insert(kv.key[..].into());
             }
         }
     }
