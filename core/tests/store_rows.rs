@@ -588,3 +588,6 @@ fn an_uncached_read_is_an_ordinary_read_by_default() {
     assert_eq!(<&MemRows as Rows>::get_uncached(&&rows, b"a"), Some("1".into()));
     assert_eq!(rows.get_uncached(b"b"), None);
 }
+
+#[path = "store_rows/reads.rs"]
+mod reads;

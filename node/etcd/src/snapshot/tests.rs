@@ -115,6 +115,35 @@ fn sample() -> Member {
 }
 
 #[test]
+fn a_backup_is_the_same_with_any_budget() {
+    use quorate_core::parallel::Sequential;
+    use quorate_member::budget::{Budget, Client, Lane, Limits};
+
+    let mut large = Member::new();
+    (0..15).for_each(|n| large.put("large", &vec![n; 100_000], None));
+    for member in [Member::new(), large] {
+        let expected = <[Vec<u8>; 2]>::from(member.file()).concat();
+        let voters = vec![NodeId(7), NodeId(9)];
+        let position = RaftPosition { applied: member.store.applied().0, term: Term(3), voters };
+        for (bytes, is_full) in [(1 << 16, false), (1 << 30, false), (1 << 30, true)] {
+            let (budget, client) = (Budget::new(Limits::new(bytes)), Client::new(1));
+            let _other = is_full.then(|| budget.try_charge(&Client::new(2), Lane::LargeReplies, bytes).unwrap());
+            let charged = || budget.usage(Lane::LargeReplies).bytes;
+            let (before, mut peak, mut file) = (charged(), 0, Vec::new());
+            let mut export = Export::new(member.store.view(), &member.rows, &position);
+            while let Some(piece) = export.next_piece_within(&budget, &client, &Sequential) {
+                file.extend(piece);
+                peak = peak.max(charged() - before);
+            }
+            assert!(file == expected);
+            // A window of a single piece is released before the piece is returned.
+            assert_eq!(peak > 0, !is_full && bytes > 1 << 20 && file.len() > 1 << 20);
+            assert_eq!(charged(), before);
+        }
+    }
+}
+
+#[test]
 fn long_keys_values_and_names_survive_their_file() {
     let mut member = Member::new();
     member.put(&"k".repeat(3 << 20), b"small", None);

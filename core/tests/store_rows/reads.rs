@@ -1,0 +1,136 @@
+//! Tests how many rows the long reads touch.
+
+use quorate_core::error::Error;
+use quorate_core::store::ChangeWindow;
+
+use super::*;
+
+/// Rows whose scans also step over deleted rows, as those of a log-structured merge tree do.
+struct Tombstones<'a> {
+    live: &'a MemRows,
+    ever_written: MemRows,
+    steps: Cell<usize>,
+}
+
+impl Rows for Tombstones<'_> {
+    fn get(&self, key: &[u8]) -> Option<Blob> {
+        self.live.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+        self.ever_written.scan(from, to, &mut |key, _| {
+            self.steps.set(self.steps.get() + 1);
+            self.live.get(key).map_or(ControlFlow::Continue(()), |value| visit(key, value))
+        });
+    }
+}
+
+/// Returns the number of rows that a list steps over after a compaction and a restart.
+fn steps_after_compaction(mut member: Member) -> usize {
+    let (expected, ever_written) = (member.list(&member.rows, SortTarget::Key, None), member.rows.clone());
+    member.apply(Command::Compact { revision: member.store.view().revision() });
+    let slice = member.store.compact_slice(&member.rows, 10_000, None);
+    assert!(slice.finished);
+    member.rows.write(&slice.writes);
+    member.store = Store::load(NodeId(1), &member.rows).unwrap();
+    let rows = Tombstones { live: &member.rows, ever_written, steps: Cell::new(0) };
+    assert_eq!(member.list(&rows, SortTarget::Key, None), expected);
+    rows.steps.get()
+}
+
+#[test]
+fn a_list_avoids_the_compacted_versions_of_a_hot_key() {
+    let mut member = Member::new();
+    (0..50).chain([25; 500]).for_each(|key| member.put(&[key], "v"));
+    assert_eq!(steps_after_compaction(member), 50);
+}
+
+#[test]
+fn a_list_avoids_the_consumed_keys_of_queues() {
+    let mut member = Member::new();
+    for n in 0..320 {
+        member.put(format!("a{n:03}").as_bytes(), "v");
+        member.put(format!("b{n:03}").as_bytes(), "v");
+    }
+    // The first key is never consumed.
+    for (start, end) in [("a001", "a300"), ("b000", "b300")] {
+        let range = KeyRange::Bounded { start: start.into(), end: end.into() };
+        member.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
+    }
+    assert_eq!(steps_after_compaction(member), 40);
+}
+
+/// Returns a member whose keys were written out of order.
+fn scattered(puts: u32) -> Member {
+    let mut member = Member::new();
+    (0..puts).for_each(|n| member.put(&(n * 379 % 1009).to_be_bytes(), &n.to_string()));
+    member
+}
+
+#[test]
+fn catch_up_reads_only_the_watched_values() {
+    let member = scattered(100);
+    let (view, rows) = (member.store.view(), Counted::new(&member.rows));
+    let (all, last) = view.history(&member.rows, Revision(1), view.revision(), u64::MAX, false).unwrap();
+    let found = view.history_of(&rows, (Revision(1), last), u64::MAX, false, &|key| *key == all[7].events[0].kv.key);
+    assert_eq!(found, Ok((all[7..8].to_vec(), last)));
+    assert_eq!(rows.gets.get(), 1);
+}
+
+#[test]
+fn a_hash_scans_each_record_and_value_once() {
+    let member = scattered(100);
+    let rows = Counted::new(&member.rows);
+    member.store.view().hash_kv(&rows, None).unwrap();
+    assert_eq!((rows.gets.get(), rows.scanned.get()), (1, 200), "the only point read is for the bump mark");
+}
+
+#[test]
+fn a_hash_stops_when_its_caller_has_gone() {
+    struct GoneAfter<'a>(Counted<'a>, usize);
+    impl Rows for GoneAfter<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            self.0.get(key)
+        }
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+            self.0.scan(from, to, visit);
+        }
+        fn is_abandoned(&self) -> bool {
+            self.0.scanned.get() >= self.1
+        }
+    }
+    let member = scattered(100);
+    for limit in [50, 150] {
+        let rows = GoneAfter(Counted::new(&member.rows), limit);
+        assert_eq!(member.store.view().hash_kv(&&rows, None), Err(Error::Stopped));
+        assert!(rows.0.scanned.get() <= limit + 1);
+    }
+}
+
+#[test]
+fn windows_of_any_size_return_the_same_changes() {
+    let mut member = scattered(5000);
+    member.put(b"empty", "");
+    member.put(&vec![1; 70_000], "long");
+    member.apply(Command::DeleteRange(DeleteRangeRequest { range: KeyRange::Key("empty".into()), prev_kv: false }));
+    let (view, rows, start) = (member.store.view(), &member.rows, Some((Revision(0), 0)));
+    let (mut expected, mut from) = (Vec::new(), start);
+    let mut page;
+    while let Some(at) = from {
+        (page, from) = view.changes(rows, at, true);
+        expected.append(&mut page);
+    }
+    let mut total = 0;
+    view.change_sizes(|size| total += ChangeWindow::bytes_of(size));
+    for bytes in [0, 100_000, usize::try_from(total).unwrap()] {
+        let (mut found, mut from) = (Vec::new(), start);
+        while let Some(at) = from {
+            let mut window = ChangeWindow::new(&view, rows, at, bytes);
+            while !window.is_finished() {
+                (page, from) = window.next_page(rows, &Sequential);
+                found.append(&mut page);
+            }
+        }
+        assert!(found == expected, "windows of {bytes} bytes");
+    }
+}
