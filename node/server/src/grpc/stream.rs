@@ -208,13 +208,14 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let super::StateSnapshot { status, published, .. } = snapshot;
         self.authorize_v2_backup(caller, &published.view).await?;
         let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
+        let (budget, client) = (self.resources.budget.clone(), self.client(caller).streams());
         let read = move || {
             priority::give_way_to_clients();
             // The readers inherit this thread's priority and lower it again, because there are several of them.
             let readers = Readers::new(priority::give_way_to_clients);
             // Sending fails once the stream has ended.
             let _ = match SnapshotStream::new(&author, published, &status) {
-                Ok(mut stream) => std::iter::from_fn(|| stream.next_message_in_parallel(&readers))
+                Ok(mut stream) => std::iter::from_fn(|| stream.next_message_within(&budget, &client, &readers))
                     .try_for_each(|it| sender.blocking_send(Ok(it))),
                 Err(error) => sender.blocking_send(Err(error)),
             };
