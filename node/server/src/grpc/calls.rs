@@ -3,7 +3,7 @@
 //! The connection's task does only bounded work that cannot touch the disk. All other work runs on the thread pool.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
@@ -14,8 +14,9 @@ use quorate_member::lifecycle::admission_timeout;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::io::{Event, Step};
 use quorate_member::service::subject::Subject;
-use quorate_member::service::{Method, write_reply_too_large};
+use quorate_member::service::{Method, ServerState, write_reply_too_large};
 use quorate_member::status::{Code, Status};
+use quorate_storage::parallel::{LongRead, Readers};
 
 use super::any_call::AnyCall;
 use super::format::{Encoded, Format};
@@ -23,6 +24,7 @@ use super::message::Reply;
 use super::resources::RunToEnd;
 use super::timed::Timed;
 use super::{Caller, GaugeGuard, Server, method_index};
+use quorate_system::priority;
 
 /// A decoded request.
 pub(super) struct Incoming {
@@ -172,7 +174,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         request_charge: Option<Charge>,
     ) -> Result<Answer, Status> {
         match place {
-            Place::Inline => match self.attempt(caller, call, place, None, format)? {
+            Place::Inline => match self.attempt(caller, call, place, None, format, None)? {
                 Attempted::Answered(answer) => Ok(answer),
                 Attempted::Pending(progress) => Box::pin(self.resume(caller, progress, format, request_charge)).await,
             },
@@ -204,8 +206,10 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
             };
             let (cost, format) = (if call.is_long() { Cost::Long } else { Cost::Short }, format.cloned());
+            let waiting = Arc::new(());
+            let waiter = Arc::downgrade(&waiting);
             let attempt = move |server: &Self, caller: &Caller| {
-                server.attempt(caller, call, Place::Blocking, charge, format.as_ref())
+                server.attempt(caller, call, Place::Blocking, charge, format.as_ref(), Some(&waiter))
             };
             progress = match self.offload(caller, cost, attempt).await?? {
                 Attempted::Answered(answer) => return Ok(answer),
@@ -219,7 +223,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         }
     }
 
-    /// Builds and encodes the reply from the current state, as far as that is possible at `place` without waiting.
+    /// Builds and encodes the reply from the current state, as far as that is possible at `place` without waiting. A
+    /// hash stops early once `waiter` has no strong reference.
     fn attempt(
         &self,
         caller: &Caller,
@@ -227,11 +232,15 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         place: Place,
         charge: Option<Charge>,
         format: Option<&Format>,
+        waiter: Option<&Weak<()>>,
     ) -> Result<Attempted, Status> {
         let snapshot = self.snapshot();
+        let (rows, readers) = (&snapshot.published.rows, Readers::new(priority::give_way_to_clients));
+        let long = waiter.map(|caller| LongRead { rows, readers, caller });
+        let state = ServerState { rows: long.as_ref().map_or(rows as &dyn Rows, |long| long), ..snapshot.state() };
         let mut progress =
             self.builder(caller, format.unwrap_or(&Format::Plain)).build(place, charge, call, |call, allowance| {
-                call.try_reply(&snapshot.state(), &|| self.author(caller, &snapshot), allowance)
+                call.try_reply(&state, &|| self.author(caller, &snapshot), allowance)
             })?;
         if let Progress::Built(built) = &mut progress
             && let Some(status) = (&mut *built.reply as &mut dyn Any).downcast_mut()
