@@ -8,6 +8,7 @@
 #   ci/etcd/bench.sh production [FLAGS]: measures with etcd's Go client and mutual TLS; FLAGS go to `quorate-load production`
 #   ci/etcd/bench.sh neighbours [FLAGS]: measures how demanding clients affect a quiet one; FLAGS go to `quorate-load neighbours`
 #   Both take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
+#   ci/etcd/bench.sh lifecycle [--keys N] [--value-bytes N] [--runs N]: measures each operation in the life of a filled store
 # Variables for all modes:
 #   QUORATE_BIN, QUORATE_LOAD_BIN: the server and the load generator to use (default: release builds)
 #   BENCH_DIR: the directory for the data (default: under target/, because a temporary directory may be in memory)
@@ -19,13 +20,14 @@ cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
 servers=()
-need quorate-load
+etcd_programs=(etcd)
+[ "${1:-}" != lifecycle ] || etcd_programs+=(etcdutl)
 if [ "${BENCH_ONLY:-}" != etcd ]; then
   need quorate
   servers+=(--quorate "$QUORATE_BIN")
 fi
 if [ "${BENCH_ONLY:-}" != quorate ]; then
-  [ -n "${QUORATE_ETCD:-}" ] || QUORATE_ETCD=$(ci/lib/etcd.sh 3.7 etcd)
+  [ -n "${QUORATE_ETCD:-}" ] || QUORATE_ETCD=$(ci/lib/etcd.sh 3.7 "${etcd_programs[@]}")
   "$QUORATE_ETCD/etcd" --version | sed -n 1p
   servers+=(--etcd "$QUORATE_ETCD/etcd")
 fi
@@ -33,6 +35,14 @@ mkdir -p "${BENCH_DIR:-$target}"
 dir=$(mktemp -d "${BENCH_DIR:-$target}/bench.XXXXXX")
 trap 'rm -rf "$dir"' EXIT
 echo "$(nproc) cores, $(stat -f -c %T "$dir"), $(uname -sr)"
+if [ "${1:-}" = lifecycle ]; then
+  need go-lifecycle
+  [ "${BENCH_ONLY:-}" = etcd ] || need quoratectl
+  "$target/clients/go-lifecycle" --dir "$dir/data" "${servers[@]}" \
+    --quoratectl "${QUORATECTL_BIN:-}" --etcdutl "${QUORATE_ETCD:-}/etcdutl" "${@:2}"
+  exit
+fi
+need quorate-load
 if [ "${1:-}" = production ]; then
   need go-load
   servers+=(--go-client "$target/clients/go-load")

@@ -33,7 +33,7 @@ ci/console/run.sh lint
 from_go node/tls/testdata/reference vet .
 [ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
 # `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.
-need go-load
+need go-load go-lifecycle
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.
