@@ -46,6 +46,32 @@ pub trait Rows {
     fn is_abandoned(&self) -> bool {
         false
     }
+
+    /// Returns the backend's latest use of its disk, however old this snapshot is. It never waits for the disk.
+    #[doc(hidden)]
+    fn disk_usage(&self) -> DiskUsage {
+        DiskUsage::default()
+    }
+
+    /// Returns the bytes on disk that the backend cannot free while this snapshot exists. It never waits for the disk.
+    #[doc(hidden)]
+    fn kept_bytes(&self) -> u64 {
+        0
+    }
+}
+
+/// A backend's use of its disk.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// The free space on the file system, if it is known.
+    pub free_bytes: Option<u64>,
+    /// The size of the live tables.
+    pub table_bytes: u64,
+    /// The size of the tables that are unfinished or have been replaced.
+    pub transient_bytes: u64,
+    /// The size of the rows that are only in memory so far.
+    pub unflushed_bytes: u64,
 }
 
 impl<R: Rows + ?Sized> Rows for &R {
@@ -69,6 +95,12 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
     fn is_abandoned(&self) -> bool {
         (**self).is_abandoned()
+    }
+    fn disk_usage(&self) -> DiskUsage {
+        (**self).disk_usage()
+    }
+    fn kept_bytes(&self) -> u64 {
+        (**self).kept_bytes()
     }
 }
 

@@ -29,6 +29,7 @@ use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends};
 pub use crate::compat::applier::{Effects, Output};
+use crate::space;
 
 /// The settings of an [`Applier`].
 #[derive(Clone, Debug)]
@@ -435,15 +436,19 @@ impl<B: Backends> Applier<B> {
         if now >= self.hub.deadline() {
             self.watch(now, watch::Input::Wake, effects);
         }
+        self.end_costly_transfers(effects);
         self.reclaim.advance(now);
         Ok(self.defragment_if_due(effects)?)
     }
 
     fn usage(&self) -> Usage {
+        let disk = self.published.rows.disk_usage();
+        let may_shrink = disk.table_bytes + disk.unflushed_bytes > self.published.view.logical_bytes();
         Usage {
             disk_bytes: self.backend.disk_bytes(),
             logical_bytes: self.published.view.logical_bytes() + self.published.view.v2().history_bytes(),
             slack_bytes: self.backend.slack_bytes(),
+            is_space_needed: may_shrink && space::is_short(disk, space::RESERVE_BYTES),
         }
     }
 

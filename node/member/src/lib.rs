@@ -36,6 +36,8 @@ pub mod quorum_info;
 pub mod rpc;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
+#[doc(hidden)]
+pub mod space;
 pub mod status;
 #[doc(hidden)]
 pub mod survivor;

@@ -12,6 +12,8 @@ pub mod call;
 pub mod cluster;
 mod compat;
 #[doc(hidden)]
+pub mod disk;
+#[doc(hidden)]
 pub mod io;
 pub mod kv;
 pub mod lease;
@@ -38,6 +40,7 @@ use self::call::Step;
 pub use self::reply_size::{reply_too_large, write_reply_too_large};
 use self::subject::Subject;
 use crate::applier::Published;
+use crate::space;
 use crate::status::Status;
 use crate::wire::{Limits, Responder};
 
@@ -161,7 +164,9 @@ impl ServerState<'_> {
 
     /// Whether a v2 write of `cost` bytes would exceed the quota.
     pub(crate) fn is_beyond_v2_quota(&self, cost: u64) -> bool {
-        self.exceeds_quota(self.view.logical_bytes(), cost)
+        let takes_v3_space =
+            cost > 0 && self.protects_v3_space() && space::refuses(self.rows, cost + space::RESERVE_BYTES);
+        takes_v3_space || self.exceeds_quota(self.view.logical_bytes(), cost)
     }
 
     /// Whether v2 clients must be unable to stop v3 writes, because they have no v3 permissions. Their data then does not
@@ -171,8 +176,10 @@ impl ServerState<'_> {
         self.view.auth().is_enabled()
     }
 
+    /// A disk that has no room for the write counts as an exceeded quota.
     fn exceeds_quota(&self, used: u64, cost: u64) -> bool {
-        cost > 0 && used.saturating_add(cost) >= self.settings.quota_bytes.unwrap_or(u64::MAX)
+        let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
+        cost > 0 && (used.saturating_add(cost) >= quota || space::refuses(self.rows, cost))
     }
 
     /// Returns the request that raises this member's NOSPACE alarm, unless the alarm is active.

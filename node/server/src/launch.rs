@@ -48,6 +48,7 @@ use crate::v2::{self, V2};
 use crate::{console, http, task};
 
 mod configure;
+mod disk_space;
 mod founding;
 mod from_etcd;
 mod leaderless;
@@ -255,6 +256,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let mut background_tasks = vec![
         task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
+        task::spawn(disk_space::monitor(Arc::clone(&server))).abort_handle(),
         task::spawn(release_memory()).abort_handle(),
         task::spawn(v2::warn_if_open(Arc::clone(&server), config.has_v2)).abort_handle(),
         task::spawn(server.resources.evict_stalled_clients()).abort_handle(),

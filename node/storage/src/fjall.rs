@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
-use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_system::fd_limits;
@@ -52,6 +52,7 @@ mod progress;
 pub(crate) mod read_only;
 mod scrub;
 mod shared;
+mod sizes;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -344,6 +345,15 @@ impl Rows for FjallSnapshot {
             let result = shared.view(&self.pinned).scan(&shared.engine.rows, (from, to), visit);
             result.unwrap_or_else(|error| self.unreadable(&error));
         }
+    }
+
+    fn disk_usage(&self) -> DiskUsage {
+        self.handle.shared().usage()
+    }
+
+    fn kept_bytes(&self) -> u64 {
+        let stored = self.pinned.get().map(|view| &view.stored).filter(|stored| stored.is_snapshot());
+        stored.map_or(0, |stored| self.handle.shared().totals().kept_since(stored.totals))
     }
 
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {

@@ -9,9 +9,8 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use crate::backend::Defragmentation;
+use crate::space::DISK_FACTOR;
 
-/// A defragmentation is due once the backend uses this multiple of the logical size, plus its slack.
-const DISK_FACTOR: u64 = 3;
 /// The pause after a defragmentation that has failed or freed little. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -25,11 +24,14 @@ pub(super) struct Usage {
     pub(super) logical_bytes: u64,
     /// See [`crate::backend::Backend::slack_bytes`].
     pub(super) slack_bytes: u64,
+    /// Whether the member will soon refuse writes for lack of disk space, and deleted rows may be using some.
+    pub(super) is_space_needed: bool,
 }
 
 impl Usage {
     pub(super) fn is_wasteful(self) -> bool {
-        self.disk_bytes > self.logical_bytes.saturating_mul(DISK_FACTOR).saturating_add(self.slack_bytes)
+        self.is_space_needed
+            || self.disk_bytes > self.logical_bytes.saturating_mul(DISK_FACTOR).saturating_add(self.slack_bytes)
     }
 }
 
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
     use crate::backend::BackendError;
 
-    const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100 };
+    const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100, is_space_needed: false };
 
     #[test]
     fn a_job_that_does_not_help_is_repeated_after_longer_and_longer_pauses() {

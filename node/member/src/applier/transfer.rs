@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use quorate_core::replica::{self, SnapshotId};
+use quorate_core::replica::{self, ChunkAck, PeerMessage, SnapshotId};
 use quorate_core::{Blob, LogIndex, NodeId, Term};
 
 use super::io::Effects;
 use super::read::{HistoryRead, Read};
 use super::{Applier, OpenError, Snap};
 use crate::backend::{Backend as _, BackendError, Backends, Filling as _};
+use crate::space;
 
 /// A snapshot being read for a follower.
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(super) struct SnapshotReader<S> {
     term: Term,
     /// Where the next chunk begins.
     next: Vec<u8>,
+    /// The size of the chunks so far.
+    sent_bytes: u64,
 }
 
 impl<B: Backends> Applier<B> {
@@ -26,7 +29,7 @@ impl<B: Backends> Applier<B> {
     pub(super) fn read_snapshot(&mut self, snapshot: SnapshotId, to: NodeId, effects: &mut Effects<Snap<B>>) {
         let reader = self.outgoing.entry(snapshot).or_insert_with(|| {
             let (index, term) = self.store.applied();
-            SnapshotReader { rows: Arc::new(self.backend.snapshot()), to, index, term, next: Vec::new() }
+            SnapshotReader { rows: Arc::new(self.backend.snapshot()), to, index, term, next: Vec::new(), sent_bytes: 0 }
         });
         let (rows, from, bytes) = (Arc::clone(&reader.rows), reader.next.clone(), self.config.slices.chunk_bytes);
         effects.history.push(HistoryRead(Read::Chunk { snapshot, rows, from, bytes }));
@@ -43,8 +46,24 @@ impl<B: Backends> Applier<B> {
         // It may have been dropped meanwhile.
         let Some(reader) = self.outgoing.remove(&snapshot) else { return };
         let (to, index, term, last) = (reader.to, reader.index, reader.term, next.is_none());
-        self.outgoing.extend(next.map(|next| (snapshot, SnapshotReader { next, ..reader })));
+        let sent_bytes =
+            reader.sent_bytes + rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+        self.outgoing.extend(next.map(|next| (snapshot, SnapshotReader { next, sent_bytes, ..reader })));
         effects.driver.push(replica::io::Input::SnapshotRead { snapshot, to, index, term, rows, last });
+    }
+
+    /// Ends the transfers that keep too much disk space in use. The replica handles each as if the follower had asked
+    /// to start over, and so begins another transfer from a newer state.
+    pub(super) fn end_costly_transfers(&mut self, effects: &mut Effects<Snap<B>>) {
+        self.outgoing.retain(|&snapshot, reader| {
+            let is_ended = space::ends_transfer(&*reader.rows, &self.published.view, reader.sent_bytes);
+            if is_ended {
+                let message =
+                    PeerMessage::SnapshotAck { snapshot, sequence: ChunkAck::StartOver.into(), installed: None };
+                effects.driver.push(replica::io::Input::Receive { from: reader.to, message });
+            }
+            !is_ended
+        });
     }
 
     /// Writes a received chunk into the next generation of the backend.

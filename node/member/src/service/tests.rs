@@ -347,4 +347,5 @@ fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
 }
 
 mod allowance;
+mod disk;
 mod released;

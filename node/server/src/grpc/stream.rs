@@ -22,6 +22,7 @@ use quorate_member::rpc::Rpc;
 use quorate_member::service::Access;
 use quorate_member::service::call::Attempt;
 use quorate_member::service::kv::RangeStream;
+use quorate_member::space;
 use quorate_member::status::{Code, Status};
 use quorate_storage::parallel::Readers;
 use quorate_system::priority;
@@ -207,6 +208,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let author = self.author(caller, &snapshot)?;
         let super::StateSnapshot { status, published, .. } = snapshot;
         self.authorize_v2_backup(caller, &published.view).await?;
+        let pinned = Arc::clone(&published);
         let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
         let (budget, client) = (self.resources.budget.clone(), self.client(caller).streams());
         let read = move || {
@@ -222,13 +224,33 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(read);
         thread.map_err(|error| Status::new(Code::ResourceExhausted, error.to_string()))?;
-        while let Some(reply) = self.member.disk_timeout().wait("the read", messages.recv()).await?.transpose()? {
-            metrics.sent(reply.encoded_len());
-            if replies.send(Ok(reply)).await.is_err() {
-                break;
+        let send = async {
+            while let Some(reply) = self.member.disk_timeout().wait("the read", messages.recv()).await?.transpose()? {
+                metrics.sent(reply.encoded_len());
+                if replies.send(Ok(reply)).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            end = send => end,
+            why = self.backup_canceled(&pinned.rows) => Err(why),
+        }
+    }
+
+    /// Returns once the backup of `rows` keeps too much disk space in use, even if its client reads nothing.
+    async fn backup_canceled(&self, rows: &S) -> Status {
+        loop {
+            tokio::time::sleep(space::CHECK_INTERVAL).await;
+            if let Err(why) = space::check_backup(rows, &self.member.published().view) {
+                tracing::warn!(
+                    bytes = rows.kept_bytes(),
+                    "canceled a backup because it kept too much old data on disk"
+                );
+                return why;
             }
         }
-        Ok(())
     }
 
     /// Answers keep-alives in order until the client ends the stream. A stopping member ends it between two requests.

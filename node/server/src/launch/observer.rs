@@ -107,6 +107,11 @@ impl Observer for Reporter {
         let is_leader = || self.is_leader();
         self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
         self.transfers.lock().expect("no holder panics").turn(&self.metrics, Instant::now, reports);
+        for report in reports {
+            if let replica::io::Input::Receive { from, message: replica::PeerMessage::SnapshotAck { .. } } = report {
+                warn!(to = %from, "canceled a snapshot transfer because it kept too much old data on disk");
+            }
+        }
     }
 
     fn compacted(&self) {

@@ -12,8 +12,8 @@ use crate::file_disk::{free_in_background, sync_dir};
 
 /// The directory in a generation that receives files which fjall would refuse.
 const STRAY: &str = "stray";
-/// The directory in a generation that holds temporary copies of old snapshots.
-pub(super) const COPIES: &str = "copies";
+/// The directory in a generation in which earlier versions kept temporary copies of old snapshots.
+const COPIES: &str = "copies";
 pub(super) const JOURNAL: &str = "0.jnl";
 
 /// The directory of an open database.
@@ -57,6 +57,20 @@ impl TableFiles {
         self.0.join(id.to_string())
     }
 
+    /// Returns the size of a table, or 0 if it has been deleted.
+    pub(super) fn bytes(&self, id: u64) -> u64 {
+        self.path(id).metadata().map_or(0, |file| file.len())
+    }
+
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.list().into_iter().map(|id| self.bytes(id)).sum()
+    }
+
+    /// Returns the free space on the files' file system, if it is known.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.0)
+    }
+
     /// Returns the IDs of the files, or none if the directory cannot be read.
     pub(super) fn list(&self) -> BTreeSet<u64> {
         fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(|entry| number(&entry, "")).collect()
@@ -74,13 +88,20 @@ impl HeldTables {
     /// Holds the tables of the generation at `path`.
     pub(super) fn new(path: &Path) -> Self {
         let mut tables = Self { files: TableFiles::of_generation(path), held: BTreeMap::new() };
-        tables.update();
+        tables.update(tables.files.total_bytes());
         tables
     }
 
     /// Frees the space of deleted tables in the background, and holds new tables as far as the limit on open files
-    /// allows.
-    pub(super) fn update(&mut self) {
+    /// allows. `bytes` is the size of all table files.
+    ///
+    /// On a disk with little room it holds nothing, because space that is not free yet could raise the NOSPACE alarm.
+    pub(super) fn update(&mut self, bytes: u64) {
+        const MARGIN_BYTES: u64 = 512 << 20;
+        if self.files.free_bytes().is_some_and(|free| free < bytes + bytes / 2 + MARGIN_BYTES) {
+            self.held.clear();
+            return;
+        }
         let listed = self.files.list();
         let deleted: Vec<u64> = self.held.keys().filter(|id| !listed.contains(id)).copied().collect();
         free_in_background(deleted.iter().filter_map(|id| self.held.remove(id)).collect());

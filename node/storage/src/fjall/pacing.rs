@@ -1,4 +1,5 @@
-//! Slows flushes and merges down while clients are writing, and stops them when the generation is closed.
+//! Slows flushes and merges down while clients are writing, and stops them when the generation is closed. A merge
+//! also waits while the disk is nearly full.
 //!
 //! fjall has no options for this. It does call a *compaction filter* for each row that it merges, so we install a
 //! filter that keeps every row and only pauses.
@@ -20,6 +21,10 @@ use super::progress::Progress;
 const PIECE_BYTES: usize = 2 << 20;
 /// The longest pause between two pieces.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A merge waits while less disk space than this is free, so that flushes and the log can continue.
+const FREE_BYTES_MIN: u64 = 32 << 20;
+/// A merge waits for disk space at most this long in total, because it also blocks the merges that could free some.
+const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
 
 /// The generation is being closed.
 pub(super) struct Closing;
@@ -75,7 +80,7 @@ impl Factory for Merges {
             priority::give_way_to_clients();
         }
         self.progress.change(|state| state.is_merging = true);
-        Box::new(Merge(Pacer::new(&self.progress, self.files.clone())))
+        Box::new(Merge { pacer: Pacer::new(&self.progress, self.files.clone()), postponed: Duration::ZERO })
     }
 }
 
@@ -84,16 +89,50 @@ thread_local! {
     static SILENCE: RefCell<Option<DefaultGuard>> = const { RefCell::new(None) };
 }
 
-struct Merge(Pacer);
+struct Merge {
+    pacer: Pacer,
+    /// The time that this merge has waited for disk space.
+    postponed: Duration,
+}
+
+impl Merge {
+    fn free_bytes(&self) -> Option<u64> {
+        #[cfg(test)]
+        if let Some(bytes) = self.pacer.progress.state().free_bytes {
+            return Some(bytes);
+        }
+        self.pacer.files.free_bytes()
+    }
+
+    /// Waits while the disk is nearly full. Meanwhile the member ends old readers, and deletes replaced tables.
+    fn wait_for_space(&mut self) {
+        while self.postponed < POSTPONEMENT_MAX
+            && let Some(free_bytes) = self.free_bytes().filter(|free| *free < FREE_BYTES_MIN)
+        {
+            if self.postponed.is_zero() {
+                tracing::warn!(free_bytes, "postponed a merge of tables because the disk is nearly full");
+                self.pacer.progress.change(|state| state.is_release_wanted = true);
+            }
+            self.postponed += PAUSE_MAX;
+            if !self.pacer.progress.wait_for(PAUSE_MAX, |_| false) {
+                return;
+            }
+        }
+    }
+}
 
 impl CompactionFilter for Merge {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         #[cfg(test)]
-        self.0.progress.wait_for(Duration::MAX, |state| {
+        self.pacer.progress.wait_for(Duration::MAX, |state| {
             let is_defragmentation = std::thread::current().name() == Some("quorate-defrag");
             !state.are_merges_held || (is_defragmentation && state.is_defragmentation_released)
         });
-        if self.0.row(item.key().len() + item.value()?.len()).is_err() {
+        let bytes = item.key().len() + item.value()?.len();
+        if self.pacer.bytes + bytes >= PIECE_BYTES {
+            self.wait_for_space();
+        }
+        if self.pacer.row(bytes).is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits
             // after the error.
             SILENCE.set(Some(tracing::subscriber::set_default(NoSubscriber::new())));
@@ -105,6 +144,8 @@ impl CompactionFilter for Merge {
 
 impl Drop for Merge {
     fn drop(&mut self) {
-        self.0.progress.change(|state| (state.is_merging, state.has_replaced_tables) = (false, true));
+        self.pacer.progress.change(|state| {
+            (state.is_merging, state.is_release_wanted, state.has_replaced_tables) = (false, false, true);
+        });
     }
 }

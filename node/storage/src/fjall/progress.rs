@@ -38,6 +38,8 @@ pub(super) struct State {
     pub(super) is_defragmenting: bool,
     /// Whether a merge has replaced tables that may still be on disk.
     pub(super) has_replaced_tables: bool,
+    /// Whether the running merge needs the space of those tables.
+    pub(super) is_release_wanted: bool,
     /// Whether merges pause at their next row.
     #[cfg(test)]
     pub(super) are_merges_held: bool,

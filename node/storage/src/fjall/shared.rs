@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
-use quorate_core::rows::RowWrite;
+use quorate_core::rows::{DiskUsage, RowWrite};
 use quorate_system::fd_limits;
 
 use super::buffer::Buffer;
@@ -18,6 +18,7 @@ use super::engine::Engine;
 use super::folder::{Folder, TableFiles, free_bytes, free_space};
 use super::pacing::Merges;
 use super::progress::Progress;
+use super::sizes::{TableSizes, Totals, other_generations_bytes};
 use super::stored::Stored;
 use super::view::{Frozen, View};
 use super::{BackendError, Options, scrub};
@@ -52,9 +53,11 @@ pub(super) struct Shared {
     /// The total size of the write buffers that stay in memory after their flush.
     flushed_bytes_max: u64,
     durable: AtomicU64,
-    disk_bytes: AtomicU64,
+    /// The result of [`Shared::measure`], and the size of the write buffers. The lock is never held during I/O.
+    usage: Mutex<DiskUsage>,
+    replaced_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
-    measurement: Mutex<()>,
+    measurement: Mutex<TableSizes>,
     /// Held during a defragmentation.
     pub(super) defragmentation: Mutex<()>,
     /// Whether another generation has been opened since this one.
@@ -81,7 +84,8 @@ impl Shared {
         let engine = Engine::open(path, options, fd_limits::budget().tables, Some(Arc::new(merges))).map_err(failed)?;
         let snapshots = Arc::new(());
         let has_rows = engine.rows.approximate_len() > 0;
-        let stored = Arc::new(if has_rows { Stored::of(&engine, 0, &snapshots) } else { Stored::empty() });
+        let totals = Totals { live_bytes: engine.rows.disk_space(), replaced_bytes: 0 };
+        let stored = Arc::new(if has_rows { Stored::of(&engine, 0, totals, &snapshots) } else { Stored::empty() });
         let shared = Self {
             history: Mutex::new(vec![Arc::downgrade(&stored)]),
             view: RwLock::new(Arc::new(View::of(stored))),
@@ -92,7 +96,8 @@ impl Shared {
             buffer_bytes_max: options.memtable_bytes,
             flushed_bytes_max: options.cache_bytes.saturating_mul(2),
             durable: AtomicU64::new(0),
-            disk_bytes: AtomicU64::new(0),
+            usage: Mutex::default(),
+            replaced_bytes: AtomicU64::new(0),
             measurement: Mutex::default(),
             defragmentation: Mutex::default(),
             is_replaced: AtomicBool::new(false),
@@ -120,6 +125,7 @@ impl Shared {
     fn publish(&self, next: impl FnOnce(&Arc<View>) -> View) {
         let mut view = self.view.write().expect("no holder panics");
         let next = Arc::new(next(&view));
+        self.usage.lock().expect("no holder panics").unflushed_bytes = next.unflushed_bytes();
         let old = std::mem::replace(&mut *view, next);
         drop(view);
         drop(old);
@@ -190,7 +196,7 @@ impl Shared {
     /// Takes a snapshot of fjall, which never waits for the disk. The caller holds the view's lock, because a snapshot
     /// from before a flush must not replace one from after it.
     fn stored(&self, flushes: u64) -> Arc<Stored> {
-        let stored = Arc::new(Stored::of(&self.engine, flushes, &self.snapshots));
+        let stored = Arc::new(Stored::of(&self.engine, flushes, self.totals(), &self.snapshots));
         let mut history = self.history.lock().expect("no holder panics");
         history.retain(|stored| stored.strong_count() > 0);
         history.push(Arc::downgrade(&stored));
@@ -212,18 +218,32 @@ impl Shared {
         Arc::strong_count(&self.snapshots) > 2
     }
 
-    /// Updates the size of the tables and the number of runs in level 0. Returns the number of the manifest.
+    /// Updates the disk usage and the number of runs in level 0. Returns the number of the manifest.
     pub(super) fn measure(&self) -> Result<u64, BackendError> {
-        let _only = self.measurement.lock().expect("no holder panics");
+        let mut sizes = self.measurement.lock().expect("no holder panics");
         let manifest = scrub::Manifest::read(self.engine.rows.path())?;
-        self.disk_bytes.store(self.engine.rows.disk_space(), Ordering::Relaxed);
+        let (files, table_bytes) = (TableFiles::of(self.engine.rows.path()), self.engine.rows.disk_space());
+        self.replaced_bytes.fetch_add(sizes.update(&files, &manifest.tables().collect()), Ordering::Relaxed);
+        let transient_bytes = sizes.transient_bytes(&files) + other_generations_bytes(&self.folder.path);
+        let free_bytes = self.free_bytes();
+        let mut usage = self.usage.lock().expect("no holder panics");
+        *usage = DiskUsage { free_bytes, table_bytes, transient_bytes, ..*usage };
+        drop(usage);
         self.progress.change(|state| state.set_level_0_runs(manifest.level_0_runs()));
         Ok(manifest.number)
     }
 
     /// Returns the approximate size of the tables, excluding those that have been replaced.
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.disk_bytes.load(Ordering::Relaxed)
+        self.usage().table_bytes
+    }
+
+    pub(super) fn usage(&self) -> DiskUsage {
+        *self.usage.lock().expect("no holder panics")
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        Totals { live_bytes: self.disk_bytes(), replaced_bytes: self.replaced_bytes.load(Ordering::Relaxed) }
     }
 
     /// Returns the free space on the generation's file system, if it is known.

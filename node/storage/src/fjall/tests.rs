@@ -377,7 +377,7 @@ fn replaced_tables_are_deleted_once_their_last_reader_has_finished() {
 }
 
 #[test]
-fn a_stalled_reader_does_not_keep_later_tables_on_disk() {
+fn a_stalled_reader_reports_the_replaced_tables_that_it_keeps() {
     let folder = tempfile::tempdir().unwrap();
     let (mut backend, mut model) = (backend(folder.path(), SMALL), MemRows::default());
     commit(&mut backend, &mut model, &[put(1, vec![1]), put(2, vec![1]), put(3, vec![1])]);
@@ -386,13 +386,13 @@ fn a_stalled_reader_does_not_keep_later_tables_on_disk() {
     let (reader, expected, table) = (backend.snapshot(), rows(&model), table_paths(&backend).remove(0));
     eventually(|| {
         commit(&mut backend, &mut model, &[put(1, vec![2; 2000]), put(5, vec![2; 2000])]);
-        (!table.exists()).then_some(())
+        (!table_paths(&backend).contains(&table) && reader.kept_bytes() > 10_000).then_some(())
     });
     assert_eq!(rows(&reader), expected);
-    let copies = || fs::read_dir(folder.path().join("1").join(folder::COPIES)).unwrap().count();
-    assert_eq!(copies(), 1);
+    assert_eq!(backend.snapshot().kept_bytes(), 0);
+    eventually(|| (reader.disk_usage().transient_bytes >= table.metadata().unwrap().len()).then_some(()));
     drop(reader);
-    eventually(|| (copies() == 0).then_some(()));
+    eventually(|| (!table.exists()).then_some(()));
 }
 
 /// A tombstone must survive every merge above the level that has the row.

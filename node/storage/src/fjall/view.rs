@@ -68,6 +68,11 @@ impl View {
         std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
     }
 
+    /// Returns the size of the write buffers that are not in fjall yet.
+    pub(super) fn unflushed_bytes(&self) -> u64 {
+        self.buffers().map(Buffer::bytes).sum()
+    }
+
     /// Returns the last write to `key` in the write buffers, if any. `hash` is the hash of `key`.
     pub(super) fn buffered(&self, key: &[u8], hash: u64) -> Option<Option<Blob>> {
         let flushed = self.flushed.iter().map(|flushed| &flushed.buffer);

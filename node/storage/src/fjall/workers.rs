@@ -1,4 +1,4 @@
-//! The background work of an open generation: flushes, the upkeep that follows fjall's merges, and copies of snapshots.
+//! The background work of an open generation: flushes, and the upkeep that follows fjall's merges.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -11,7 +11,6 @@ use super::merge::Merge;
 use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
-use super::stored::Stored;
 use super::view::Frozen;
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
@@ -21,9 +20,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Replaced tables are left to the next merge if level 0 has this many runs, because fjall delays writes from 20 on.
 const RELEASE_RUNS_MAX: usize = 16;
-/// A snapshot is copied only if at least this many write buffers were flushed after it, and if the replaced tables are
-/// at least as large as this many full buffers.
-const OLD_SNAPSHOT_BUFFERS: u64 = 16;
 
 /// The threads of an open generation. Dropping this value stops them, and interrupts a long merge.
 pub(super) struct Workers {
@@ -34,11 +30,7 @@ pub(super) struct Workers {
 impl Workers {
     pub(super) fn start(shared: &Arc<Shared>) -> Result<Self, BackendError> {
         let mut workers = Self { shared: Arc::clone(shared), threads: Vec::new() };
-        for (name, work) in [
-            ("quorate-flush", flush as fn(&Shared) -> _),
-            ("quorate-upkeep", upkeep),
-            ("quorate-copy", copy_old_snapshots),
-        ] {
+        for (name, work) in [("quorate-flush", flush as fn(&Shared) -> _), ("quorate-upkeep", upkeep)] {
             let shared = Arc::clone(shared);
             let run = move || work(&shared).unwrap_or_else(|error| shared.fail(&error));
             workers.threads.push(thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failed)?);
@@ -123,8 +115,10 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         if is_active || latest != manifest {
             changed = Instant::now();
         }
-        held.update();
+        let usage = shared.usage();
+        held.update(usage.table_bytes + usage.transient_bytes);
         if is_merging {
+            release_for_postponed_merge(shared).map_err(failed)?;
             continue;
         }
         if latest != manifest || !has_room {
@@ -139,21 +133,16 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
     }
 }
 
-/// Copies the oldest snapshot whenever the replaced tables that it keeps are larger than the live ones. See
-/// [`super::stored`].
-fn copy_old_snapshots(shared: &Shared) -> Result<(), BackendError> {
-    let files = TableFiles::of(shared.engine.rows.path());
-    let mut flushed = 0;
-    while shared.progress.wait_for(Duration::MAX, |state| state.flushed > flushed && !state.is_defragmenting) {
-        flushed = shared.progress.state().flushed;
-        let is_old = |stored: &Arc<Stored>| stored.flushes + OLD_SNAPSHOT_BUFFERS <= flushed;
-        let Some(oldest) = shared.oldest_snapshot().filter(is_old) else { continue };
-        let sizes = files.list().into_iter().filter_map(|id| files.path(id).metadata().ok()).map(|file| file.len());
-        let replaced_bytes = sizes.sum::<u64>().saturating_sub(shared.disk_bytes());
-        if replaced_bytes > shared.disk_bytes().max(OLD_SNAPSHOT_BUFFERS * shared.buffer_bytes_max) {
-            oldest.copy(&shared.engine.rows, &shared.folder.path, &shared.progress).map_err(failed)?;
-        }
+/// Deletes the tables that earlier merges have replaced, if the running merge is waiting for disk space. This happens
+/// at most once per merge, because each release leaves a memtable for fjall's busy worker, and four of them block.
+fn release_for_postponed_merge(shared: &Shared) -> fjall::Result<()> {
+    if !shared.progress.state().is_release_wanted || shared.has_old_readers() {
+        return Ok(());
     }
+    shared.progress.change(|state| state.is_release_wanted = false);
+    release(shared)?;
+    // The merge may have ended meanwhile.
+    shared.progress.change(|state| state.has_replaced_tables = true);
     Ok(())
 }
 

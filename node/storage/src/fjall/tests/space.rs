@@ -6,6 +6,7 @@ use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload};
 use quorate_core::format::codec;
+use quorate_core::replica::{self, ChunkAck, PeerMessage, SnapshotId};
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use quorate_core::{Incarnation, Term, watch};
 use quorate_member::applier::{Applier, Config, Effects, Input, Slices};
@@ -90,6 +91,91 @@ fn a_defragmentation_needs_room_only_for_the_live_rows_and_is_refused_without_it
     drop(reader);
     // A background thread may use the reader's snapshot for a moment.
     eventually(|| defragment(&mut backend, free).ok().filter(|bytes| *bytes < 100_000));
+    assert!(rows(&backend.snapshot()) == rows(&model));
+}
+
+/// Makes the backend report this much free disk space.
+fn set_free_bytes(backend: &FjallBackend, bytes: u64) {
+    backend.handle.shared().progress.change(|state| state.free_bytes = Some(bytes));
+    backend.handle.shared().measure().unwrap();
+}
+
+fn put_command(key: &str, value: Vec<u8>) -> Command {
+    let (key, value) = (Blob::copy(key.as_bytes()), value.into());
+    Command::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+}
+
+#[test]
+fn a_compaction_frees_even_little_space_if_the_disk_is_nearly_full() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut applier, mut state) = (applier(folder.path(), Options::default()), 1);
+    for (free_bytes, is_due) in [(1 << 30, false), (100 << 20, true)] {
+        set_free_bytes(applier.backend(), free_bytes);
+        for _ in 0..10 {
+            apply(&mut applier, put_command("k", noise(&mut state)));
+        }
+        let revision = applier.published().view.revision();
+        assert_eq!(apply(&mut applier, Command::Compact { revision }).is_some(), is_due);
+    }
+}
+
+#[test]
+#[ignore = "slow: it merges tables many times"]
+fn a_stalled_transfer_is_ended_once_its_tables_do_not_fit() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut applier, mut state) = (applier(folder.path(), Options::default()), 1);
+    let turn = |applier: &mut Applier<_>, input: Option<Input>| {
+        let mut effects = quorate_member::applier::io::Effects::default();
+        applier.run_turn(quorate_core::Instant(1000), &mut input.into_iter().collect(), &mut effects).unwrap();
+        effects
+    };
+    let defragment = |applier: &mut Applier<_>| turn(applier, Some(Input::Defragment)).defragment.unwrap()().unwrap();
+    set_free_bytes(applier.backend(), 1 << 30);
+    apply(
+        &mut applier,
+        put_command("a", std::iter::repeat_with(|| noise(&mut state)).flatten().take(6 << 20).collect()),
+    );
+    defragment(&mut applier);
+    let snapshot = SnapshotId { member: NodeId(1), boot_id: Incarnation(1), number: 1 };
+    turn(&mut applier, Some(Input::ReadSnapshot { snapshot, to: NodeId(2) }));
+    for _ in 0..3 {
+        apply(&mut applier, put_command("b", vec![1]));
+        defragment(&mut applier);
+    }
+    assert_eq!(turn(&mut applier, None).driver, []);
+    set_free_bytes(applier.backend(), 40 << 20);
+    let message = PeerMessage::SnapshotAck { snapshot, sequence: ChunkAck::StartOver.into(), installed: None };
+    assert_eq!(turn(&mut applier, None).driver, [replica::io::Input::Receive { from: NodeId(2), message }]);
+    eventually(|| (applier.published().rows.disk_usage().transient_bytes < 1 << 20).then_some(()));
+}
+
+#[test]
+fn a_reader_keeps_later_rows_even_before_they_are_merged() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model, mut state) = (backend(folder.path(), Options::default()), MemRows::default(), 1);
+    commit(&mut backend, &mut model, &[put(1, noise(&mut state))]);
+    flush(&mut backend, 1);
+    let (reader, before) = (backend.snapshot(), backend.disk_bytes());
+    commit(&mut backend, &mut model, &[put(1, noise(&mut state))]);
+    flush(&mut backend, 2);
+    assert!(reader.kept_bytes() > before / 2);
+}
+
+#[test]
+fn a_merge_waits_for_disk_space_while_flushes_continue() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
+    let progress = Arc::clone(&backend.handle.shared().progress);
+    set_free_bytes(&backend, 2 << 20);
+    for applied in 1..=14 {
+        commit(&mut backend, &mut model, &[put(0, vec![1]), put(applied, vec![2; 500_000]), put(99, vec![1])]);
+        flush(&mut backend, applied);
+    }
+    eventually(|| progress.state().is_merging.then_some(()));
+    std::thread::sleep(Duration::from_millis(500));
+    assert!(progress.state().is_merging && progress.state().level_0_runs >= 8);
+    set_free_bytes(&backend, 1 << 30);
+    eventually(|| (progress.state().level_0_runs < 8).then_some(()));
     assert!(rows(&backend.snapshot()) == rows(&model));
 }
 

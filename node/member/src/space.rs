@@ -1,0 +1,64 @@
+//! Keeps a member within its disk: decides when it refuses writes, and when it ends a reader of an old state.
+
+use std::time::Duration;
+
+use quorate_core::rows::{DiskUsage, Rows};
+use quorate_core::store::View;
+
+use crate::status::{Code, Status};
+
+/// The interval at which a server checks its disk, and calls [`check_backup`] for each backup.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The tables may use this multiple of the logical size, plus a constant.
+pub(crate) const DISK_FACTOR: u64 = 3;
+/// The space that stays free during a merge, for flushes. Up to the same amount again stays free for the log.
+pub(crate) const RESERVE_BYTES: u64 = 64 << 20;
+/// A disk with less free space than this is full. An alarm could no longer save the member, and would only stop the
+/// writes of the other members.
+const FULL_BYTES: u64 = 1 << 20;
+/// A reader may keep the bytes by which the tables are below their multiple of the logical size, plus this many.
+const READER_SLACK_BYTES: u64 = 256 << 20;
+/// A reader may keep this many bytes even if the disk is nearly full, because a backup is most needed then.
+const NEGLIGIBLE_BYTES: u64 = 16 << 20;
+/// A transfer may additionally keep this multiple of the bytes that it has sent. The log lets a follower catch up while
+/// clients write twice as fast as the transfer runs, and this allows for merges that rewrite each row eight times.
+const TRANSFER_FACTOR: u64 = 16;
+
+/// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too. Deleted rows free
+/// their space only in a merge, and a merge writes its result before it deletes anything.
+pub(crate) fn is_short(usage: DiskUsage, extra_bytes: u64) -> bool {
+    let stored = usage.table_bytes + usage.unflushed_bytes;
+    let needed = usage.unflushed_bytes + stored + stored / 4 + RESERVE_BYTES + stored.min(RESERVE_BYTES);
+    usage.free_bytes.is_some_and(|free| free.saturating_add(usage.transient_bytes) < needed.saturating_add(extra_bytes))
+}
+
+/// Whether the member refuses a write of `cost` bytes because of its disk.
+pub(crate) fn refuses(rows: &dyn Rows, cost: u64) -> bool {
+    let usage = rows.disk_usage();
+    is_short(usage, cost) && usage.free_bytes >= Some(FULL_BYTES)
+}
+
+/// Whether the reader of `rows` must be ended. `latest` is the member's latest state. `allowed_bytes` do not count
+/// towards the bound on the directory's size, but must fit on the disk.
+fn keeps_too_much(rows: &dyn Rows, latest: &View, allowed_bytes: u64) -> bool {
+    let (usage, kept) = (rows.disk_usage(), rows.kept_bytes());
+    let bound = DISK_FACTOR * (latest.logical_bytes() + latest.v2().history_bytes());
+    let kept_max = bound.saturating_sub(usage.table_bytes) + READER_SLACK_BYTES + allowed_bytes;
+    kept > kept_max || (kept > NEGLIGIBLE_BYTES && is_short(usage, kept))
+}
+
+/// Whether the transfer of `rows` to a follower must be ended, after it has sent `sent_bytes`.
+pub(crate) fn ends_transfer(rows: &dyn Rows, latest: &View, sent_bytes: u64) -> bool {
+    keeps_too_much(rows, latest, TRANSFER_FACTOR * sent_bytes)
+}
+
+/// Checks whether the backup of `rows` may continue. `latest` is the member's latest state.
+///
+/// # Errors
+/// The backup keeps too much disk space in use. The caller must drop `rows` without waiting for the client.
+pub fn check_backup(rows: &dyn Rows, latest: &View) -> Result<(), Status> {
+    const WHY: &str = "the snapshot was canceled because it kept too much old data on the member's disk; \
+                       retry with a faster connection, or while there are fewer writes";
+    if keeps_too_much(rows, latest, 0) { Err(Status::new(Code::ResourceExhausted, WHY)) } else { Ok(()) }
+}

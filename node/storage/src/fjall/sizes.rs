@@ -1,0 +1,50 @@
+//! Measures the table files that fjall's own statistics omit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::folder::TableFiles;
+
+/// The sizes of a generation's tables at one moment.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) live_bytes: u64,
+    /// The size of all tables that merges have replaced since the generation was opened.
+    pub(super) replaced_bytes: u64,
+}
+
+impl Totals {
+    /// Returns the bytes that fjall cannot free while a snapshot from the moment `then` is open. They include the growth
+    /// of the live tables, because merges drop no row that was written after the snapshot.
+    pub(super) fn kept_since(self, then: Self) -> u64 {
+        self.replaced_bytes.saturating_sub(then.replaced_bytes) + self.live_bytes.saturating_sub(then.live_bytes)
+    }
+}
+
+/// The size of each table that the manifest listed at the latest measurement.
+#[derive(Default)]
+pub(super) struct TableSizes(BTreeMap<u64, u64>);
+
+impl TableSizes {
+    /// Notes that the manifest now lists the tables `live`. Returns the size of the tables that it no longer lists.
+    pub(super) fn update(&mut self, files: &TableFiles, live: &BTreeSet<u64>) -> u64 {
+        let replaced = self.0.iter().filter(|(id, _)| !live.contains(id)).map(|(_, bytes)| bytes).sum();
+        self.0.retain(|id, _| live.contains(id));
+        for &id in live {
+            self.0.entry(id).or_insert_with(|| files.bytes(id));
+        }
+        replaced
+    }
+
+    /// Returns the size of the files that are unfinished or have been replaced.
+    pub(super) fn transient_bytes(&self, files: &TableFiles) -> u64 {
+        files.list().into_iter().filter(|id| !self.0.contains_key(id)).map(|id| files.bytes(id)).sum()
+    }
+}
+
+/// Returns the size of the tables in the generations beside the one at `path`. They are being received or removed.
+pub(super) fn other_generations_bytes(path: &Path) -> u64 {
+    let entries = path.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+    let others = entries.map(|entry| entry.path()).filter(|other| other != path);
+    others.map(|other| TableFiles::of_generation(&other).total_bytes()).sum()
+}
