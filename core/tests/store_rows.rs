@@ -84,6 +84,31 @@ impl Rows for Counted<'_> {
 }
 
 #[test]
+fn only_a_value_that_fills_its_entry_keeps_the_entry_in_memory() {
+    let put = |bytes| {
+        let (key, value) = ("k".into(), vec![7; bytes].into());
+        vec![RequestOp::Put(PutRequest {
+            key,
+            value,
+            lease: None,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        })]
+    };
+    for (stored, unused, is_shared) in [(1, 100_000, false), (10_000, 100_000, false), (10_000, 1, true)] {
+        let command = Command::Txn(TxnRequest { compare: Vec::new(), success: put(stored), failure: put(unused) });
+        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
+        let bytes = codec::encode(&Envelope { origin, command, author: Author::Nobody });
+        let Member { mut store, rows } = Member::new();
+        let batch = store
+            .apply(&[Entry { term: Term(1), index: LogIndex(1), payload: Payload::Command(bytes.clone()) }], &rows);
+        assert_eq!(batch.events[0].events[0].kv.value.len(), stored);
+        assert_eq!(bytes.0.is_unique(), !is_shared, "a value of {stored} bytes");
+    }
+}
+
+#[test]
 fn lists_are_read_by_one_scan_unless_that_passes_too_many_rows() {
     let mut member = Member::new();
     let mut expected = Vec::new();

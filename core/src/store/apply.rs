@@ -60,6 +60,8 @@ pub(super) struct Builder<'a> {
     pub(super) allowance: Allowance,
     /// The bytes that the batch's earlier replies hold.
     reply_bytes: u64,
+    /// The size of the current entry, of which the keys and values in its command are slices.
+    pub(super) entry_bytes: usize,
 }
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
@@ -80,6 +82,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         builds_reply: false,
         allowance: Allowance::unlimited(),
         reply_bytes: 0,
+        entry_bytes: 0,
     };
     let (mut results, mut hashes) = (Vec::new(), Vec::with_capacity(entries.len()));
     let mut too_new = None;
@@ -133,6 +136,7 @@ impl Builder<'_> {
             {
                 return Err(TooNew { level, supported: self.store.supported });
             }
+            self.entry_bytes = bytes.len();
             is_hashed = !provenance.is_in_etcd();
             if self.is_first_delivery(provenance, entry.index) {
                 self.builds_reply = self.store.answers(provenance);

@@ -23,11 +23,16 @@ use crate::tree::{Order, Summary};
 /// A delete takes keys from the index in groups of about this many bytes. The keys of a group share one allocation,
 /// which is small because a single event for a watcher keeps it alive.
 const DELETE_GROUP_BYTES: usize = 2048;
+/// The approximate size of an entry with one put, without its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 impl Builder<'_> {
     pub(super) fn put(&mut self, request: &PutRequest) -> PutResult {
+        // Write buffers count only the size of a value, but a slice would keep its whole entry in memory.
+        let fills_entry = self.entry_bytes <= 2 * request.value.len() + request.key.len() + ENTRY_OVERHEAD_BYTES;
+        let keep = |blob: &Blob| if fills_entry { blob.clone() } else { Blob::copy(blob) };
         let PutRequest { key, .. } = request;
-        let (mut value, mut lease) = (request.value.clone(), request.lease);
+        let (mut value, mut lease) = (keep(&request.value), request.lease);
         let keeps = request.ignore_value || request.ignore_lease;
         if let Some((rev, meta)) = keeps.then(|| self.store.view.index.live(key)).flatten() {
             if request.ignore_value {
@@ -51,7 +56,7 @@ impl Builder<'_> {
             }
         }
         self.store.view.leases.move_key(key, previous.and_then(|(_, meta)| meta.lease), lease);
-        let kv = KeyValue { value, ..key_value(key.clone(), rev, meta) };
+        let kv = KeyValue { value, ..key_value(keep(key), rev, meta) };
         self.current.push(Event::of(kv, false, sub, previous.map(|(rev, _)| rev)));
         PutResult { revision: main, prev_kv }
     }
