@@ -188,6 +188,7 @@ pub struct Applier<B: Backends> {
     /// The size of the commands in each applied batch that may not be durable yet, with the batch's last index.
     unflushed: VecDeque<(LogIndex, u64)>,
     unflushed_bytes: u64,
+    unflushed_bytes_max: u64,
     compacting: bool,
     reclaim: Reclaim,
     /// Snapshots that are being read for followers.
@@ -264,6 +265,7 @@ impl<B: Backends> Applier<B> {
             flushing,
             unflushed: VecDeque::new(),
             unflushed_bytes: 0,
+            unflushed_bytes_max: FLUSH_BYTES,
             compacting: true,
             reclaim: Reclaim::default(),
             outgoing: BTreeMap::new(),
@@ -339,6 +341,14 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub fn backend(&self) -> &B::Backend {
         &self.backend
+    }
+
+    /// Flushes after `bytes` of commands instead of [`FLUSH_BYTES`]. The log keeps unflushed commands in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flushing_after(mut self, bytes: u64) -> Self {
+        self.unflushed_bytes_max = bytes;
+        self
     }
 
     /// Makes the watch hub reserve memory in `room` before it sends events.
@@ -517,7 +527,8 @@ impl<B: Backends> Applier<B> {
             self.unflushed_bytes -= bytes;
             self.unflushed.pop_front();
         }
-        let is_much = applied.0 - durable.0 >= self.config.flush_entries || self.unflushed_bytes > FLUSH_BYTES;
+        let is_much =
+            applied.0 - durable.0 >= self.config.flush_entries || self.unflushed_bytes > self.unflushed_bytes_max;
         if durable >= self.flushing && is_much {
             self.flushing = applied;
             self.backend.flush()?;

@@ -39,6 +39,7 @@ use pin_project_lite::pin_project;
 use quorate_member::budget::Client;
 use quorate_member::lifecycle::Gate;
 use quorate_system::fd_limits::ConnectionLimit;
+use quorate_system::memory::Memory;
 use quorate_tls::{Acceptor, Rejected, Stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -60,6 +61,9 @@ use crate::telemetry::metrics::refusals::Limit;
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
+/// Large enough that round trips do not slow down replication or a snapshot. A small member gives its clients less, because
+/// a request that waits for the budget fills its window.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// A request extension that describes the connection on which the request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -338,7 +342,7 @@ impl Connections {
         let streams = Streams::default();
         let mut builder = builder(&self.tuning, streams.clone());
         let stream = Corked::new(if self.is_for_peers {
-            builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX);
+            builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX).initial_stream_window_size(STREAM_WINDOW_BYTES);
             Normalized::keeping_frames(stream)
         } else {
             Normalized::new(stream)
@@ -376,8 +380,7 @@ pub(crate) fn new_client() -> Client {
 
 /// Configures hyper for one connection.
 fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
-    // Large enough that round trips do not slow down a connection with many streams, or a snapshot.
-    const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+    /// This does not shrink with the memory, because h2 derives its limit on unread small frames from it.
     const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
     /// The header size limit, the same as in Go. Tokens and certificates forwarded by proxies can make headers long.
     const HEADER_BYTES_MAX: u32 = 1 << 20;
@@ -392,7 +395,7 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(Memory::of_process().scale(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(tuning.streams_max)
         .max_header_list_size(HEADER_BYTES_MAX)

@@ -25,6 +25,7 @@ use quorate_etcd::etcd_dir;
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{Inventory, Stamp, Storage};
 use quorate_member::wal;
+use quorate_system::memory::Memory;
 use tracing::warn;
 
 pub(crate) use self::lock::FlockGuard;
@@ -349,7 +350,7 @@ impl Storage for &DataDir {
                 "moved aside the applied state of an earlier incarnation; keep it until all members are healthy again"
             );
         }
-        FjallBackends::new(&self.kv(), Options::of(member))
+        Ok(FjallBackends::new(&self.kv(), Options::of(member))?.sized_for(Memory::of_process()))
     }
 
     fn put_state_aside(&mut self) -> Result<(), BackendError> {

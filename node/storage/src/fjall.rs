@@ -30,6 +30,7 @@ use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_system::fd_limits;
+use quorate_system::memory::Memory;
 
 use self::damage::failed;
 use self::engine::Engine;
@@ -99,6 +100,8 @@ const SLACK_BUFFERS: u64 = 2 * engine::LEVEL_0_TABLES as u64;
 pub struct FjallBackends {
     folder: PathBuf,
     options: Options,
+    /// Overrides the size of the row cache that follows from `options`.
+    row_cache_bytes: Option<u64>,
     /// Open generations, and snapshots of them that readers still hold.
     open: Vec<(Generation, Weak<Shared>)>,
 }
@@ -111,7 +114,16 @@ impl FjallBackends {
     pub fn new(folder: &Path, options: Options) -> Result<Self, BackendError> {
         fs::create_dir_all(folder).map_err(failed)?;
         sync_dir(folder.parent().unwrap_or(folder)).map_err(failed)?;
-        Ok(Self { folder: folder.to_owned(), options, open: Vec::new() })
+        Ok(Self { folder: folder.to_owned(), options, row_cache_bytes: None, open: Vec::new() })
+    }
+
+    /// Adapts the write buffers and the caches to `memory`. Only the row cache grows, because the operating system already
+    /// caches blocks.
+    pub(crate) fn sized_for(mut self, memory: Memory) -> Self {
+        let Options { memtable_bytes, cache_bytes } = self.options;
+        self.options = Options { memtable_bytes: memory.scale(memtable_bytes), cache_bytes: memory.scale(cache_bytes) };
+        self.row_cache_bytes = Some(memory.cache_bytes(cache_bytes / shared::ROW_CACHE_PART));
+        self
     }
 
     fn path(&self, generation: Generation) -> PathBuf {
@@ -148,7 +160,11 @@ impl Backends for FjallBackends {
         sync_generation(&path).map_err(failed)?;
         sync_dir(&self.folder).map_err(failed)?;
         let found = HeldTables::new(&path); // fjall deletes what an interrupted merge left, which may be gigabytes.
-        let shared = Arc::new(Shared::open(&path, self.options)?);
+        let mut shared = Shared::open(&path, self.options)?;
+        if let Some(bytes) = self.row_cache_bytes {
+            shared.cache = cache::RowCache::new(bytes);
+        }
+        let shared = Arc::new(shared);
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
         for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {

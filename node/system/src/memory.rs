@@ -1,6 +1,41 @@
-//! Finds out how much memory this process may use.
+//! Finds out how much memory this process may use, and sizes its buffers and caches accordingly.
 
 use std::path::Path;
+use std::sync::LazyLock;
+
+/// The memory of a process, from which the sizes of its buffers and caches are derived.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Memory(u64);
+
+impl Memory {
+    /// Buffers have their full size with this much memory.
+    const AMPLE_BYTES: u64 = 2 << 30;
+    /// Buffers do not shrink further below this much memory.
+    const SCARCE_BYTES: u64 = 128 << 20;
+
+    /// Returns the [limit](limit_bytes) that this process had at the first call.
+    #[must_use]
+    pub fn of_process() -> Self {
+        static BYTES: LazyLock<Option<u64>> = LazyLock::new(limit_bytes);
+        Self(BYTES.unwrap_or(Self::AMPLE_BYTES))
+    }
+
+    /// Returns the size of a buffer that has `full_bytes` if memory is ample.
+    #[must_use]
+    pub fn scale<T: Copy + TryInto<u64> + TryFrom<u128>>(self, full_bytes: T) -> T {
+        let memory = u128::from(self.0.clamp(Self::SCARCE_BYTES, Self::AMPLE_BYTES));
+        let scale = |bytes: u64| T::try_from(u128::from(bytes) * memory / u128::from(Self::AMPLE_BYTES)).ok();
+        full_bytes.try_into().ok().and_then(scale).unwrap_or(full_bytes)
+    }
+
+    /// Returns the size of a cache that shrinks like a buffer of `full_bytes`, but also uses a part of any further memory.
+    #[must_use]
+    pub fn cache_bytes(self, full_bytes: u64) -> u64 {
+        const SPARE_PART: u64 = 32;
+        self.scale(full_bytes) + self.0.saturating_sub(Self::AMPLE_BYTES) / SPARE_PART
+    }
+}
 
 /// Returns the machine's memory or the limit of the process's cgroup (v1 or v2), whichever is lower. Returns `None` if
 /// neither is known.
@@ -38,6 +73,13 @@ mod tests {
     fn limit(files: &[(&str, &str)]) -> Option<u64> {
         let files = [files, &[("/proc/meminfo", "MemTotal:       8 kB\nMemFree: 1 kB\n")]].concat();
         limit_in(&|path| files.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned()))
+    }
+
+    #[test]
+    fn buffers_shrink_with_the_memory_and_only_caches_grow() {
+        let memories = [0, 256 << 20, 2 << 30, 16 << 30].map(Memory);
+        assert_eq!(memories.map(|memory| memory.scale(32_u32 << 20) >> 20), [2, 4, 32, 32]);
+        assert_eq!(memories.map(|memory| memory.cache_bytes(16 << 20) >> 20), [1, 2, 16, 464]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
 use quorate_storage::fjall::FjallBackends;
 use quorate_storage::offline::salvage_members;
+use quorate_system::memory::Memory;
 use quorate_tls::Connector;
 use tracing::{info, warn};
 
@@ -257,7 +258,7 @@ fn applier_config(config: &MemberConfig, member: NodeId, seed: u64) -> applier::
         watch: watch::Config {
             progress_interval: config.progress_interval,
             stream_bytes_max: 64 * crate::runtime::TAKEN_BYTES_MIN,
-            ring_bytes_max: 8 << 20,
+            ring_bytes_max: Memory::of_process().scale(8 << 20),
             history_bytes_max: 1 << 20,
             seed,
         },
@@ -280,7 +281,7 @@ fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Co
             // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
             inflight_bytes_max: 4 << 20,
             catchup_entries: config.catchup_entries,
-            catchup_bytes: 32 << 20,
+            catchup_bytes: Memory::of_process().scale(32 << 20),
             feature_level_max: FEATURE_LEVEL,
         },
         boot_id: Incarnation(boot_id),

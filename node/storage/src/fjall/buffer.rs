@@ -135,6 +135,11 @@ impl Buffer {
         })
     }
 
+    /// Returns the hashes of all written keys. A hash may occur more than once.
+    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> {
+        self.runs.iter().flat_map(|run| &run.rows).map(|row| row.hash)
+    }
+
     /// Returns the writes in `from..to` of each run, the newest run first. Without `to`, the range has no end.
     pub(super) fn writes<'a>(&'a self, from: &[u8], to: Option<&[u8]>) -> impl Iterator<Item = Writes<'a>> {
         self.runs.iter().rev().map(move |run| {

@@ -1,4 +1,4 @@
-//! A small cache of rows that were read from fjall. Network threads can read it, unlike fjall's block cache.
+//! A cache of rows that were read from fjall. Network threads can read it, unlike fjall's block cache.
 //!
 //! The rows in fjall change only when a write buffer is flushed, so the number of flushes identifies their state. An
 //! entry is valid from the state in which it was read up to the latest state, because each flush removes the entries
@@ -11,13 +11,15 @@ use quorate_core::Blob;
 
 use super::buffer::Buffer;
 
-/// The number of separately locked parts. It also limits the work that is done under one lock.
-const SHARDS: usize = 32;
+/// The minimum number of separately locked parts.
+const SHARDS_MIN: usize = 32;
+/// The size of each part of a large cache. It limits the work that is done under one lock.
+const SHARD_BYTES: usize = 512 << 10;
 /// The approximate memory of an entry without its key and value.
 const ENTRY_BYTES: usize = 160;
 
 pub(super) struct RowCache {
-    shards: [Mutex<Shard>; SHARDS],
+    shards: Box<[Mutex<Shard>]>,
     /// The size at which the recent entries of a shard become its older ones.
     recent_bytes_max: usize,
 }
@@ -28,7 +30,7 @@ struct Shard {
     recent: HashMap<u64, Entry>,
     older: HashMap<u64, Entry>,
     recent_bytes: usize,
-    /// The number of flushes whose keys have been removed.
+    /// The number of flushes whose keys have been removed or are being removed.
     flushes: u64,
 }
 
@@ -41,8 +43,10 @@ struct Entry {
 
 impl RowCache {
     pub(super) fn new(bytes: u64) -> Self {
-        let recent_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX) / SHARDS / 2;
-        Self { shards: Default::default(), recent_bytes_max }
+        const SHARDS_MAX: usize = 1 << 16;
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let shards = (bytes / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX);
+        Self { shards: (0..shards).map(|_| Mutex::default()).collect(), recent_bytes_max: bytes / shards / 2 }
     }
 
     /// Returns the value that `key`, whose hash is `hash`, has in fjall after this many `flushes`, if it is cached.
@@ -74,17 +78,27 @@ impl RowCache {
 
     /// Removes the keys that `buffer` writes. Call it for each flush, before readers can see its result.
     pub(super) fn invalidate(&self, buffer: &Buffer) {
+        // Counting the flush first keeps readers from inserting a removed row again.
+        let mut has_entries = Vec::with_capacity(self.shards.len());
         for shard in &self.shards {
             let shard = &mut *shard.lock().expect("no holder panics");
             shard.flushes += 1;
-            for entries in [&mut shard.recent, &mut shard.older] {
-                entries.retain(|hash, entry| buffer.get(&entry.key, *hash).is_none());
-            }
+            has_entries.push(!shard.recent.is_empty() || !shard.older.is_empty());
+        }
+        for hash in buffer.hashes().filter(|hash| has_entries[self.position(*hash)]) {
+            let mut shard = self.shard(hash);
+            shard.recent.remove(&hash);
+            shard.older.remove(&hash);
         }
     }
 
+    fn position(&self, hash: u64) -> usize {
+        let [_, _, _, low, high, ..] = hash.to_le_bytes();
+        usize::from(u16::from_le_bytes([low, high])) % self.shards.len()
+    }
+
     fn shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
-        self.shards[usize::from(hash.to_le_bytes()[3]) % SHARDS].lock().expect("no holder panics")
+        self.shards[self.position(hash)].lock().expect("no holder panics")
     }
 }
 

@@ -30,7 +30,7 @@ const TABLES_PER_BUFFER: u64 = 8;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
 const BUFFER_PART_MIN: u64 = 4;
 /// The row cache has the size of the block cache divided by this number.
-const ROW_CACHE_PART: u64 = 2;
+pub(super) const ROW_CACHE_PART: u64 = 2;
 /// Requested flushes are one millisecond apart for this many bytes of tables, up to [`FLUSH_INTERVAL_MAX`]. fjall
 /// starts a merge after a number of flushes, whatever their size, and a larger store makes that merge more expensive.
 const BYTES_PER_FLUSH_MILLISECOND: u64 = 100_000;
