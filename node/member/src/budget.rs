@@ -48,6 +48,11 @@ const PROPOSAL_BYTES_MIN: u64 = 4 << 10;
 /// A proposal of more than this many bytes uses [`Lane::LargeProposals`].
 const SMALL_PROPOSAL_BYTES_MAX: u64 = 64 << 10;
 
+/// Returns the part of `capacity` that is likely to become free although some streams are paused.
+fn most_of(capacity: u64) -> u64 {
+    capacity - capacity / 4
+}
+
 /// The sizes and timeouts of a [`Budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,7 +75,7 @@ pub struct Limits {
     pub stall_timeout: Duration,
     /// A call is refused if it keeps the other calls in its lane waiting for this long.
     pub block_timeout: Duration,
-    /// A connection is evicted if its paused streams keep its other streams waiting for this long.
+    /// A connection is evicted if its paused streams keep other streams waiting for this long.
     pub starve_timeout: Duration,
 }
 
@@ -290,10 +295,12 @@ impl Budget {
     pub fn tick(&self, now: Instant) {
         let limits = self.limits();
         let evicted: Vec<Client> = self.with(|State { pools, decisions, .. }| {
-            let stalled = pools.iter_mut().flat_map(|pool| pool.stalled(now, limits.stall_timeout)).collect();
+            let stalled: Vec<_> = pools.iter_mut().flat_map(|pool| pool.stalled(now, limits.stall_timeout)).collect();
             let mut evicted = Vec::new();
             for lane in [Lane::Requests, Lane::Replies, Lane::LargeReplies] {
-                evicted.extend(pools[lane as usize].victims(&stalled));
+                let mut idle = pools[lane as usize].paused(now, limits.starve_timeout);
+                idle.extend(stalled.iter().cloned());
+                evicted.extend(pools[lane as usize].victims(&idle));
                 evicted.extend(pools[lane as usize].starved(now, limits.starve_timeout));
                 pools[lane as usize].expire(now, limits.block_timeout, decisions);
             }

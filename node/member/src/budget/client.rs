@@ -32,7 +32,18 @@ struct Shared {
     sent_bytes: AtomicU64,
     /// The number of bytes that the connection has received.
     received_bytes: AtomicU64,
+    /// The number of [`Delay`] guards.
+    delays: AtomicU64,
     eviction: Mutex<Eviction>,
+}
+
+/// The guard that [`Client::delay`] returns.
+struct Delay<'a>(&'a AtomicU64);
+
+impl Drop for Delay<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +91,19 @@ impl Client {
             eviction.waker = Some(context.waker().clone());
         }
         Poll::Pending
+    }
+
+    /// Records that the server has yet to encode data that is charged as unread. The client does not count as stalled
+    /// until the result is dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delay(&self) -> impl Send + '_ {
+        self.0.delays.fetch_add(1, Ordering::Relaxed);
+        Delay(&self.0.delays)
+    }
+
+    pub(super) fn is_delayed(&self) -> bool {
+        self.0.delays.load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn evict(&self) {

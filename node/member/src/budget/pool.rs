@@ -6,7 +6,8 @@
 //! - Waiting clients take turns, and the calls of one client are served in order.
 //! - If the next call of an eligible client does not fit, it *blocks* the lane. No other call overtakes it, because a
 //!   large call would otherwise starve.
-//! - While the lane is blocked, clients that have stopped reading are evicted.
+//! - While the lane is blocked, clients that have stopped reading are evicted. If a stream blocks the lane, so are
+//!   connections with streams that have been paused for long.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use super::client::Kind;
-use super::{Client, Lane, Usage};
+use super::{Client, Lane, Usage, most_of};
 
 /// A client that transfers this many bytes is making progress, even if it has not finished a reply.
 const PROGRESS_BYTES: u64 = 64 << 10;
@@ -52,6 +53,8 @@ struct Account {
     exposed: usize,
     /// When progress was last seen, and how many bytes the connection had transferred by then.
     progress: Option<(Instant, u64)>,
+    /// The first tick since the last release, and how many bytes the connection had sent by then.
+    unread_since: Option<(Instant, u64)>,
     /// The first tick since the last release at which calls were waiting for the client's own share.
     starving_since: Option<Instant>,
     /// The bytes that each waiting call needs.
@@ -133,6 +136,7 @@ impl Pool {
         if let Some(account) = self.accounts.get_mut(client) {
             account.held -= bytes;
             self.usage.bytes -= bytes;
+            account.unread_since.take_if(|_| bytes > 0);
             account.starving_since.take_if(|_| bytes > 0);
             if account.held == 0 && account.exposed == 0 && account.waiters.is_empty() {
                 self.accounts.remove(client);
@@ -158,7 +162,7 @@ impl Pool {
         for (client, account) in self.accounts.iter_mut().filter(|(_, account)| account.exposed > 0) {
             // Sending more requests is no progress for a client that must read its replies.
             let bytes = if self.lane == Lane::Requests { client.transferred_bytes() } else { client.sent_bytes() };
-            account.progress.take_if(|(_, before)| bytes - *before >= PROGRESS_BYTES);
+            account.progress.take_if(|(_, before)| bytes - *before >= PROGRESS_BYTES || client.is_delayed());
             if now >= account.progress.get_or_insert((now, bytes)).0 + timeout {
                 stalled.push(client.clone());
             }
@@ -171,13 +175,32 @@ impl Pool {
     pub(super) fn starved(&mut self, now: Instant, timeout: Duration) -> Vec<Client> {
         let (mut starved, threshold) = (Vec::new(), self.threshold());
         for (client, account) in self.accounts.iter_mut().filter(|(client, _)| client.kind() == Kind::Streams) {
-            if account.waiters.is_empty() || account.is_eligible(threshold) {
+            if account.waiters.is_empty() || account.is_eligible(threshold) || client.is_delayed() {
                 account.starving_since = None;
             } else if now >= *account.starving_since.get_or_insert(now) + timeout {
                 starved.push(client.clone());
             }
         }
         starved
+    }
+
+    /// Returns the accounts of streams that have finished no message for `timeout`, although their connection has read
+    /// more than they hold. Returns none unless a stream blocks the lane, because other calls have deadlines.
+    pub(super) fn paused(&mut self, now: Instant, timeout: Duration) -> BTreeSet<Client> {
+        let mut unread = Vec::new();
+        for (client, account) in self.accounts.iter_mut().filter(|(client, _)| client.kind() != Kind::Calls) {
+            account.unread_since.take_if(|_| account.exposed == 0 || client.is_delayed());
+            let (since, before) = *account.unread_since.get_or_insert((now, client.sent_bytes()));
+            if now >= since + timeout && self.blocker.as_ref().is_some_and(|it| it.client.kind() == Kind::Streams) {
+                unread.push((client.clone(), client.sent_bytes() - before));
+            }
+        }
+        let held = |client| self.accounts.get(&client).map_or(0, |account| account.held);
+        // A huge revision is larger than its charge, so its reader may still be busy with it.
+        unread.retain(|(client, sent)| {
+            held(client.streams()) + held(client.backlogs()) < most_of(self.capacity).min(*sent)
+        });
+        unread.into_iter().map(|(client, _)| client).collect()
     }
 
     /// Chooses the `stalled` clients to evict, largest first, until each waiting client's next call would fit. Chooses

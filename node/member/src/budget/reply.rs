@@ -2,7 +2,7 @@
 
 use quorate_core::store::{Allowance, Shortfall};
 
-use super::{Budget, Charge, Client, Lane, Ticket};
+use super::{Budget, Charge, Client, Lane, Ticket, most_of};
 use crate::service::call::Attempt;
 use crate::service::{reply_too_large, write_reply_too_large};
 use crate::status::Status;
@@ -103,8 +103,9 @@ impl Builder<'_> {
             drop(charge);
             charge = budget.try_charge(client, limits.reply_lane(needed * copies), needed * copies);
             if charge.is_none() {
-                // The reply may grow during the wait.
-                return Ok(Progress::Wait(call, self.queue(needed + needed / 8)?));
+                // The reply may grow during the wait, but the margin must not make it wait for the whole lane.
+                let padded = (needed + needed / 8).min(most_of(bytes_max)).max(needed);
+                return Ok(Progress::Wait(call, self.queue(padded)?));
             }
         }
     }

@@ -151,6 +151,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     let frame;
                     (frame, output) = match output.format.cost(bytes) {
                         Some(cost) => {
+                            let _delay = self.client(caller).delay();
                             match self.offload(caller, cost, move |_, _| (output.encode(term, batch), output)).await {
                                 Ok(encoded) => encoded,
                                 Err(status) => return status,

@@ -140,6 +140,35 @@ impl Member {
 }
 
 #[test]
+fn a_waiting_stream_evicts_a_paused_stream_of_a_busy_connection_but_not_a_slow_reader() {
+    let (budget, [busy, slow, waiting]) = (Budget::new(Limits::new(32 << 20)), [1, 2, 3].map(Client::new));
+    let _held = [&busy, &slow].map(|client| exposed(&budget, &client.streams(), 10 << 20));
+    let _ticket = budget.queue(&waiting.streams(), LANE, 20 << 20).unwrap();
+    for second in 0..=30 {
+        assert!(!busy.is_evicted());
+        busy.sent(1 << 20);
+        slow.sent(100 << 10);
+        budget.tick(at(second));
+    }
+    assert!(busy.is_evicted() && !slow.is_evicted());
+}
+
+#[test]
+fn a_watcher_is_not_stalled_while_the_server_encodes_its_events() {
+    let mut member = Member::new(u64::MAX);
+    member.watch(0, 0, 0);
+    member.put(0, 30_000);
+    let _ticket = member.budget.queue(&Client::new(2), LANE, 70_000).unwrap();
+    let delay = member.client.delay();
+    (0..=60).for_each(|second| member.budget.tick(at(second)));
+    drop(delay);
+    member.budget.tick(at(62));
+    assert!(!member.client.is_evicted());
+    member.budget.tick(at(63));
+    assert!(member.client.is_evicted());
+}
+
+#[test]
 fn a_paused_stream_delays_neither_the_calls_nor_the_other_streams_of_its_connection() {
     for bytes in [300, 5_000] {
         let mut member = Member::new(u64::MAX);
