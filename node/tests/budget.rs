@@ -100,29 +100,29 @@ async fn waiting_calls_are_answered_once_their_client_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_that_do_not_read_are_closed_when_their_memory_is_needed() {
-    let (_directory, node, mut kv) = start(32, 12).await;
+    let (_directory, node, mut kv) = start(32, 14).await;
     let mut stalled = Vec::new();
-    // Each reply is larger than a socket's buffers, and the list needs 24 of the 28 MiB while it is built.
+    // Each reply is larger than a socket's buffers, and the list needs 14 of the 28 MiB.
     for _ in 0..2 {
         stalled.push(send(&node, 1, &pb::RangeRequest { limit: 8, ..list() }).await);
     }
     wait_for("both replies are unread", &node, async || metric(&node, WAITING) == 0 && metric(&node, USED) > 16 * MIB)
         .await;
-    assert_eq!(kv.range(list()).await.unwrap().into_inner().kvs.len(), 12);
+    assert_eq!(kv.range(list()).await.unwrap().into_inner().kvs.len(), 14);
     assert!(refusals(&node, "unread_replies") > 0);
     node.wait_log("does not read its replies");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_that_cannot_fit_is_refused_but_can_be_paged_or_streamed() {
-    let (_directory, node, mut kv) = start(8, 6).await;
+    let (_directory, node, mut kv) = start(8, 8).await;
     let refusal = kv.range(list()).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert!(refusal.message().contains("RangeStream"), "{refusal}");
     assert_eq!(refusals(&node, "reply_bytes"), 1);
-    assert_eq!(kv.range(pb::RangeRequest { limit: 3, ..list() }).await.unwrap().into_inner().kvs.len(), 3);
+    assert_eq!(kv.range(pb::RangeRequest { limit: 6, ..list() }).await.unwrap().into_inner().kvs.len(), 6);
     let chunks = kv.range_stream(list()).await.unwrap().into_inner();
-    assert_eq!(chunks.fold(0, |keys, chunk| keys + chunk.unwrap().range_response.unwrap().kvs.len()).await, 6);
+    assert_eq!(chunks.fold(0, |keys, chunk| keys + chunk.unwrap().range_response.unwrap().kvs.len()).await, 8);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,7 @@ mod health;
 mod lock;
 mod measured;
 mod message;
+mod pieces;
 mod queue;
 mod reflection;
 mod resources;

@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
 use quorate_core::replica::io::{Request, Response};
@@ -42,8 +43,8 @@ pub(super) struct Incoming {
 pub(super) enum Answer {
     /// The reply for a caller in this process.
     Message(Box<dyn Reply>),
-    /// The reply for a client.
-    Encoded(Encoded),
+    /// The reply for a client: its first pieces if it is large, and the rest.
+    Encoded(Vec<Bytes>, Encoded),
 }
 
 type ReplyProgress = Progress<Box<dyn Reply>, Box<dyn AnyCall>>;
@@ -256,9 +257,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         }
     }
 
-    /// Returns the builder for replies to `caller`.
+    /// Returns the builder for unary replies to `caller`.
     pub(super) fn builder<'a>(&'a self, caller: &'a Caller, format: &Format) -> Builder<'a> {
-        Builder { budget: &self.resources.budget, client: self.client(caller), copies: format.copies() }
+        Builder { budget: &self.resources.budget, client: self.client(caller), copies: format.unary_copies() }
     }
 
     async fn defragment(&self) -> Result<(), Status> {
@@ -317,7 +318,9 @@ fn has_failed(answer: &Result<Response, Status>) -> bool {
 
 fn finish(built: Built<Box<dyn Reply>>, format: Option<&Format>) -> Result<Answer, Status> {
     match format {
-        Some(format) => format.encode(built.reply, built.charge).map(Answer::Encoded),
+        Some(format) => {
+            format.encode_unary(built.reply, built.charge).map(|(pieces, rest)| Answer::Encoded(pieces, rest))
+        }
         None => Ok(Answer::Message(built.reply)),
     }
 }

@@ -33,7 +33,7 @@ where
     };
     let mut frame = Vec::new();
     let encoded = method.call(request).await.and_then(|reply| Ok(format.append(&**reply.get_ref(), &mut frame)?));
-    encoded.map_or_else(Status::into_http, |_| format.unary_response(frame.into()))
+    encoded.map_or_else(Status::into_http, |_| format.unary_response(Vec::new(), frame.into()))
 }
 
 /// Reads the only message of `request`, which may have up to `bytes_max` bytes. A large message is charged to

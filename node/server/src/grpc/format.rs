@@ -18,9 +18,12 @@ use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 
 use super::message::Reply;
+use super::pieces;
 
 /// The size of a gRPC message's prefix, which holds the compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
+/// An uncompressed unary reply is encoded in pieces if more than this many bytes are charged for it.
+const WHOLE_BYTES_MAX: u64 = 2 << 20;
 
 /// Converts a protobuf message to JSON, and appends it to a buffer.
 type ToJson = dyn Fn(Bytes, &mut Vec<u8>) -> Result<(), Status> + Send + Sync;
@@ -60,6 +63,11 @@ impl Format {
         }
     }
 
+    /// Like [`Format::copies`], but for [`Format::encode_unary`].
+    pub(super) fn unary_copies(&self) -> u64 {
+        if matches!(self, Self::Plain) { 1 } else { self.copies() }
+    }
+
     /// Returns the cost of encoding `bytes`, or `None` if it is low enough for a network thread.
     pub(super) fn cost(&self, bytes: u64) -> Option<Cost> {
         let inline_bytes_max: u64 = if matches!(self, Self::Plain) { 256 << 10 } else { 4 << 10 };
@@ -87,8 +95,7 @@ impl Format {
             buffer.extend([0; PREFIX_BYTES]);
             reply.encode(buffer);
         }
-        let too_large = |_| Status::new(Code::ResourceExhausted, format!("grpc: message too large ({length} bytes)"));
-        let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(too_large)?;
+        let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(|_| too_large(length))?;
         buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&stated.to_be_bytes());
         Ok(length)
     }
@@ -102,9 +109,26 @@ impl Format {
         Ok(Encoded { frame: charged(buffer, charge), length })
     }
 
-    /// Returns the response of a unary call that has succeeded.
-    pub(super) fn unary_response(&self, frame: Bytes) -> Response {
-        self.response(Frames::One(Some(frame)))
+    /// Like [`Format::encode`], but may return pieces that precede the frame. The frame owns the charge for all of them.
+    pub(super) fn encode_unary(
+        &self,
+        reply: Box<dyn Reply>,
+        mut charge: Charge,
+    ) -> Result<(Vec<Bytes>, Encoded), Status> {
+        if !matches!(self, Self::Plain) || charge.bytes() <= WHOLE_BYTES_MAX {
+            return Ok((Vec::new(), self.encode(reply, charge)?));
+        }
+        let (length, mut prefix) = (reply.encoded_len(), [0; PREFIX_BYTES]);
+        prefix[1..].copy_from_slice(&u32::try_from(length).map_err(|_| too_large(length))?.to_be_bytes());
+        let mut pieces = pieces::encode(&prefix, reply);
+        charge.expose((PREFIX_BYTES + length) as u64);
+        let frame = charged(pieces.pop().expect("the prefix is in a piece"), charge);
+        Ok((pieces.into_iter().map(Bytes::from).collect(), Encoded { frame, length }))
+    }
+
+    /// Returns the response of a unary call that has succeeded. Its message consists of `pieces` and then `frame`.
+    pub(super) fn unary_response(&self, pieces: Vec<Bytes>, frame: Bytes) -> Response {
+        self.response(Frames::One(pieces.into_iter(), Some(frame)))
     }
 
     /// Returns the response of a streaming call. An error in `frames` ends the call.
@@ -122,6 +146,10 @@ impl Format {
         }
         response
     }
+}
+
+fn too_large(length: usize) -> Status {
+    Status::new(Code::ResourceExhausted, format!("grpc: message too large ({length} bytes)"))
 }
 
 /// A reply that is ready to be sent.
@@ -148,7 +176,7 @@ pub(super) fn charged(mut buffer: Vec<u8>, charge: impl Send + 'static) -> Bytes
 
 /// The body of a response: encoded replies, and then the status.
 enum Frames {
-    One(Option<Bytes>),
+    One(std::vec::IntoIter<Bytes>, Option<Bytes>),
     Many(mpsc::Receiver<Result<Bytes, tonic::Status>>),
     End,
 }
@@ -162,7 +190,7 @@ impl HttpBody for Frames {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut *self {
-            Self::One(frame) => frame.take().map(Ok),
+            Self::One(pieces, frame) => pieces.next().or_else(|| frame.take()).map(Ok),
             Self::Many(frames) => ready!(frames.poll_recv(context)),
             Self::End => return Poll::Ready(None),
         };

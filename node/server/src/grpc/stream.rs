@@ -328,7 +328,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let snapshot = self.snapshot();
         // A chunk shrinks to this size, so that one stream does not need the whole budget.
         let chunk_bytes_max = self.resources.budget.limits().reply_bytes_max(format.copies()) / 4;
-        let builder = Builder { client: &self.client(caller).streams(), ..self.builder(caller, format) };
+        let builder =
+            Builder { client: &self.client(caller).streams(), copies: format.copies(), ..self.builder(caller, format) };
         let progress = builder.build(Place::Blocking, charge, range, |mut range, allowance| {
             *allowance = allowance.clone().up_to(chunk_bytes_max);
             Ok(match range.try_next(author, &snapshot.state(), allowance)? {

@@ -95,7 +95,7 @@ impl<'a> Timed<'a> {
         self.is_finished = true;
         match result {
             Ok(Answer::Message(reply)) => self.end(None, &|| reply.encoded_len()),
-            Ok(Answer::Encoded(encoded)) => self.end(None, &|| encoded.length),
+            Ok(Answer::Encoded(_, encoded)) => self.end(None, &|| encoded.length),
             Err(status) => self.end(Some(&status.message), &|| 0),
         }
     }

@@ -87,9 +87,9 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         let format = Format::of(request.headers(), request.extensions());
         let status = match exchange::receive(request, bytes_max, Some(&self.server.resources)).await {
             Ok((request, charge)) => match self.answer(request, charge, &format).await {
-                Ok(frame) => {
+                Ok(response) => {
                     started.handled(Code::Ok);
-                    return format.unary_response(frame);
+                    return response;
                 }
                 Err(status) => status,
             },
@@ -114,7 +114,7 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         request: tonic::Request<Bytes>,
         charge: Option<Charge>,
         format: &Format,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Response, Status> {
         let Self { ref server, ref metrics, method, decode } = *self;
         let caller = Caller::from(&request);
         let admitted = server.pass_gate(wants_leader(request.metadata().as_ref())).await;
@@ -129,8 +129,8 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
             false => decode(),
         }?;
         let answer = server.answer(&caller, Incoming { method, subject, call, bytes, charge }, Some(format)).await?;
-        let Answer::Encoded(encoded) = answer else { unreachable!("there is a format") };
+        let Answer::Encoded(pieces, encoded) = answer else { unreachable!("there is a format") };
         metrics.sent(encoded.length);
-        Ok(encoded.frame)
+        Ok(format.unary_response(pieces, encoded.frame))
     }
 }
