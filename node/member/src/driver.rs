@@ -94,7 +94,8 @@ impl Driver {
             match event {
                 io::Event::Request(id, request) => self.requests.push((id, request)),
                 io::Event::Input(input) => self.replica.handle(now, input, &mut self.outputs),
-                io::Event::Frame(from, bytes) => match codec::decode::<PeerMessage>(bytes.clone()) {
+                // A stored value shares the memory of its entry, so the entry must not keep a whole frame alive.
+                io::Event::Frame(from, bytes) => match codec::decode_copying::<PeerMessage>(&bytes) {
                     Ok(message) => {
                         self.replica.handle(now, Input::Receive { from, message }, &mut self.outputs);
                     }
