@@ -46,6 +46,16 @@ pub(super) async fn receive(
     let (head, body) = request.into_parts();
     let mut body = RequestData::new(body);
     let mut frames = [body.next().await, None];
+    // Flow control can cut the prefix. Without its length, the request would be charged as one of the maximum size.
+    while let [Some(Ok(start)), None] = &frames
+        && start.len() < PREFIX_BYTES
+    {
+        match body.next().await {
+            Some(Ok(next)) => frames[0] = Some(Ok([&start[..], &next[..]].concat().into())),
+            Some(Err(error)) => frames[1] = Some(Err(error)),
+            None => break,
+        }
+    }
     let first = frames[0].as_ref().and_then(|first| first.as_ref().ok());
     let stated = first.and_then(|first| first.first_chunk::<PREFIX_BYTES>());
     let stated = stated.map(|&[_, length @ ..]| u32::from_be_bytes(length) as usize);
@@ -138,6 +148,17 @@ mod tests {
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap();
         (head.headers, body.trailers().cloned(), body.to_bytes())
+    }
+
+    #[tokio::test]
+    async fn a_small_request_with_a_cut_prefix_does_not_wait_for_memory() {
+        use futures_util::FutureExt as _;
+        use quorate_member::budget::Lane;
+        let resources = Resources::new(1 << 20);
+        let _all = resources.budget.try_charge(&resources.own_client, Lane::Requests, u64::MAX).unwrap();
+        let body = Body::from_stream(stream::iter(["\0", "", "\0\0", "\0\x03a", "bc"]).map(Ok::<_, Infallible>));
+        let received = receive(Request::new(body), 2 << 20, Some(&resources)).now_or_never();
+        assert_eq!(received.expect("it has waited").unwrap().0.into_inner(), "abc");
     }
 
     #[tokio::test]
