@@ -1,7 +1,9 @@
 //! The interface between the store and its backend, an ordered key-value storage engine. A *row* is one key-value pair
 //! in the backend. The store reads through [`Rows`], and returns [`RowWrite`]s for the driver to commit.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::any::Any;
 use core::ops::ControlFlow;
 
 use crate::Blob;
@@ -35,10 +37,10 @@ pub trait Rows {
         Vec::new()
     }
 
-    /// Calls `job` with these rows and each number in `0..count`, possibly on several threads.
+    /// Calls `job` with these rows and each number in `0..count`, possibly on several threads. Returns the results in order.
     #[doc(hidden)]
-    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
-        (0..count).for_each(|number| job(&self, number));
+    fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
+        (0..count).map(|number| job(&self, number)).collect()
     }
 
     /// Whether the caller has gone, so that a long read may stop with any result. Once true, it stays true.
@@ -58,6 +60,20 @@ pub trait Rows {
     fn kept_bytes(&self) -> u64 {
         0
     }
+}
+
+/// A job of [`Rows::run_jobs`].
+#[doc(hidden)]
+pub type Job<'a> = dyn Fn(&dyn Rows, usize) -> Box<dyn Any + Send> + Sync + 'a;
+
+/// Calls [`Rows::run_jobs`] with a job that has a typed result.
+pub(crate) fn map_jobs<T: Any + Send>(
+    rows: &dyn Rows,
+    count: usize,
+    job: impl Fn(&dyn Rows, usize) -> T + Sync,
+) -> Vec<T> {
+    let results = rows.run_jobs(count, &|rows, number| Box::new(job(rows, number)));
+    results.into_iter().map(|result| *result.downcast().expect("the job has returned it")).collect()
 }
 
 /// A backend's use of its disk.
@@ -90,8 +106,8 @@ impl<R: Rows + ?Sized> Rows for &R {
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
         (**self).divide(from, to)
     }
-    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
-        (**self).run_jobs(count, job);
+    fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
+        (**self).run_jobs(count, job)
     }
     fn is_abandoned(&self) -> bool {
         (**self).is_abandoned()

@@ -51,6 +51,7 @@ mod rows;
 mod select;
 mod txn;
 mod v2;
+mod value_parts;
 mod values;
 mod view;
 
@@ -77,6 +78,8 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
+#[doc(hidden)]
+pub use value_parts::ValueParts;
 
 /// Members compare their state hashes at log indexes that are multiples of this number.
 pub const HASH_INTERVAL: u64 = 128;

@@ -13,6 +13,7 @@
 //! have changed since. Finally, it stores the earliest [`Item::due`] of its items, so compaction finds the items that
 //! it must change without visiting the others.
 
+mod finder;
 mod items;
 mod keys;
 mod search;
@@ -25,12 +26,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
 
+pub(crate) use finder::Finder;
 pub(crate) use items::{Items, Numbers, Packed};
 pub(crate) use keys::{Key, common};
 use keys::{Keys, grow};
 pub(crate) use search::Order;
 pub(crate) use sorted::{Run, RunBuilder};
-pub(crate) use sorter::{Sorter, WINDOW_BYTES, window};
+pub(crate) use sorter::Sorter;
 pub(crate) use summary::Summary;
 
 use crate::Revision;

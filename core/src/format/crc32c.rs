@@ -27,6 +27,11 @@ impl Crc32c {
         self.0 = !multiply(!self.0, Shift::by(bytes).0);
     }
 
+    /// Appends a stream of this `length`, whose checksum is `other`.
+    pub(crate) fn append(&mut self, other: Self, length: Shift) {
+        self.0 = multiply(self.0, length.0) ^ other.0;
+    }
+
     /// Replaces skipped bytes. `terms` is the XOR of [`Shift::term`] for each of the parts.
     pub(crate) fn fill(&mut self, terms: u32) {
         self.0 ^= terms;
@@ -71,12 +76,36 @@ impl Shift {
 }
 
 /// Multiplies two polynomials modulo the generator.
-const fn multiply(mut left: u32, mut right: u32) -> u32 {
-    let mut product = 0;
-    while left != 0 {
-        product ^= right & (left >> 31).wrapping_neg();
-        right = (right >> 1) ^ (POLYNOMIAL & (right & 1).wrapping_neg());
-        left <<= 1;
+const fn multiply(left: u32, right: u32) -> u32 {
+    /// Element `[place][byte]` is the remainder of x³² times that byte of a polynomial.
+    static REMAINDERS: [[u32; 256]; 4] = {
+        let (mut remainders, mut at) = ([[0; 256]; 4], 0_u32);
+        while at < 4 * 256 {
+            let (mut remainder, mut steps) = ((at % 256) << (8 * (at / 256)), 0);
+            while steps < 32 {
+                remainder = (remainder >> 1) ^ (POLYNOMIAL & (remainder & 1).wrapping_neg());
+                steps += 1;
+            }
+            remainders[at as usize / 256][at as usize % 256] = remainder;
+            at += 1;
+        }
+        remainders
+    };
+    let [a, b, c, d, low_terms @ ..] = (carryless_product(left, right) << 1).to_le_bytes();
+    let [first, second, third, fourth] = &REMAINDERS;
+    u32::from_le_bytes(low_terms) ^ first[a as usize] ^ second[b as usize] ^ third[c as usize] ^ fourth[d as usize]
+}
+
+/// Multiplies without carries. An ordinary product of every fourth bit has room for its carries in the bits between.
+const fn carryless_product(left: u32, right: u32) -> u64 {
+    const fn bits(number: u64, offset: u32) -> u64 {
+        number & 0x1111_1111_1111_1111 << (offset % 4)
+    }
+    let (mut product, mut pair) = (0, 0);
+    while pair < 16 {
+        let (a, b) = (pair / 4, pair % 4);
+        product ^= bits(bits(left as u64, a).wrapping_mul(bits(right as u64, b)), a + b);
+        pair += 1;
     }
     product
 }
@@ -96,11 +125,25 @@ fn append(before: u32, bytes: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec::Vec;
+
     use proptest::prelude::*;
 
     use super::*;
 
     proptest! {
+        #[test]
+        fn pieces_and_holes_add_up_to_the_whole_stream(pieces: [Vec<u8>; 3]) {
+            let [first, hole, last] = &pieces;
+            let (mut crc, mut rest) = (Crc32c::default(), Crc32c::default());
+            crc.update(first);
+            rest.skip(hole.len() as u64);
+            rest.update(last);
+            crc.append(rest, Shift::by((hole.len() + last.len()) as u64));
+            crc.fill(Shift::by(last.len() as u64).term(hole));
+            prop_assert_eq!(crc.finalize(), crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&pieces.concat()));
+        }
+
         #[test]
         fn distances_of_any_size_add_up(a in 0..u64::MAX / 2, b in 0..u64::MAX / 2) {
             prop_assert_eq!(Shift::by(a).plus(Shift::by(b)).0, Shift::by(a + b).0);

@@ -83,7 +83,7 @@ impl View {
         from: (Revision, u32),
         values: bool,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
-        let (mut changes, next) = self.changes_without_values(rows, from, values, PIECE);
+        let (mut changes, next) = self.changes_without_values(rows, from, values);
         if values {
             read_values(rows, &mut puts_by_key(&mut changes), self.floor);
         }
@@ -102,7 +102,7 @@ impl View {
         from: (Revision, u32),
         parallel: &impl Parallel,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
-        let (mut changes, next) = self.changes_without_values(rows, from, true, PIECE);
+        let (mut changes, next) = self.changes_without_values(rows, from, true);
         let mut puts = puts_by_key(&mut changes);
         let per_job = puts.len().div_ceil(READ_JOBS).max(1);
         parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts, self.floor));
@@ -115,17 +115,33 @@ impl View {
         rows: &dyn Rows,
         from: (Revision, u32),
         counts_values: bool,
-        size: PageSize,
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
-        let (mut found, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut found = Vec::new();
+        let next = self.retained_records(rows, from, counts_values, PIECE, |place, record| {
+            // Copy the key, because the row may be part of a larger block.
+            found.push(change(place, Record { key: Blob::copy(&record.key), ..record }));
+        });
+        (found, next)
+    }
+
+    /// Calls `visit` for the records of one page of changes, and returns the start of the next page.
+    fn retained_records(
+        &self,
+        rows: &dyn Rows,
+        from: (Revision, u32),
+        counts_values: bool,
+        size: PageSize,
+        mut visit: impl FnMut((Revision, u32), Record),
+    ) -> Option<(Revision, u32)> {
+        let (mut count, mut bytes, mut next) = (0, 0, None);
         let range = [rows::record(from.0, from.1), rows::record(self.revision.next(), 0)];
         if range[0] >= range[1] {
-            return (Vec::new(), None);
+            return None;
         }
         let is_compacted = self.index.compacted() >= self.floor;
         rows.scan(&range[0], &range[1], &mut |key, row| {
             let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
-            if size.is_reached(found.len(), bytes) {
+            if size.is_reached(count, bytes) {
                 next = Some((main, sub));
                 return ControlFlow::Break(());
             }
@@ -136,17 +152,12 @@ impl View {
                     return ControlFlow::Continue(());
                 }
             }
-            let value_bytes = record.put.map_or(0, |put| put.value_bytes);
-            bytes += record.key.len() + if counts_values { value_bytes as usize } else { 0 };
-            let key = Blob::copy(&record.key); // Copy, because the row may be part of a larger block.
-            let (kv, deleted) = match record.put {
-                Some(put) => (key_value(key, Rev::put(main, sub, value_bytes as usize), put.meta), false),
-                None => (super::tombstone(key, main), true),
-            };
-            found.push(Change { kv, sub, deleted, value_bytes });
+            let value_bytes = record.put.filter(|_| counts_values).map_or(0, |put| put.value_bytes as usize);
+            (count, bytes) = (count + 1, bytes + record.key.len() + value_bytes);
+            visit((main, sub), record);
             ControlFlow::Continue(())
         });
-        (found, next)
+        next
     }
 
     /// Calls `visit` with the size of every change that [`View::changes`] returns, in no particular order. This reads
@@ -172,6 +183,16 @@ impl View {
     pub fn all_leases(&self) -> Vec<LeaseRecord> {
         self.leases.iter().cloned().collect()
     }
+}
+
+/// Returns the change that `record` describes, with an empty value.
+fn change((main, sub): (Revision, u32), Record { key, put, .. }: Record) -> Change {
+    let value_bytes = put.map_or(0, |put| put.value_bytes);
+    let kv = match put {
+        Some(put) => key_value(key, Rev::put(main, sub, value_bytes as usize), put.meta),
+        None => super::tombstone(key, main),
+    };
+    Change { kv, sub, deleted: put.is_none(), value_bytes }
 }
 
 /// Returns the puts among `changes` in the order of their values' rows.

@@ -4,18 +4,18 @@
 mod digest;
 
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
+use core::ops::{ControlFlow, Range};
 
-use self::digest::{Digest, while_wanted};
-use super::revisions::Rev;
+use self::digest::Digest;
+use super::View;
 use super::rows::{self, Record};
-use super::{View, index::Versions};
+use super::value_parts::ValueParts;
 use crate::Revision;
 use crate::error::Error;
 use crate::format::codec;
 use crate::format::crc32c::Crc32c;
 use crate::request::KeyRange;
-use crate::rows::Rows;
+use crate::rows::{Rows, map_jobs};
 
 /// The result of [`View::hash_kv`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +29,13 @@ pub struct KvHash {
     pub compacted: Revision,
 }
 
-/// One pass over the values serves this many puts, each of which takes 16 bytes of memory.
-const PASS_PUTS: usize = 1 << 21;
-/// One job of a pass reads the values of this many keys.
-const JOB_KEYS: usize = 1 << 13;
+/// One job hashes the records of about this many changes.
+const JOB_CHANGES: usize = 1 << 15;
+/// One pass over the values serves the puts of this many jobs. Each put takes 16 bytes of memory.
+const PASS_JOBS: usize = 64;
+/// The bounds of the jobs come from a sample of one in this many changes. The number is prime, so that the sample does not
+/// follow a pattern in the keys.
+const SAMPLE_STEP: usize = 257;
 
 /// The name of etcd's key bucket, which is the first input to the hash.
 const BUCKET: &[u8] = b"key";
@@ -68,41 +71,78 @@ impl View {
         // A change at or below the floor is hashed only if it is live at `revision`. If no key exists at `revision`,
         // the changes that are live at the floor are hashed instead.
         let everything = KeyRange::From(crate::Blob::EMPTY);
-        let mut bump_mark = self.bump_mark(rows);
+        let bump_mark = self.bump_mark(rows);
         let is_empty =
             bump_mark.is_none() && !self.index.iter(&everything).any(|(_, versions)| versions.at(revision).is_some());
         let live_at = if is_empty { self.floor } else { revision };
-        let is_kept = |versions: Versions<'_>, main, sub| {
-            versions.at(live_at).is_some_and(|rev: Rev| (rev.main(), rev.sub()) == (main, sub))
-        };
-        let bounds = rows::value_bounds(self.index.all().step_by(JOB_KEYS).skip(1).map(|(key, _)| key.to_blob()));
-        let mut digest = Digest::default();
-        digest.update(BUCKET);
-        let mut buffer = Vec::new();
-        let range = [rows::record(Revision(0), 0), rows::record(Revision(revision.0.max(0)).next(), 0)];
-        rows.scan(&range[0], &range[1], &mut |row_key, row| {
+        let (parts, bounds) = self.divide_history(revision);
+        let mut crc = Crc32c::default();
+        crc.update(BUCKET);
+        let ranges: Vec<Range<Revision>> = bounds.windows(2).map(|pair| pair[0]..pair[1]).collect();
+        for pass in ranges.chunks(PASS_JOBS) {
+            let pieces = map_jobs(rows, pass.len(), |rows, job| {
+                self.hash_records(rows, &pass[job], live_at, bump_mark, &parts).finish(&parts)
+            });
+            digest::append(&mut crc, &pieces, rows, &parts);
+            if rows.is_abandoned() {
+                return Err(Error::Stopped);
+            }
+        }
+        Ok(KvHash { hash: crc.finalize(), revision, compacted: self.floor })
+    }
+
+    /// Divides the values into parts, and the revisions up to `through` into ranges with similar numbers of changes. The
+    /// second result has the start of each range, and the end of the last.
+    fn divide_history(&self, through: Revision) -> (ValueParts, Vec<Revision>) {
+        let (mut sample, mut seen) = (Vec::new(), 0);
+        let parts = ValueParts::visiting(self, |rev| {
+            seen += 1;
+            if seen % SAMPLE_STEP == 0 && rev.main() <= through {
+                sample.push(rev.main());
+            }
+        });
+        sample.sort_unstable();
+        let inner = sample.into_iter().step_by(JOB_CHANGES / SAMPLE_STEP).skip(1);
+        let mut bounds: Vec<_> =
+            [Revision(0)].into_iter().chain(inner).chain([through.max(Revision(0)).next()]).collect();
+        bounds.dedup();
+        (parts, bounds)
+    }
+
+    /// Hashes the changes of the revisions in `range` without their values. A change at or below the floor counts only if
+    /// it is live at `live_at`.
+    fn hash_records(
+        &self,
+        rows: &dyn Rows,
+        range: &Range<Revision>,
+        live_at: Revision,
+        bump_mark: Option<Revision>,
+        parts: &ValueParts,
+    ) -> Digest {
+        let (mut digest, mut buffer) = (Digest::default(), Vec::new());
+        let mut bump_mark = bump_mark.filter(|mark| range.contains(mark));
+        rows.scan(&rows::record(range.start, 0), &rows::record(range.end, 0), &mut |row_key, row| {
             let (main, sub) =
                 rows::parse_record(&row_key[1..]).unwrap_or_else(|| panic!("row key {row_key:?} is damaged"));
             let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
             if main <= self.floor {
-                let versions = self.index.get(&record.key);
-                if !versions.is_some_and(|versions| is_kept(versions, main, sub)) {
-                    return ControlFlow::Continue(());
+                let live = self.index.get(&record.key).and_then(|versions| versions.at(live_at));
+                if live.is_none_or(|rev| (rev.main(), rev.sub()) != (main, sub)) {
+                    return while_wanted(rows);
                 }
             }
             if let Some(mark) = bump_mark.take_if(|mark| *mark < main) {
                 etcd_key(mark, 0, false, &mut buffer);
                 digest.update(&buffer);
             }
-            hash_change(main, sub, &record, &mut buffer, &mut digest);
-            let is_stopped = digest.holes() == PASS_PUTS && digest.fill(rows, &bounds).is_err();
-            if is_stopped { ControlFlow::Break(()) } else { while_wanted(rows) }
+            hash_change((main, sub), &record, parts, &mut buffer, &mut digest);
+            while_wanted(rows)
         });
         if let Some(mark) = bump_mark {
             etcd_key(mark, 0, false, &mut buffer);
             digest.update(&buffer);
         }
-        Ok(KvHash { hash: digest.fill(rows, &bounds)?, revision, compacted: self.floor })
+        digest
     }
 
     /// Returns a CRC-32C of all rows in this member's backend. It may differ between members, because some rows are not
@@ -119,6 +159,11 @@ impl View {
     }
 }
 
+/// Continues a scan unless its caller has gone.
+fn while_wanted(rows: &dyn Rows) -> ControlFlow<()> {
+    if rows.is_abandoned() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
 /// Encodes the key under which etcd stores a change: the revision, followed by `t` for a tombstone.
 fn etcd_key(main: Revision, sub: u32, is_tombstone: bool, out: &mut Vec<u8>) {
     out.clear();
@@ -131,7 +176,13 @@ fn etcd_key(main: Revision, sub: u32, is_tombstone: bool, out: &mut Vec<u8>) {
 }
 
 /// Hashes the key and the `mvccpb.KeyValue` that etcd stores for a change. A tombstone's message contains only the key.
-fn hash_change(main: Revision, sub: u32, record: &Record, buffer: &mut Vec<u8>, digest: &mut Digest) {
+fn hash_change(
+    (main, sub): (Revision, u32),
+    record: &Record,
+    parts: &ValueParts,
+    buffer: &mut Vec<u8>,
+    digest: &mut Digest,
+) {
     etcd_key(main, sub, record.put.is_none(), buffer);
     bytes_header(1, record.key.len() as u64, buffer);
     buffer.extend_from_slice(&record.key);
@@ -141,7 +192,7 @@ fn hash_change(main: Revision, sub: u32, record: &Record, buffer: &mut Vec<u8>, 
         number_field(4, put.meta.version, buffer);
         bytes_header(5, put.value_bytes.into(), buffer);
         digest.update(buffer);
-        digest.skip_value(main, sub, put.value_bytes);
+        digest.skip_value(parts.of(&record.key), (main, sub), put.value_bytes);
         buffer.clear();
         number_field(6, put.meta.lease.map_or(0, |lease| lease.0), buffer);
     }

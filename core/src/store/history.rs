@@ -146,7 +146,7 @@ impl View {
         let (key, values) = (&event.kv.key, Values::stored(rows));
         let known = self.index.get(key).and_then(|versions| versions.former_meta(main, sub));
         let meta = known.unwrap_or_else(|| values.meta(key, main, sub));
-        let value = values.value(key, main, sub);
+        let value = values.replaced_value(key, main, sub);
         let rev = Rev::put(main, sub, value.len());
         Some(KeyValue { value, ..key_value(key.clone(), rev, meta) })
     }

@@ -290,6 +290,7 @@ impl IndexedHistory {
         let mut records = RecordLoader::new(Revision(i64::MAX - 1), floor);
         let mut revision = Revision(floor.0.max(1));
         let (mut last, mut bump_mark) = (None, None);
+        let damaged = |damage: Damage| ImportError(damage.to_string());
         history.changes(&mut |change| {
             let (main, sub) = (change.kv.mod_revision, change.sub);
             if last.is_some_and(|last| last >= (main, sub)) {
@@ -300,9 +301,9 @@ impl IndexedHistory {
             if change.kv.key.is_empty() {
                 bump_mark = Some(main);
             }
-            index_change(&mut store, &mut records, floor, &change)
-                .map_err(|damage| ImportError(damage.to_string()).into())
+            Ok(index_change(&mut store, &mut records, floor, &change).map_err(damaged)?)
         })?;
+        records.flush(&mut store).map_err(damaged)?;
         let leases = &store.view.leases;
         let orphans = leases.attachments().filter(|(lease, _)| !leases.contains(*lease));
         let detached =
@@ -325,7 +326,7 @@ fn bumped<H: History>(history: &H, floor: Revision, bump: u64) -> Result<Revisio
 
 /// Adds one change to the index.
 fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, change: &Change) -> Result<(), Damage> {
-    let Change { kv, sub, deleted, value_bytes } = change;
+    let Change { kv, sub, value_bytes, .. } = change;
     let main = kv.mod_revision;
     if kv.value.len() != *value_bytes as usize || kv.value.len() > codec::MESSAGE_BYTES_MAX {
         return Err(Damage::ValueSize { key: kv.key.clone(), main, sub: *sub, bytes: kv.value.len() });
@@ -334,14 +335,6 @@ fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, 
         // etcdutl leaves an empty key where it bumped the revision.
         let is_bump = main <= floor;
         return if is_bump { Ok(()) } else { Err(Damage::EmptyKey { main, sub: *sub }) };
-    }
-    if main <= floor {
-        // At or below the floor, only the newest revision of each key is retained.
-        let before = store.view.index.remove(&kv.key);
-        store.view.leases.move_key(&kv.key, before.and_then(|(_, meta)| meta.lease), None);
-        if *deleted && main < floor {
-            return Ok(());
-        }
     }
     records.add(store, main, *sub, &record(change, 0, 0))
 }

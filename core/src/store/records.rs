@@ -9,7 +9,6 @@
 //!    every lookup lands close to the previous one.
 
 mod buckets;
-mod finder;
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -234,28 +233,51 @@ fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'
     Ok((chunk, later))
 }
 
-/// Adds records to a store's index one at a time, in revision order.
+/// Builds a store's index from records that arrive in revision order. Of the records at or below the floor, it keeps only
+/// those that a finished compaction keeps.
 pub(super) struct RecordLoader {
     revision: Revision,
     floor: Revision,
     /// The last record that was added above the floor.
     last: Place,
+    /// The records that are not in the index yet.
+    chunk: Chunk,
 }
 
 impl RecordLoader {
     /// Creates a loader for a store with this revision and floor.
     pub(super) fn new(revision: Revision, floor: Revision) -> Self {
-        let floor = self::floor(floor);
-        Self { revision, floor, last: (floor, u32::MAX) }
+        Self { revision, floor, last: (self::floor(floor), u32::MAX), chunk: Chunk::default() }
     }
 
+    /// Adds a record. It may reach the index only in [`RecordLoader::flush`].
     pub(super) fn add(&mut self, store: &mut Store, main: Revision, sub: u32, record: &Record) -> Result<(), Damage> {
-        check_revision(main, self.revision)?;
-        if main > self.floor {
+        if record.put.is_some() || main >= self.floor {
+            check_revision(main, self.revision)?;
+        }
+        if main > floor(self.floor) {
             check_order(self.last, (main, sub))?;
             self.last = (main, sub);
         }
-        add(store, &record.key, newest((main, sub), record), main, self.floor)
+        self.chunk.push(&record.key, newest((main, sub), record));
+        if is_full(&self.chunk) { self.flush(store) } else { Ok(()) }
+    }
+
+    /// Moves the added records to the index, in key order.
+    pub(super) fn flush(&mut self, store: &mut Store) -> Result<(), Damage> {
+        let mut chunk = core::mem::take(&mut self.chunk);
+        let Some(through) = chunk.items().last().map(|item| item.last().main()) else { return Ok(()) };
+        chunk.sort();
+        for (key, next) in chunk.iter() {
+            if next.last().main() <= self.floor {
+                let before = store.view.index.remove(key);
+                store.view.leases.move_key(key, before.and_then(|(_, meta)| meta.lease), None);
+            }
+            if !next.last().is_tombstone() || next.last().main() >= self.floor {
+                add(store, key, *next, through, floor(self.floor))?;
+            }
+        }
+        Ok(())
     }
 }
 

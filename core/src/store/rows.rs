@@ -309,10 +309,17 @@ pub(super) fn parse_value(row: &[u8]) -> Option<(Revision, u32)> {
     parse_record(row.last_chunk::<12>()?)
 }
 
-/// Returns ascending row keys that enclose all values, and divide them at the ascending `keys`.
-pub(super) fn value_bounds(keys: impl Iterator<Item = Blob>) -> Vec<Blob> {
-    let inner = keys.map(|key| value(&key, Revision(0), 0)).filter(|row| row[0] == VALUE);
-    [Blob::copy(&[VALUE])].into_iter().chain(inner).chain([Blob::copy(&[LONG_VALUE + 1])]).collect()
+/// Returns ascending row keys that enclose all values. They divide the values at the short, ascending `keys`, and where the
+/// values of long keys begin.
+pub(super) fn value_bounds(keys: &[Vec<u8>]) -> Vec<Blob> {
+    let inner = keys.iter().map(|key| value(key, Revision(0), 0));
+    let long = [LONG_VALUE, LONG_VALUE + 1].map(|tag| Blob::copy(&[tag]));
+    [Blob::copy(&[VALUE])].into_iter().chain(inner).chain(long).collect()
+}
+
+/// Whether the rows of the values of `key` are sorted by key, which is not the case for long keys.
+pub(super) fn is_sorted_by_key(key: &[u8]) -> bool {
+    key.len() < ROW_KEY_BYTES_MAX / 4 || value_into(key, Revision(0), 0, &mut Vec::new())
 }
 
 /// Appends the escaped `key` to `row`. Stops and returns `false` if the result is too long for a row key.

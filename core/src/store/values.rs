@@ -43,6 +43,10 @@ pub(super) fn detach(value: Blob) -> Blob {
     if value.len() < SHARED_BYTES_MIN { Blob::copy(&value) } else { value }
 }
 
+fn missing(key: &[u8], main: Revision, sub: u32) -> ! {
+    panic!("the value of {key:?} at revision {main}.{sub} is missing from the backend")
+}
+
 /// Whether compactions up to `floor` may have deleted many rows between the values of two neighbours in a list.
 ///
 /// The backend steps over deleted rows until it merges them away, and a scan can neither count nor interrupt these
@@ -67,6 +71,13 @@ impl<'a> Values<'a> {
             Some(event) => event.kv.value.clone(),
             None => self.stored_value(key, main, sub),
         }
+    }
+
+    /// Returns the stored value of a put that has been replaced. It is not cached, because it is unlikely to be read again.
+    pub(super) fn replaced_value(&self, key: &[u8], main: Revision, sub: u32) -> Blob {
+        let row = rows::value(key, main, sub);
+        let value = self.rows.get_resident(&row).or_else(|| self.rows.get_uncached(&row).map(detach));
+        value.unwrap_or_else(|| missing(key, main, sub))
     }
 
     /// Returns the value of the put of `key` at (`main`, `sub`). If reading it would block an inline attempt, notes that
@@ -159,8 +170,7 @@ impl<'a> Values<'a> {
     }
 
     fn stored_value(&self, key: &[u8], main: Revision, sub: u32) -> Blob {
-        let value = self.rows.get(&rows::value(key, main, sub));
-        value.unwrap_or_else(|| panic!("the value of {key:?} at revision {main}.{sub} is missing from the backend"))
+        self.rows.get(&rows::value(key, main, sub)).unwrap_or_else(|| missing(key, main, sub))
     }
 
     fn recent(&self, main: Revision, sub: u32) -> Option<&'a Event> {

@@ -1,7 +1,9 @@
 //! Tests how many rows the long reads touch.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use quorate_core::error::Error;
-use quorate_core::store::ChangeWindow;
+use quorate_core::store::{ChangeWindow, ValueParts};
 
 use super::*;
 
@@ -109,7 +111,7 @@ fn a_hash_stops_when_its_caller_has_gone() {
 
 #[test]
 fn windows_of_any_size_return_the_same_changes() {
-    let mut member = scattered(5000);
+    let mut member = scattered(20_000);
     member.put(b"empty", "");
     member.put(&vec![1; 70_000], "long");
     member.apply(Command::DeleteRange(DeleteRangeRequest { range: KeyRange::Key("empty".into()), prev_kv: false }));
@@ -120,12 +122,12 @@ fn windows_of_any_size_return_the_same_changes() {
         (page, from) = view.changes(rows, at, true);
         expected.append(&mut page);
     }
-    let mut total = 0;
+    let (parts, mut total) = (std::sync::Arc::new(ValueParts::new(&view)), 0);
     view.change_sizes(|size| total += ChangeWindow::bytes_of(size));
     for bytes in [0, 100_000, usize::try_from(total).unwrap()] {
         let (mut found, mut from) = (Vec::new(), start);
         while let Some(at) = from {
-            let mut window = ChangeWindow::new(&view, rows, at, bytes);
+            let mut window = ChangeWindow::new(&view, rows, &parts, at, bytes);
             while !window.is_finished() {
                 (page, from) = window.next_page(rows, &Sequential);
                 found.append(&mut page);
@@ -133,4 +135,70 @@ fn windows_of_any_size_return_the_same_changes() {
         }
         assert!(found == expected, "windows of {bytes} bytes");
     }
+}
+
+#[test]
+fn a_window_scans_only_the_parts_of_which_it_needs_much() {
+    let member = scattered(20_000);
+    let view = member.store.view();
+    let parts = std::sync::Arc::new(ValueParts::new(&view));
+    struct Tally<'a>(&'a MemRows, [AtomicUsize; 2]);
+    impl Rows for Tally<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            self.1[0].fetch_add(1, Ordering::Relaxed);
+            self.0.get(key)
+        }
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+            self.0.scan(from, to, &mut |key, value| {
+                self.1[1].fetch_add(1, Ordering::Relaxed);
+                visit(key, value)
+            });
+        }
+    }
+    let gets_and_scanned = |bytes| {
+        let rows = Tally(&member.rows, Default::default());
+        let mut window = ChangeWindow::new(&view, &member.rows, &parts, (Revision(0), 0), bytes);
+        let mut changes = 0;
+        while !window.is_finished() {
+            changes += window.next_page(&rows, &Sequential).0.len();
+        }
+        (changes, rows.1.map(AtomicUsize::into_inner))
+    };
+    assert_eq!(gets_and_scanned(usize::MAX), (20_000, [0, 20_000]));
+    let (changes, counts) = gets_and_scanned(10_000);
+    assert_eq!(counts, [changes, 0]);
+}
+
+#[test]
+fn a_previous_value_does_not_enter_the_cache() {
+    struct Uncached<'a>(&'a MemRows);
+    impl Rows for Uncached<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            panic!("{key:?} would be cached")
+        }
+        fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+            self.0.get(key)
+        }
+        fn scan(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {}
+    }
+    let mut member = Member::new();
+    ["old", "new"].into_iter().for_each(|value| member.put(b"k", value));
+    let view = member.store.view();
+    let (events, _) = view.history(&member.rows, Revision(3), Revision(3), u64::MAX, true).unwrap();
+    assert_eq!(view.previous(&Uncached(&member.rows), &events[0].events[0]).unwrap().value, "old".into());
+}
+
+#[test]
+fn a_window_returns_a_history_of_one_key_that_needs_several_parts() {
+    let mut member = Member::new();
+    let values: Vec<String> = ('a'..='z').map(|letter| letter.to_string().repeat(1 << 20)).collect();
+    values.iter().for_each(|value| member.put(b"k", value));
+    let view = member.store.view();
+    let parts = std::sync::Arc::new(ValueParts::new(&view));
+    let mut window = ChangeWindow::new(&view, &member.rows, &parts, (Revision(0), 0), usize::MAX);
+    let mut found = Vec::new();
+    while !window.is_finished() {
+        found.extend(window.next_page(&member.rows, &Sequential).0.into_iter().map(|change| change.kv.value));
+    }
+    assert!(found.iter().map(|value| &value[..]).eq(values.iter().map(String::as_bytes)));
 }

@@ -21,14 +21,19 @@
 //! members, as it does with etcd's tools. In etcd's own data directory, the last two list the members by hexadecimal
 //! ID.
 
+mod checksum;
 mod export;
 mod hash;
 mod import;
 mod lineage;
+mod locations;
 mod migration;
 mod status;
 pub mod stream;
 
+#[doc(hidden)]
+pub use checksum::Checksum;
+pub use checksum::{CHECKSUM_BYTES, has_checksum};
 pub use export::{Export, RaftPosition};
 pub use hash::HashError;
 pub use import::{EtcdFile, SnapshotError};
@@ -61,15 +66,6 @@ mod names {
     pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
     pub(super) const TERM: &[u8] = b"term";
-}
-
-/// The size of the SHA-256 checksum at the end of a snapshot.
-pub const CHECKSUM_BYTES: usize = 32;
-
-/// Whether a snapshot file of this length ends in a checksum. As in etcd, it does if the rest consists of whole pages.
-#[must_use]
-pub fn has_checksum(bytes: u64) -> bool {
-    bytes % 512 == CHECKSUM_BYTES as u64
 }
 
 /// A lease in bucket `lease`. (etcd: leasepb.Lease)

@@ -1,5 +1,6 @@
 //! Runs the core's parallel jobs on threads.
 
+use std::any::Any;
 use std::ops::ControlFlow;
 use std::panic::resume_unwind;
 use std::sync::{Mutex, Weak};
@@ -7,7 +8,7 @@ use std::thread;
 
 use quorate_core::Blob;
 use quorate_core::parallel::{Parallel, Sequential};
-use quorate_core::rows::Rows;
+use quorate_core::rows::{Job, Rows};
 
 /// Runs jobs on one thread per processor. A single job runs on the calling thread.
 #[derive(Clone, Copy, Debug)]
@@ -72,8 +73,8 @@ impl<R: Rows + Sync> Rows for LongRead<'_, R> {
         self.rows.scan(from, to, visit);
     }
 
-    fn run_jobs(&self, count: usize, job: &(dyn Fn(&dyn Rows, usize) + Sync)) {
-        self.readers.map((0..count).collect(), &|number| job(self, number));
+    fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
+        self.readers.map((0..count).collect(), &|number| job(self, number))
     }
 
     fn is_abandoned(&self) -> bool {

@@ -24,7 +24,10 @@ use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::offline::{self, OfflineError, Reading, Stopped};
-use crate::snapshot_file::{DiskFile, FileError};
+use crate::snapshot_file::{Check, DiskFile, FileError};
+
+/// A restore reports its progress in about this many steps, because a report costs as much as writing a small row.
+const PROGRESS_STEPS: u64 = 10_000;
 
 /// The options of [`restore`]. (etcdutl: snapshot restore)
 #[derive(Clone, Debug)]
@@ -110,7 +113,7 @@ pub fn restore(
     if let Some(wal_dir) = options.wal_dir.as_ref().filter(|wal_dir| wal_dir.exists()) {
         return Err(RestoreError::WalDir(wal_dir.clone()));
     }
-    let file = open(options)?;
+    let (file, mut check) = open(options)?;
     let folders = [Some(target), options.wal_dir.as_ref()].into_iter().flatten();
     let created: Vec<&Path> =
         folders.flat_map(|folder| folder.ancestors().take_while(|path| is_missing(path))).collect();
@@ -119,7 +122,20 @@ pub fn restore(
     if part.exists() {
         fs::remove_dir_all(&part)?;
     }
-    let made = make(&file, options, &part, progress).and_then(|imported| {
+    let mut checked = Ok(());
+    let made = EtcdFile::open(file).map_err(RestoreError::from).and_then(|file| {
+        make(&file, options, &part, &mut |written, total| {
+            if let Some(check) = check.take_if(|check| check.is_finished()) {
+                checked = check.finish();
+            }
+            let next = if checked.is_ok() { progress(written, total) } else { ControlFlow::Break(()) };
+            check.take_if(|_| next.is_break());
+            next
+        })
+    });
+    // A wrong checksum explains any other error.
+    let checked = check.map_or(checked, Check::finish);
+    let made = checked.map_err(RestoreError::from).and(made).and_then(|imported| {
         fs::rename(part.join("member"), target.join("member"))?;
         fs::remove_dir(&part)?;
         sync_dir(target)?;
@@ -137,9 +153,14 @@ fn is_missing(path: &Path) -> bool {
     !path.as_os_str().is_empty() && !path.exists()
 }
 
-fn open(options: &Restore) -> Result<EtcdFile<DiskFile>, RestoreError> {
+/// Opens the source. Its checksum is verified while it is being read, unless there is none to verify.
+fn open(options: &Restore) -> Result<(DiskFile, Option<Check>), RestoreError> {
     let file = match options.file.is_dir() {
-        false if !options.skip_hash_check => DiskFile::open_checked(&options.file)?,
+        false if !options.skip_hash_check => {
+            let file = DiskFile::open(&options.file)?;
+            let check = file.start_check(&options.file)?;
+            return Ok((file, Some(check)));
+        }
         true if offline::is_quorate(&options.file) || offline::data_dir_of_state(&options.file).is_some() => {
             let source = Stopped::open(&options.file, Reading::default())?;
             source.check_restorable(false)?;
@@ -147,7 +168,7 @@ fn open(options: &Restore) -> Result<EtcdFile<DiskFile>, RestoreError> {
         }
         _ => offline::open(&options.file)?,
     };
-    Ok(EtcdFile::open(file)?)
+    Ok((file, None))
 }
 
 fn make(
@@ -163,11 +184,14 @@ fn make(
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
     plan.bump = options.bump;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
-    let mut written = 0;
+    let (mut written, mut next_report) = (0, 0);
     let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
-        if progress(written, file.bytes()).is_break() {
-            return Err(SnapshotError::Write("interrupted".to_owned()));
+        if written >= next_report {
+            next_report = written + file.bytes() / PROGRESS_STEPS;
+            if progress(written, file.bytes()).is_break() {
+                return Err(SnapshotError::Write("interrupted".to_owned()));
+            }
         }
         filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
     })?;

@@ -1,17 +1,19 @@
 //! Opens, locks and verifies snapshot files and etcd databases.
 
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _};
+use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use quorate_etcd::bolt::Source;
 use quorate_etcd::go;
-use quorate_etcd::snapshot::{CHECKSUM_BYTES, has_checksum};
+use quorate_etcd::snapshot::{CHECKSUM_BYTES, Checksum, has_checksum};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use sha2::{Digest as _, Sha256};
 
 use crate::datadir::FlockGuard;
 
@@ -111,23 +113,54 @@ impl DiskFile {
     /// # Errors
     /// The file cannot be read, or its checksum is missing or wrong.
     pub fn open_checked(path: &Path) -> Result<Self, FileError> {
-        let mut opened = Self::open(path)?;
-        let Some(expected) = opened.checksum else { return Err(FileError::Unchecked) };
-        let found = opened.digest().map_err(|error| FileError::Io { path: path.to_owned(), error })?;
-        if found == expected { Ok(opened) } else { Err(FileError::Checksum { expected, found }) }
+        let opened = Self::open(path)?;
+        opened.start_check(path)?.finish()?;
+        Ok(opened)
     }
 
-    fn digest(&mut self) -> io::Result<[u8; CHECKSUM_BYTES]> {
-        let (mut digest, mut buffer) = (Sha256::new(), vec![0; 1 << 20]);
-        self.file.0.rewind()?;
-        let mut rest = (&self.file.0).take(self.bytes);
-        loop {
-            match rest.read(&mut buffer)? {
-                0 => return Ok(digest.finalize().into()),
-                read => digest.update(&buffer[..read]),
-            }
-        }
+    /// Starts to verify the checksum on another thread. `path` is the path with which the file was opened.
+    pub(crate) fn start_check(&self, path: &Path) -> Result<Check, FileError> {
+        let expected = self.checksum.ok_or(FileError::Unchecked)?;
+        let (path, bytes, wanted) = (path.to_owned(), self.bytes, Arc::new(()));
+        let io = |error, path: &Path| FileError::Io { path: path.to_owned(), error };
+        let (file, caller) = (self.file.0.try_clone().map_err(|error| io(error, &path))?, Arc::downgrade(&wanted));
+        let name = path.clone();
+        let check = move || match digest(&file, bytes, &caller).map_err(|error| io(error, &name))? {
+            found if found == expected => Ok(()),
+            found => Err(FileError::Checksum { expected, found }),
+        };
+        let thread = thread::Builder::new().name("quorate-check".to_owned()).spawn(check);
+        Ok(Check { thread: thread.map_err(|error| io(error, &path))?, _wanted: wanted })
     }
+}
+
+/// A running verification of a file's checksum. Dropping it stops the verification.
+pub(crate) struct Check {
+    thread: JoinHandle<Result<(), FileError>>,
+    _wanted: Arc<()>,
+}
+
+impl Check {
+    pub(crate) fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Waits for the result.
+    pub(crate) fn finish(self) -> Result<(), FileError> {
+        self.thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
+
+/// Returns the checksum of the first `bytes` of `file`. Stops once `caller` has no strong reference.
+fn digest(file: &File, bytes: u64, caller: &Weak<()>) -> io::Result<[u8; CHECKSUM_BYTES]> {
+    const PIECE_BYTES: usize = 256 << 10;
+    let (mut checksum, mut buffer) = (Checksum::default(), vec![0; PIECE_BYTES]);
+    for offset in (0..bytes).step_by(PIECE_BYTES).take_while(|_| caller.strong_count() > 0) {
+        buffer.truncate(usize::try_from(bytes - offset).unwrap_or(PIECE_BYTES));
+        file.read_exact_at(&mut buffer, offset)?;
+        checksum.update(&buffer);
+    }
+    Ok(checksum.finish())
 }
 
 impl Source for DiskFile {

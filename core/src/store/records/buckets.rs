@@ -6,8 +6,7 @@ use alloc::vec::Vec;
 
 use super::super::index::Newest;
 use super::super::rows::{leb128, take_leb128};
-use super::finder::Finder;
-use crate::tree::{Numbers as _, common};
+use crate::tree::{Finder, Numbers as _, common};
 
 /// The number of entries that a bucket should have.
 const ENTRIES: u64 = 4096;

@@ -102,6 +102,8 @@ struct Element {
     flags: u32,
     key: Bytes,
     value: Bytes,
+    /// The position of the value in its page.
+    value_start: usize,
 }
 
 struct Meta {
@@ -179,7 +181,8 @@ impl<S: Source> Reader<S> {
 
     /// Walks `bucket` in order of its keys.
     pub fn walk(&self, bucket: &Bucket) -> Cursor<'_, S> {
-        Cursor { reader: self, start: Some(bucket.root.clone()), path: Vec::new(), last: None }
+        let is_inline = matches!(bucket.root, Root::Inline(_));
+        Cursor { reader: self, start: Some(bucket.root.clone()), path: Vec::new(), last: None, is_inline }
     }
 
     /// The value of `key` in `bucket`.
@@ -373,7 +376,9 @@ pub struct Cursor<'a, S> {
     start: Option<Root>,
     /// From the root down: pages, and the next element of each.
     path: Vec<(Page, usize)>,
-    last: Option<Bytes>,
+    last: Option<Vec<u8>>,
+    /// Whether the bucket is stored within a value of the root.
+    is_inline: bool,
 }
 
 impl<S: Source> Cursor<'_, S> {
@@ -383,12 +388,16 @@ impl<S: Source> Cursor<'_, S> {
     /// The file is damaged at this position, or the bucket contains a nested bucket.
     #[allow(clippy::should_implement_trait, reason = "an iterator would go on after an error")]
     pub fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, BoltError> {
-        match self.element()? {
-            Some((page, element)) if element.flags & IS_BUCKET != 0 => {
-                Err(damaged(page, "found a nested bucket, which etcd does not use"))
-            }
-            found => Ok(found.map(|(_, element)| (element.key, element.value))),
+        Ok(self.next_located()?.map(|(key, value, _)| (key, value)))
+    }
+
+    /// Returns the next key, its value, and the value's offset in the file unless the bucket is inline.
+    pub(crate) fn next_located(&mut self) -> Result<Option<(Bytes, Bytes, Option<u64>)>, BoltError> {
+        let Some((page, Element { flags, key, value, value_start })) = self.element()? else { return Ok(None) };
+        if flags & IS_BUCKET != 0 {
+            return Err(damaged(page, "found a nested bucket, which etcd does not use"));
         }
+        Ok(Some((key, value, (!self.is_inline).then(|| page * self.reader.page_bytes + value_start as u64))))
     }
 
     /// The next element and its page.
@@ -411,13 +420,16 @@ impl<S: Source> Cursor<'_, S> {
                 self.path.push((child, 0));
                 continue;
             }
+            let value_start = slot.value.start;
             let (key, value) = (self.reader.part(page, slot.key)?, self.reader.part(page, slot.value)?);
-            let element = Element { flags: slot.flags, key, value };
-            if self.last.as_ref().is_some_and(|last| *last >= element.key) {
+            let element = Element { flags: slot.flags, key, value, value_start };
+            if self.last.as_ref().is_some_and(|last| **last >= *element.key) {
                 return Err(damaged(id, "the keys are not in ascending order"));
             }
             // A copy: the key must not keep its whole page.
-            self.last = Some(Bytes::copy_from_slice(&element.key));
+            let last = self.last.get_or_insert_default();
+            last.clear();
+            last.extend_from_slice(&element.key);
             return Ok(Some((id, element)));
         }
         Ok(None)

@@ -359,6 +359,7 @@ impl Node {
         self.last.extend_from_slice(key);
         if is_rendered {
             assert!(element.key_bytes == key.len() && element.value_bytes == value.len(), "{element:?} of {key:?}");
+            self.data.reserve(PAGE_BYTES.saturating_sub(self.data.len()));
             self.data.extend_from_slice(key);
             self.data.extend_from_slice(value);
         }

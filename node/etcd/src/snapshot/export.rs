@@ -7,20 +7,22 @@
 //! piece has been taken.
 
 use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{Permission, local_hash};
 use quorate_core::parallel::Parallel;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
-use quorate_core::store::{AuthState, Change, ChangeSize, ChangeWindow, LeaseRecord, User, View};
+use quorate_core::store::{AuthState, Change, ChangeSize, ChangeWindow, LeaseRecord, User, ValueParts, View};
 use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
 use quorate_member::budget::{Budget, Charge, Client, Lane};
 use quorate_member::wire::response;
-use sha2::{Digest as _, Sha256};
 
-use super::{LeaseValue, names, revision_key};
+use super::{Checksum, LeaseValue, names, revision_key};
 use crate::bolt::{Bound, Plan, Writer};
 
 /// A snapshot file that is being written.
@@ -33,9 +35,13 @@ pub struct Export<R> {
     phase: Phase,
     /// The [bump mark](View::bump_mark), until it is written.
     bump_mark: Option<Revision>,
-    digest: Sha256,
+    checksum: Checksum,
+    /// The latest piece, if `checksum` does not include it yet.
+    unhashed: Bytes,
     /// The changes that are being read ahead, and the charge for their memory.
     window: Option<(ChangeWindow, Charge)>,
+    /// The division of the values, once a window has needed it.
+    parts: Option<Arc<ValueParts>>,
     /// The memory that a window of all changes would need.
     history_bytes: u64,
 }
@@ -98,7 +104,8 @@ impl<R: Rows> Export<R> {
         let mut writer = Writer::new(plan);
         before_keys(&mut writer, &buckets, bound);
         let phase = Phase::Keys(FIRST.0, FIRST.1);
-        Self { view, rows, buckets, plan, writer, phase, bump_mark, digest: Sha256::new(), window: None, history_bytes }
+        let (checksum, unhashed, window, parts) = Default::default();
+        Self { view, rows, buckets, plan, writer, phase, bump_mark, checksum, unhashed, window, parts, history_bytes }
     }
 
     /// The file's length without its checksum.
@@ -121,26 +128,51 @@ impl<R: Rows> Export<R> {
         self.next_piece_from(|view, rows, from| view.changes_in_parallel(rows, from, parallel))
     }
 
-    /// Returns the next piece, and reads ahead in large windows that are charged to `client`. While the budget has no room
-    /// for a window, this reads one page at a time, so a backup never waits for memory.
+    /// Returns the next piece, and reads ahead in large windows that are charged to `client`. The previous piece is hashed
+    /// meanwhile, because SHA-256 is slow on a CPU without instructions for it.
     pub(super) fn next_piece_within(
         &mut self,
         budget: &Budget,
         client: &Client,
-        parallel: &impl Parallel,
-    ) -> Option<Vec<u8>>
+        parallel: &(impl Parallel + Sync),
+    ) -> Option<Bytes>
+    where
+        R: Send + Sync,
+    {
+        enum Job<'a, R> {
+            Render(&'a mut Export<R>),
+            Hash(&'a mut Checksum, Bytes),
+        }
+        let (mut checksum, unhashed) = (take(&mut self.checksum), take(&mut self.unhashed));
+        let jobs = vec![Job::Render(self), Job::Hash(&mut checksum, unhashed)];
+        let run = |job| match job {
+            Job::Render(export) => export.render_within(budget, client, parallel),
+            Job::Hash(checksum, piece) => {
+                checksum.update(&piece);
+                None
+            }
+        };
+        let pages = parallel.map(jobs, &run).swap_remove(0).map(Bytes::from);
+        (self.checksum, self.unhashed) = (checksum, pages.clone().unwrap_or_default());
+        pages.or_else(|| self.last_piece().map(Bytes::from))
+    }
+
+    /// Renders the next pages. While the budget has no room for a window, this reads one page of changes at a time, so a
+    /// backup never waits for memory.
+    fn render_within(&mut self, budget: &Budget, client: &Client, parallel: &impl Parallel) -> Option<Vec<u8>>
     where
         R: Sync,
     {
         let share = budget.limits().capacity(Lane::LargeReplies) / WINDOWS_PER_LANE;
         let bytes = share.min(self.history_bytes).min(WINDOW_BYTES_MAX);
         let mut current = self.window.take();
-        let piece = self.next_piece_from(|view, rows, from| {
+        let parts = Arc::clone(self.parts.get_or_insert_with(|| Arc::new(ValueParts::new(&self.view))));
+        let piece = self.render(|view, rows, from| {
             let open = || {
                 let mut charge = budget.try_charge(client, Lane::LargeReplies, bytes)?;
                 // A receiver that stalls must not keep other calls waiting for this memory.
                 charge.expose(bytes);
-                Some((ChangeWindow::new(view, rows, from, usize::try_from(bytes).ok()?), charge))
+                Some((ChangeWindow::new(view, rows, &parts, from, usize::try_from(bytes).ok()?), charge))
             };
             let Some((mut window, charge)) = current.take().or_else(open) else {
                 return view.changes_in_parallel(rows, from, parallel);
@@ -159,7 +191,20 @@ impl<R: Rows> Export<R> {
         }
     }
 
-    fn next_piece_from(&mut self, mut read: impl FnMut(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
+    fn next_piece_from(&mut self, read: impl FnMut(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
+        self.checksum.update(&take(&mut self.unhashed));
+        self.render(read).inspect(|pages| self.checksum.update(pages)).or_else(|| self.last_piece())
+    }
+
+    /// Returns the checksum, once. All pages must have been hashed.
+    fn last_piece(&mut self) -> Option<Vec<u8>> {
+        let is_due = matches!(std::mem::replace(&mut self.phase, Phase::End), Phase::Checksum);
+        is_due.then(|| take(&mut self.checksum).finish().to_vec())
+    }
+
+    /// Returns the next pages of the file, or `None` if only the checksum is left.
+    fn render(&mut self, mut read: impl FnMut(&View, &R, (Revision, u32)) -> Page) -> Option<Vec<u8>> {
+        let mut message = Vec::new();
         loop {
             self.phase = match self.phase {
                 Phase::Keys(main, sub) => {
@@ -167,7 +212,9 @@ impl<R: Rows> Export<R> {
                     for change in changes {
                         self.write_bump_mark_if(|mark| mark < change.kv.mod_revision);
                         let key = revision_key(change.kv.mod_revision, change.sub, change.deleted);
-                        self.writer.put(&key, &value(change));
+                        message.clear();
+                        value(change).encode_raw(&mut message);
+                        self.writer.put(&key, &message);
                     }
                     self.write_bump_mark_if(|_| next.is_none());
                     next.map_or(Phase::FreePages, |(main, sub)| Phase::Keys(main, sub))
@@ -178,15 +225,10 @@ impl<R: Rows> Export<R> {
                     self.writer.finish();
                     Phase::Checksum
                 }
-                Phase::Checksum => {
-                    self.phase = Phase::End;
-                    return Some(self.digest.finalize_reset().to_vec());
-                }
-                Phase::End => return None,
+                Phase::Checksum | Phase::End => return None,
             };
             let piece = self.writer.take();
             if !piece.is_empty() {
-                self.digest.update(&piece);
                 return Some(piece);
             }
         }
@@ -197,7 +239,7 @@ const FIRST: (Revision, u32) = (Revision(0), 0);
 /// A window takes at most one part in this many of the budget for large replies.
 const WINDOWS_PER_LANE: u64 = 4;
 /// The maximum memory of a window.
-const WINDOW_BYTES_MAX: u64 = 256 << 20;
+const WINDOW_BYTES_MAX: u64 = 512 << 20;
 /// The number of free pages in one piece.
 const PIECE_PAGES: u64 = 256;
 /// The length of the [`revision_key`] of a put.
@@ -292,7 +334,7 @@ fn auth(view: &View, buckets: &mut Buckets) {
     buckets.insert(names::AUTH_ROLES, roles.into_iter().map(role).collect());
 }
 
-pub(super) fn value(change: Change) -> Vec<u8> {
+pub(super) fn value(change: Change) -> mvccpb::KeyValue {
     let kv = change.kv;
     let number = |revision: Revision| if change.deleted { 0 } else { revision.0 };
     mvccpb::KeyValue {
@@ -303,10 +345,9 @@ pub(super) fn value(change: Change) -> Vec<u8> {
         value: kv.value.0,
         lease: kv.lease.map_or(0, |lease| lease.0),
     }
-    .encode_to_vec()
 }
 
-/// Returns an upper bound on the length of a change's [`value`]. Each field that is present has a tag of one byte.
+/// Returns an upper bound on the length of a change's encoded [`value`]. Each field that is present has a tag of one byte.
 pub(super) fn value_bytes_max(size: ChangeSize) -> usize {
     /// The length of a negative number's encoding.
     const NUMBER_BYTES_MAX: usize = 10;

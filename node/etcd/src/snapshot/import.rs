@@ -1,5 +1,6 @@
 //! Reads a store's history from a snapshot file of Quorate or etcd, or from the database in etcd's data directory.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
 use prost::Message as _;
@@ -10,6 +11,7 @@ use quorate_core::store::{AuthState, Change, History, Import, ImportError, Lease
 use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, v2};
 use quorate_member::wire::request;
 
+use super::locations::{Location, Locations};
 use super::{LeaseValue, names, parse_revision_key, revision_key};
 use crate::bolt::{BoltError, Bucket, Reader, Source};
 use crate::etcd_dir::{DatabaseInfo, parse_learners, parse_member};
@@ -51,6 +53,10 @@ pub(super) fn malformed(bucket: &[u8], key: &[u8], reason: impl Into<String>) ->
 pub struct EtcdFile<S> {
     pub(super) reader: Reader<S>,
     pub(super) keys: Bucket,
+    /// Whether an import has been planned, so that the next pass over the history should fill `puts`.
+    is_importing: Cell<bool>,
+    /// The positions of the puts in the file.
+    puts: OnceCell<Locations>,
 }
 
 impl<S: Source> EtcdFile<S> {
@@ -61,7 +67,7 @@ impl<S: Source> EtcdFile<S> {
     pub fn open(source: S) -> Result<Self, SnapshotError> {
         let reader = Reader::open(source)?;
         let keys = reader.bucket(names::KEY)?.ok_or_else(|| SnapshotError::Foreign("key".to_owned()))?;
-        Ok(Self { reader, keys })
+        Ok(Self { reader, keys, is_importing: Cell::new(false), puts: OnceCell::new() })
     }
 
     /// Returns everything that an import needs except the history, for a log that starts after entry `index` of `term`.
@@ -69,6 +75,7 @@ impl<S: Source> EtcdFile<S> {
     /// # Errors
     /// Part of the file is malformed.
     pub fn import(&self, index: LogIndex, term: Term) -> Result<Import, SnapshotError> {
+        self.is_importing.set(true);
         let (leases, alarms, auth) = (self.leases()?, self.alarms()?, self.auth()?);
         Ok(Import { leases, alarms, auth, floor: self.floor()?, bump: 0, index, term })
     }
@@ -286,16 +293,28 @@ impl<S: Source> History for EtcdFile<S> {
     type Error = SnapshotError;
 
     fn changes(&self, visit: &mut dyn FnMut(Change) -> Result<(), SnapshotError>) -> Result<(), SnapshotError> {
-        let mut cursor = self.reader.walk(&self.keys);
-        while let Some((key, value)) = cursor.next()? {
-            visit(change(&key, value)?)?;
+        let (mut cursor, mut puts) = (self.reader.walk(&self.keys), Vec::new());
+        let locates = self.is_importing.get() && self.puts.get().is_none();
+        while let Some((key, value, offset)) = cursor.next_located()? {
+            let bytes = u32::try_from(value.len()).expect("the reader limits values");
+            let change = change(&key, value)?;
+            if let Some(offset) = offset.filter(|_| locates && !change.deleted) {
+                puts.push(Location { main: change.kv.mod_revision, sub: change.sub, bytes, offset });
+            }
+            visit(change)?;
+        }
+        if locates {
+            self.puts.get_or_init(|| Locations::new(puts));
         }
         Ok(())
     }
 
     fn value(&self, revision: Revision, sub: u32) -> Result<Blob, SnapshotError> {
         let key = revision_key(revision, sub, false);
-        let value = self.reader.get(&self.keys, &key)?;
+        let value = match self.puts.get().and_then(|puts| puts.get(revision, sub)) {
+            Some(put) => Some(self.source().read(put.offset, put.bytes as usize).map_err(BoltError::Io)?),
+            None => self.reader.get(&self.keys, &key)?,
+        };
         let value = value.ok_or_else(|| malformed(names::KEY, &key, "a scan finds the key, but a lookup does not"))?;
         Ok(change(&key, value)?.kv.value)
     }

@@ -87,7 +87,7 @@ impl<S: Rows> SnapshotStream<S> {
         &mut self,
         budget: &Budget,
         client: &Client,
-        parallel: &impl Parallel,
+        parallel: &(impl Parallel + Sync),
     ) -> Option<pb::SnapshotResponse>
     where
         S: Send + Sync,
@@ -95,9 +95,9 @@ impl<S: Rows> SnapshotStream<S> {
         self.next_message_from(|export| export.next_piece_within(budget, client, parallel))
     }
 
-    fn next_message_from(
+    fn next_message_from<P: Into<Bytes>>(
         &mut self,
-        next_piece: impl FnOnce(&mut Export<Pinned<S>>) -> Option<Vec<u8>>,
+        next_piece: impl FnOnce(&mut Export<Pinned<S>>) -> Option<P>,
     ) -> Option<pb::SnapshotResponse> {
         if self.rest.is_empty() {
             self.rest = next_piece(&mut self.export)?.into();

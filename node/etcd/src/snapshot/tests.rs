@@ -143,6 +143,38 @@ fn a_backup_is_the_same_with_any_budget() {
     }
 }
 
+/// The history is long enough for several jobs of a hash, parts of a window and chunks of an import.
+#[test]
+#[ignore = "slow: writes a long history"]
+fn a_long_history_has_the_same_hash_in_the_store_in_its_backup_and_after_a_restore() {
+    use quorate_member::budget::{Budget, Client, Limits};
+
+    let mut member = Member::new();
+    for n in 0..150_000_usize {
+        let key = format!("k{}", n * 7919 % 40_009);
+        member.put(&key, &vec![n.to_le_bytes()[0]; n % 50], None);
+        if n % 11 == 0 {
+            member.delete(&key);
+        }
+    }
+    member.put(&"k".repeat(70_000), b"long", None);
+    member.apply(Command::Compact { revision: Revision(50_000) });
+    let position = RaftPosition { applied: member.store.applied().0, term: Term(3), voters: vec![NodeId(7)] };
+    let (budget, client) = (Budget::new(Limits::new(32 << 20)), Client::new(1));
+    let mut export = Export::new(member.store.view(), &member.rows, &position);
+    let pieces = std::iter::from_fn(|| export.next_piece_within(&budget, &client, &quorate_core::parallel::Sequential));
+    let mut file = Bytes::from(pieces.collect::<Vec<_>>().concat());
+    let checksum = file.split_off(file.len() - CHECKSUM_BYTES);
+    assert_eq!(checksum, Sha256::digest(&file).to_vec());
+    let (_, again) = restored(&file).unwrap();
+    for revision in [None, Some(Revision(50_000)), Some(Revision(120_000))] {
+        let expected = EtcdFile::open(file.clone()).unwrap().hash_kv(revision).unwrap();
+        for it in [&member, &again] {
+            assert_eq!(it.store.view().hash_kv(&it.rows, revision), Ok(expected));
+        }
+    }
+}
+
 #[test]
 fn long_keys_values_and_names_survive_their_file() {
     let mut member = Member::new();
@@ -278,7 +310,7 @@ fn no_change_is_longer_than_its_bound() {
         (changes, next) = view.changes(&member.rows, from, true);
         for change in changes {
             let bound = bounds.remove(&change.kv.mod_revision).unwrap();
-            let bytes = export::value(change).len();
+            let bytes = export::value(change).encoded_len();
             assert!((bytes..bytes + 5).contains(&bound), "a bound of {bound} for {bytes} bytes");
         }
     }

@@ -6,14 +6,17 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::tree::{WINDOW_BYTES, common, window};
+use super::common;
+use super::sorter::{WINDOW_BYTES, window};
 
-pub(super) struct Finder {
+#[derive(Debug)]
+pub(crate) struct Finder {
     /// The root comes first.
     nodes: Vec<Node>,
 }
 
 /// Consecutive keys, without the bytes that the node's ancestors have examined.
+#[derive(Debug)]
 struct Node {
     /// The prefix that all keys share.
     shared: Vec<u8>,
@@ -26,7 +29,7 @@ struct Node {
 
 impl Finder {
     /// `keys` must be strictly ascending.
-    pub(super) fn new(keys: &[Vec<u8>]) -> Self {
+    pub(crate) fn new(keys: &[Vec<u8>]) -> Self {
         // For each node, the positions of its keys and the number of bytes that its ancestors examine.
         let (mut nodes, mut planned) = (Vec::new(), vec![(0..keys.len(), 0)]);
         while let Some((range, depth)) = planned.get(nodes.len()).cloned() {
@@ -50,7 +53,7 @@ impl Finder {
     }
 
     /// Returns the number of keys that are less than or equal to `key`.
-    pub(super) fn count_through(&self, mut key: &[u8]) -> usize {
+    pub(crate) fn count_through(&self, mut key: &[u8]) -> usize {
         let mut node = &self.nodes[0];
         loop {
             let Node { shared, windows, groups } = node;
