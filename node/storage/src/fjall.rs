@@ -34,6 +34,7 @@ use quorate_system::memory::Memory;
 
 use self::damage::failed;
 use self::engine::Engine;
+pub use self::filling::FjallFilling;
 use self::folder::{HeldTables, clean, remove, sync_generation};
 use self::shared::{Pinned, Shared};
 use self::workers::Workers;
@@ -46,6 +47,7 @@ mod damage;
 mod defragment;
 mod dropper;
 mod engine;
+mod filling;
 mod folder;
 mod merge;
 mod pacing;
@@ -64,8 +66,8 @@ mod workers;
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The maximum size of a write buffer in bytes, and the size of a merged table. Larger buffers make merges rewrite
-    /// each row less often, but use more memory and lengthen the log replay at startup. Buffers therefore stay smaller
-    /// while the tables hold little data.
+    /// each row less often, but use more memory and lengthen the log replay at startup. Buffers stay smaller
+    /// in a small store that has had many deletes, or whose disk has little free space.
     pub memtable_bytes: u64,
     /// The size of fjall's block cache in bytes. The cache of single rows takes another half of this size, and write
     /// buffers of up to twice this size stay in memory after their flush.
@@ -74,7 +76,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { memtable_bytes: 32 << 20, cache_bytes: 32 << 20 }
+        Self { memtable_bytes: 40 << 20, cache_bytes: 32 << 20 }
     }
 }
 
@@ -90,18 +92,17 @@ impl Options {
     }
 }
 
-/// A bulk load writes one table for this many bytes of rows.
-const FILL_BYTES: u64 = 32 << 20;
-/// Level 0 and the level below it hold this many write buffers, even if all their rows have been deleted.
-const SLACK_BUFFERS: u64 = 2 * engine::LEVEL_0_TABLES as u64;
+/// The row cache has the size of the block cache divided by this number.
+const ROW_CACHE_PART: u64 = 2;
+/// Level 0 holds about this many write buffers, even if all their rows have been deleted.
+const SLACK_BUFFERS: u64 = engine::LEVEL_0_TABLES as u64 + 2;
 
 /// The generations in one directory, `<data-dir>/member/kv`.
 #[derive(Debug)]
 pub struct FjallBackends {
     folder: PathBuf,
     options: Options,
-    /// Overrides the size of the row cache that follows from `options`.
-    row_cache_bytes: Option<u64>,
+    row_cache_bytes: u64,
     /// Open generations, and snapshots of them that readers still hold.
     open: Vec<(Generation, Weak<Shared>)>,
 }
@@ -114,7 +115,8 @@ impl FjallBackends {
     pub fn new(folder: &Path, options: Options) -> Result<Self, BackendError> {
         fs::create_dir_all(folder).map_err(failed)?;
         sync_dir(folder.parent().unwrap_or(folder)).map_err(failed)?;
-        Ok(Self { folder: folder.to_owned(), options, row_cache_bytes: None, open: Vec::new() })
+        let row_cache_bytes = options.cache_bytes / ROW_CACHE_PART;
+        Ok(Self { folder: folder.to_owned(), options, row_cache_bytes, open: Vec::new() })
     }
 
     /// Adapts the write buffers and the caches to `memory`. Only the row cache grows, because the operating system already
@@ -122,7 +124,7 @@ impl FjallBackends {
     pub(crate) fn sized_for(mut self, memory: Memory) -> Self {
         let Options { memtable_bytes, cache_bytes } = self.options;
         self.options = Options { memtable_bytes: memory.scale(memtable_bytes), cache_bytes: memory.scale(cache_bytes) };
-        self.row_cache_bytes = Some(memory.cache_bytes(cache_bytes / shared::ROW_CACHE_PART));
+        self.row_cache_bytes = memory.cache_bytes(self.row_cache_bytes);
         self
     }
 
@@ -160,11 +162,7 @@ impl Backends for FjallBackends {
         sync_generation(&path).map_err(failed)?;
         sync_dir(&self.folder).map_err(failed)?;
         let found = HeldTables::new(&path); // fjall deletes what an interrupted merge left, which may be gigabytes.
-        let mut shared = Shared::open(&path, self.options)?;
-        if let Some(bytes) = self.row_cache_bytes {
-            shared.cache = cache::RowCache::new(bytes);
-        }
-        let shared = Arc::new(shared);
+        let shared = Arc::new(Shared::open(&path, self.options, self.row_cache_bytes)?);
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
         for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {
@@ -191,7 +189,7 @@ impl Backends for FjallBackends {
             }
         }
         let engine = Engine::open(&path, self.options, fd_limits::budget().tables, None).map_err(failed)?;
-        Ok(FjallFilling { engine, path, target, rows: Vec::new(), bytes: 0 })
+        Ok(FjallFilling::new(engine, self.options, path, target))
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
@@ -387,54 +385,6 @@ impl FjallSnapshot {
     fn unreadable(&self, error: &fjall::Error) -> ! {
         damage::note_fatal(&self.handle.shared().folder.path, error);
         panic!("the backend cannot be read: {error}")
-    }
-}
-
-/// A generation that is being filled, under another name until it is complete.
-pub struct FjallFilling {
-    engine: Engine,
-    path: PathBuf,
-    target: PathBuf,
-    /// The rows for the next ingestion, and their size.
-    rows: Vec<(fjall::Slice, fjall::Slice)>,
-    bytes: u64,
-}
-
-impl std::fmt::Debug for FjallFilling {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("FjallFilling").field(&self.path).finish()
-    }
-}
-
-impl FjallFilling {
-    /// Writes the collected rows to a table. fjall moves it to the last level without a merge, because it overlaps no
-    /// other table.
-    fn ingest(&mut self) -> fjall::Result<()> {
-        self.bytes = 0;
-        if self.rows.is_empty() {
-            return Ok(());
-        }
-        let mut ingestion = self.engine.rows.start_ingestion()?;
-        self.rows.drain(..).try_for_each(|(key, value)| ingestion.write(key, value))?;
-        ingestion.finish()
-    }
-}
-
-impl Filling for FjallFilling {
-    fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
-        assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
-        self.bytes += (key.len() + value.len()) as u64;
-        self.rows.push((key.into(), value.into()));
-        if self.bytes >= FILL_BYTES { self.ingest().map_err(failed) } else { Ok(()) }
-    }
-
-    fn finish(mut self) -> Result<(), BackendError> {
-        self.ingest().map_err(failed)?;
-        let Self { engine, path, target, .. } = self;
-        drop(engine);
-        sync_generation(&path).map_err(failed)?;
-        fs::rename(&path, &target).map_err(failed)?;
-        sync_dir(target.parent().expect("generations are in a folder")).map_err(failed)
     }
 }
 

@@ -73,7 +73,7 @@ fn kept_bytes(shared: &Shared) -> fjall::Result<u64> {
     for row in oldest.range(&shared.engine.rows, (Bound::Unbounded, Bound::Unbounded)).into_iter().flatten() {
         let (key, value) = row.into_inner()?;
         bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
-        if pacer.row(key.len() + value.len()).is_err() {
+        if pacer.row(key.len() + value.len(), |_| 1).is_err() {
             break;
         }
     }

@@ -19,8 +19,9 @@ use super::folder::TableFiles;
 const KEYSPACE: &str = "rows";
 
 /// fjall merges level 0 into the next level once it has this many tables. Each such merge rewrites the whole next
-/// level, because every write buffer has rows from both ends of the key space.
-pub(super) const LEVEL_0_TABLES: u8 = 8;
+/// level, because every write buffer has rows from both ends of the key space. A higher number makes reads slower, and
+/// fjall delays its own writes from 20 tables on.
+pub(super) const LEVEL_0_TABLES: u8 = 14;
 /// The size of a table's blocks. Four times fjall's default, because lists and startup scan many rows.
 const BLOCK_BYTES: u32 = 16 << 10;
 /// A key that no row has.

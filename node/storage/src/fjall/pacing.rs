@@ -15,7 +15,7 @@ use quorate_system::priority;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
 use super::folder::TableFiles;
-use super::progress::Progress;
+use super::progress::{Progress, State};
 
 /// Tables are synced in pieces of this many bytes, so that a sync of the log waits for one piece and not a whole table.
 const PIECE_BYTES: usize = 2 << 20;
@@ -45,8 +45,8 @@ impl Pacer {
     }
 
     /// Counts a row of this many `bytes`. At the end of a piece, if there were commits meanwhile, it syncs the piece
-    /// and pauses for as long as the piece took. It does neither if commits would soon have to wait.
-    pub(super) fn row(&mut self, bytes: usize) -> Result<(), Closing> {
+    /// and pauses for `rest` times as long as the piece took. It does neither if commits would soon have to wait.
+    pub(super) fn row(&mut self, bytes: usize, rest: fn(&State) -> u32) -> Result<(), Closing> {
         self.bytes += bytes;
         if self.bytes < PIECE_BYTES {
             return Ok(());
@@ -57,7 +57,8 @@ impl Pacer {
             for id in self.files.list().into_iter().rev().take(2) {
                 let _ = File::open(self.files.path(id)).and_then(|file| file.sync_data());
             }
-            self.progress.wait_for(self.begun.elapsed().min(PAUSE_MAX), |state| state.is_behind());
+            let pause = self.begun.elapsed() * rest(&self.progress.state());
+            self.progress.wait_for(pause.min(PAUSE_MAX), |state| state.is_behind());
         }
         (self.bytes, self.begun, self.commits) = (0, Instant::now(), self.progress.commits());
         if self.progress.state().is_closing { Err(Closing) } else { Ok(()) }
@@ -132,7 +133,7 @@ impl CompactionFilter for Merge {
         if self.pacer.bytes + bytes >= PIECE_BYTES {
             self.wait_for_space();
         }
-        if self.pacer.row(bytes).is_err() {
+        if self.pacer.row(bytes, State::merge_rest).is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits
             // after the error.
             SILENCE.set(Some(tracing::subscriber::set_default(NoSubscriber::new())));

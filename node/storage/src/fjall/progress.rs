@@ -36,6 +36,8 @@ pub(super) struct State {
     pub(super) backlog_runs: usize,
     pub(super) is_merging: bool,
     pub(super) is_defragmenting: bool,
+    /// Whether the disk lacks the room for large write buffers and for slow merges.
+    pub(super) is_disk_tight: bool,
     /// Whether a merge has replaced tables that may still be on disk.
     pub(super) has_replaced_tables: bool,
     /// Whether the running merge needs the space of those tables.
@@ -59,6 +61,18 @@ impl State {
     /// Whether commits will soon have to wait for flushes or merges.
     pub(super) fn is_behind(&self) -> bool {
         self.frozen - self.flushed > 1 || self.level_0_runs > RUNS_WHILE_MERGING_MAX / 2
+    }
+
+    /// Returns the length of a merge's pauses while clients are writing, as a multiple of its working time. A merge that takes
+    /// longer lets more runs collect in level 0, so the next merge rewrites the level below for more new rows. The pauses
+    /// shrink as the runs approach the number at which the store [is behind](State::is_behind).
+    pub(super) fn merge_rest(&self) -> u32 {
+        const RUNS_PER_REST: usize = 6;
+        const REST_MAX: usize = 3;
+        let spare_runs = (RUNS_WHILE_MERGING_MAX / 2).saturating_sub(self.level_0_runs);
+        let is_urgent = self.is_defragmenting || self.is_disk_tight;
+        let rest = if is_urgent { 1 } else { (spare_runs / RUNS_PER_REST).clamp(1, REST_MAX) };
+        u32::try_from(rest).expect("it is small")
     }
 
     /// Whether level 0 has room for another write buffer.

@@ -14,7 +14,7 @@ use quorate_system::fd_limits;
 use super::buffer::Buffer;
 use super::cache::RowCache;
 use super::damage::{self, failed};
-use super::engine::Engine;
+use super::engine::{Engine, LEVEL_0_TABLES};
 use super::folder::{Folder, TableFiles, free_bytes, free_space};
 use super::pacing::Merges;
 use super::progress::Progress;
@@ -25,12 +25,14 @@ use super::{BackendError, Options, scrub};
 
 /// Commits wait while this many write buffers are waiting to be flushed.
 const FROZEN_MAX: u64 = 3;
-/// A write buffer is flushed once the tables are at most this many times its size.
-const TABLES_PER_BUFFER: u64 = 8;
+/// A store is *growing* if fewer than one in this many of its writes since it was opened were deletes. It then gets write
+/// buffers of the maximum size, which need the fewest merges. Otherwise the buffers are sized so that a full level 0 is
+/// about as large as the other tables, because deleted rows stay on disk until level 0 is merged.
+const ROWS_PER_DELETE: u64 = 64;
+/// The disk is *tight* if its free space is below twice the size of the tables, plus this many write buffers.
+const SPARE_BUFFERS: u64 = 40;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
 const BUFFER_PART_MIN: u64 = 4;
-/// The row cache has the size of the block cache divided by this number.
-pub(super) const ROW_CACHE_PART: u64 = 2;
 /// Requested flushes are one millisecond apart for this many bytes of tables, up to [`FLUSH_INTERVAL_MAX`]. fjall
 /// starts a merge after a number of flushes, whatever their size, and a larger store makes that merge more expensive.
 const BYTES_PER_FLUSH_MILLISECOND: u64 = 100_000;
@@ -74,11 +76,14 @@ struct Writer {
     applied: LogIndex,
     /// The time at which the previous buffer was frozen.
     begun: Instant,
+    /// The number of all writes since the generation was opened, and the number of deletes among them.
+    written_rows: u64,
+    deleted_rows: u64,
 }
 
 impl Shared {
     /// Opens the prepared generation at `path`.
-    pub(super) fn open(path: &Path, options: Options) -> Result<Self, BackendError> {
+    pub(super) fn open(path: &Path, options: Options, row_cache_bytes: u64) -> Result<Self, BackendError> {
         let progress = Arc::new(Progress::default());
         let merges = Merges { progress: Arc::clone(&progress), files: TableFiles::of_generation(path) };
         let engine = Engine::open(path, options, fd_limits::budget().tables, Some(Arc::new(merges))).map_err(failed)?;
@@ -89,8 +94,14 @@ impl Shared {
         let shared = Self {
             history: Mutex::new(vec![Arc::downgrade(&stored)]),
             view: RwLock::new(Arc::new(View::of(stored))),
-            writer: Mutex::new(Writer { buffer: Buffer::default(), applied: LogIndex(0), begun: Instant::now() }),
-            cache: RowCache::new(options.cache_bytes / ROW_CACHE_PART),
+            writer: Mutex::new(Writer {
+                buffer: Buffer::default(),
+                applied: LogIndex(0),
+                begun: Instant::now(),
+                written_rows: 0,
+                deleted_rows: 0,
+            }),
+            cache: RowCache::new(row_cache_bytes),
             progress,
             snapshots,
             buffer_bytes_max: options.memtable_bytes,
@@ -145,7 +156,11 @@ impl Shared {
             earlier.get_or_init(|| Arc::clone(view));
             view.with_buffer(writer.buffer.clone())
         });
-        let enough = self.disk_bytes() / TABLES_PER_BUFFER;
+        writer.written_rows += writes.len() as u64;
+        writer.deleted_rows += writes.iter().filter(|write| write.value.is_none()).count() as u64;
+        let is_growing = writer.deleted_rows * ROWS_PER_DELETE < writer.written_rows;
+        let is_large = is_growing && !self.progress.state().is_disk_tight;
+        let enough = if is_large { u64::MAX } else { self.disk_bytes() / u64::from(LEVEL_0_TABLES) };
         writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
     }
 
@@ -229,7 +244,11 @@ impl Shared {
         let mut usage = self.usage.lock().expect("no holder panics");
         *usage = DiskUsage { free_bytes, table_bytes, transient_bytes, ..*usage };
         drop(usage);
-        self.progress.change(|state| state.set_level_0_runs(manifest.level_0_runs()));
+        let ample_bytes = self.buffer_bytes_max.saturating_mul(SPARE_BUFFERS).saturating_add(2 * table_bytes);
+        self.progress.change(|state| {
+            state.set_level_0_runs(manifest.level_0_runs());
+            state.is_disk_tight = free_bytes.is_some_and(|free| free < ample_bytes);
+        });
         Ok(manifest.number)
     }
 

@@ -294,21 +294,33 @@ fn a_snapshot_keeps_no_memory_of_what_is_written_later() {
 }
 
 #[test]
-fn write_buffers_grow_with_the_tables() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut backend = backend(folder.path(), SMALL);
-    let mut sizes = Vec::new();
-    for applied in 1..1000 {
-        let before = backend.handle.shared().latest().buffer.bytes();
-        backend.commit(LogIndex(applied), &[put(applied, vec![1; 100])]).unwrap();
-        if backend.handle.shared().latest().buffer.is_empty() {
-            sizes.push(before);
-            wait_durable(&backend, applied);
+fn write_buffers_grow_with_the_tables_unless_nothing_is_deleted() {
+    for (has_deletes, first_sizes) in [(true, 512..=1024), (false, 3584..=4096)] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backend = backend(folder.path(), SMALL);
+        let mut sizes = Vec::new();
+        for applied in 1..1000 {
+            let before = backend.handle.shared().latest().buffer.bytes();
+            let delete = (has_deletes && applied % 10 == 1).then(|| RowWrite { key: "gone".into(), value: None });
+            let writes: Vec<_> = delete.into_iter().chain([put(applied, vec![1; 100])]).collect();
+            backend.commit(LogIndex(applied), &writes).unwrap();
+            if backend.handle.shared().latest().buffer.is_empty() {
+                sizes.push(before);
+                wait_durable(&backend, applied);
+            }
         }
+        assert!(first_sizes.contains(&sizes[0]), "{sizes:?}");
+        assert!((3584..=4096).contains(&sizes[sizes.len() - 1]), "{sizes:?}");
     }
-    let (first, last) = (sizes[0], sizes[sizes.len() - 1]);
-    assert!((512..=1024).contains(&first), "{sizes:?}");
-    assert!((3584..=4096).contains(&last), "{sizes:?}");
+}
+
+#[test]
+fn merges_rest_less_as_level_0_fills() {
+    let rest = |level_0_runs, is_defragmenting| {
+        progress::State { level_0_runs, is_defragmenting, ..Default::default() }.merge_rest()
+    };
+    assert_eq!([0, 14, 20, 26, 200].map(|runs| rest(runs, false)), [3, 3, 2, 1, 1]);
+    assert_eq!(rest(0, true), 1);
 }
 
 fn bytes_on_disk(folder: &Path) -> u64 {

@@ -19,7 +19,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for readers of replaced tables. After it, the upkeep deletes the tables later.
 const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Replaced tables are left to the next merge if level 0 has this many runs, because fjall delays writes from 20 on.
-const RELEASE_RUNS_MAX: usize = 16;
+const RELEASE_RUNS_MAX: usize = 19;
 
 /// The threads of an open generation. Dropping this value stops them, and interrupts a long merge.
 pub(super) struct Workers {
@@ -81,7 +81,7 @@ fn ingest(shared: &Shared, frozen: &Frozen) -> fjall::Result<bool> {
             Some(value) => ingestion.write(write.key, value.0.clone())?,
             None => ingestion.write_tombstone(write.key)?,
         }
-        if pacer.row(write.key.len() + write.value.map_or(0, |value| value.len())).is_err() {
+        if pacer.row(write.key.len() + write.value.map_or(0, |value| value.len()), |_| 1).is_err() {
             return Ok(false);
         }
     }
