@@ -21,6 +21,8 @@ pub struct FileDisk {
     unlinked: Vec<File>,
     /// Whether syncing is enabled.
     syncs: bool,
+    /// The moving average of the sizes of writes.
+    write_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -35,9 +37,11 @@ struct OpenFile {
 /// first write to a reserved block. Without the zeros, the sync of every append would also wait for that journal, which
 /// takes 166 µs instead of 97 µs on ext4.
 const ZEROS: usize = 1 << 20;
-/// A write of more than this many bytes is not padded. If such writes continue, the zeros would double the bytes that
-/// the disk writes, which takes longer than the journal.
-const PADDED_BYTES_MAX: usize = 128 << 10;
+/// Writes are not padded while their recent average exceeds this many bytes. The zeros would double the bytes that the disk
+/// writes, which then takes longer than the journal.
+const PADDED_BYTES_MAX: usize = 16 << 10;
+/// Each write has a weight of one in this many in that average.
+const AVERAGED_WRITES: usize = 8;
 
 impl FileDisk {
     /// Opens the directory `folder`. If it does not exist, it is created durably.
@@ -47,7 +51,7 @@ impl FileDisk {
     pub fn new(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         sync_dir(folder.parent().unwrap_or(folder))?;
-        Ok(Self { folder: folder.to_owned(), open: BTreeMap::new(), unlinked: Vec::new(), syncs: true })
+        Ok(Self { folder: folder.to_owned(), open: BTreeMap::new(), unlinked: Vec::new(), syncs: true, write_bytes: 0 })
     }
 
     /// Disables syncing unless `syncs` is true. Without syncing, a power loss may lose acknowledged writes. (etcd:
@@ -146,12 +150,14 @@ impl Disk for FileDisk {
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         // The block is small because it is part of the binary.
         static BLOCK: [u8; 64 << 10] = [0; 64 << 10];
+        self.write_bytes = (self.write_bytes * (AVERAGED_WRITES - 1) + bytes.len()) / AVERAGED_WRITES;
+        let is_padded = self.write_bytes <= PADDED_BYTES_MAX;
         let open = self.file(name)?;
         open.file.write_all_at(bytes, offset)?;
         let end = offset + bytes.len() as u64;
         if end > open.written && end < open.reserved {
             let padded = end.next_multiple_of(ZEROS as u64).min(open.reserved);
-            open.written = if bytes.len() > PADDED_BYTES_MAX { end } else { padded };
+            open.written = if is_padded { padded } else { end };
             // These blocks were never written, so no data is overwritten and a failure loses nothing.
             for at in (end..open.written).step_by(BLOCK.len()) {
                 let bytes = BLOCK.len().min((open.written - at) as usize);
@@ -219,6 +225,21 @@ mod tests {
         disk.create("a", 1 << 10).unwrap();
         disk.create("a", 1 << 60).unwrap_err();
         disk.write_at("a", 0, b"lost").unwrap_err();
+    }
+
+    #[test]
+    fn only_a_series_of_small_writes_is_padded() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = FileDisk::new(folder.path()).unwrap();
+        disk.create("a", 8 << 20).unwrap();
+        let mut end = 0;
+        let mut is_padded = |bytes: usize| {
+            disk.write_at("a", end, &vec![1; bytes]).unwrap();
+            end += bytes as u64;
+            disk.open["a"].written > end
+        };
+        assert_eq!([200_000, 100, 200_000, 100].map(&mut is_padded), [false; 4]);
+        assert!((0..20).any(|_| is_padded(100)));
     }
 
     #[test]
