@@ -228,6 +228,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             inputs: VecDeque::new(),
             effects: applier::io::Effects::default(),
             resume: epoch,
+            last_input: epoch,
             retired: Vec::new(),
         };
         let driver = Combiner::new(driver, {

@@ -65,6 +65,8 @@ pub(super) struct ApplyWorker<B: Backends, S> {
     pub(super) effects: applier::io::Effects<S>,
     /// Physical compaction is paused until this time.
     pub(super) resume: Instant,
+    /// The time of the latest turn that had inputs.
+    pub(super) last_input: Instant,
     /// Replaced states that readers may still hold. Keeping them ensures that no network thread drops the last
     /// reference, which frees all keys that have been deleted since.
     pub(super) retired: Vec<Arc<Published<S>>>,
@@ -75,6 +77,8 @@ const RETIRED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Physical compaction pauses for this multiple of its working time, because it delays entries while it runs.
 const COMPACTION_REST: u32 = 3;
+/// Physical compaction does not pause if the applier has had no input for this long.
+const IDLE_TIME: Duration = Duration::from_millis(20);
 
 impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
     /// Runs physical compaction for its share of the elapsed time. A long turn earns a larger share, so compaction
@@ -87,6 +91,9 @@ impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
                 break;
             }
             self.applier.run_compaction(&mut self.effects)?;
+            if turn_began >= self.last_input + IDLE_TIME {
+                break; // The next turn looks for inputs, and continues at once.
+            }
             self.resume += began.elapsed() * (1 + COMPACTION_REST);
         }
         Ok(())
@@ -102,6 +109,9 @@ where
     type Output = Vec<DriverItem>;
 
     fn turn(&mut self, now: Instant, items: &mut Vec<applier::Input>, output: &mut Vec<DriverItem>) {
+        if !items.is_empty() {
+            self.last_input = now;
+        }
         self.inputs.extend(items.drain(..));
         let taken = self.applier.run_inputs(since(self.epoch, now), &mut self.inputs, &mut self.effects);
         if let Err(error) = taken.and_then(|()| self.compact(now)) {
