@@ -40,7 +40,11 @@ pub use directory::{Directory, Network};
 const PROTOCOL: (u32, u32) = (1, 1);
 
 /// The maximum number of bytes queued for one stream. Further frames are dropped, but an empty queue accepts any batch.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+fn queue_bytes_max() -> usize {
+    /// Holds the entries, proposals and snapshot chunks that can be in flight to a healthy peer.
+    const BYTES_MIN: usize = 16 << 20;
+    quorate_system::memory::Memory::of_process().scale(64_usize << 20).max(BYTES_MIN)
+}
 
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
@@ -164,7 +168,7 @@ impl Lane {
         let queue = self.queue.lock().expect("no holder panics");
         let Some(queue) = &*queue else { return false };
         let waiting = queue.waiting_bytes.load(Ordering::Relaxed);
-        if waiting > 0 && waiting + bytes > QUEUE_BYTES_MAX {
+        if waiting > 0 && waiting + bytes > queue_bytes_max() {
             return false;
         }
         queue.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);

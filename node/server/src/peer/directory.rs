@@ -407,7 +407,7 @@ mod tests {
 
     use quorate_core::{ClusterId, Incarnation};
 
-    use super::super::QUEUE_BYTES_MAX;
+    use super::super::queue_bytes_max;
     use super::*;
     use crate::runtime::Peers as _;
     use crate::telemetry::metrics::Detail;
@@ -436,13 +436,13 @@ mod tests {
         send(2, false);
         send(3, true);
         assert_eq!(dropped.get(), 2, "the other lane has no stream");
-        send(QUEUE_BYTES_MAX, false);
+        send(queue_bytes_max(), false);
         assert_eq!(dropped.get(), 3, "too much waits");
         assert_eq!(waiting_bytes.load(Ordering::Relaxed), 2);
         assert_eq!(queue.try_recv().unwrap(), [Bytes::from_static(&[0, 0])]);
         assert!(queue.try_recv().is_err());
         waiting_bytes.store(0, Ordering::Relaxed);
-        send(QUEUE_BYTES_MAX + 1, false);
+        send(queue_bytes_max() + 1, false);
         assert_eq!(dropped.get(), 3, "or a long request would never reach the other members");
         urgent.close();
         send(1, false);
