@@ -16,6 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::http2::{Client, END_STREAM, message, open};
 use crate::process::{Node, cluster, http_get, wait_for};
+use crate::proxy::Proxy;
 
 const MIB: usize = 1 << 20;
 const USED: &str = "quorate_memory_budget_used_bytes";
@@ -57,8 +58,8 @@ fn refusals(node: &Node, limit: &str) -> usize {
 }
 
 /// Opens a connection that sends `calls` copies of `request`, and reads nothing until it is told to.
-async fn send(node: &Node, calls: u32, request: &pb::RangeRequest) -> Client {
-    let client = Client::new(Box::new(TcpStream::connect(("127.0.0.1", node.client_port)).await.unwrap())).await;
+async fn send(port: u16, calls: u32, request: &pb::RangeRequest) -> Client {
+    let client = Client::new(Box::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap())).await;
     for stream in (0..calls).map(|number| 2 * number + 1) {
         let call = [open(stream, "/etcdserverpb.KV/Range"), message(stream, END_STREAM, &request.encode_to_vec())];
         client.send(call.concat());
@@ -70,7 +71,7 @@ async fn send(node: &Node, calls: u32, request: &pb::RangeRequest) -> Client {
 async fn unread_replies_stay_within_the_budget_while_another_client_is_served() {
     let (_directory, node, mut kv) = start(32, 1).await;
     let before = node.memory_peak();
-    let greedy = send(&node, 1000, &get()).await;
+    let greedy = send(node.client_port, 1000, &get()).await;
     let is_stuck =
         async || metric(&node, WAITING) > 900 && metric(&node, r#"quorate_waiting_calls{queue="threads"}"#) == 0;
     wait_for("most calls wait", &node, is_stuck).await;
@@ -87,7 +88,7 @@ async fn unread_replies_stay_within_the_budget_while_another_client_is_served() 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_calls_are_answered_once_their_client_reads() {
     let (_directory, node, _) = start(16, 1).await;
-    let mut client = send(&node, 60, &get()).await;
+    let mut client = send(node.client_port, 60, &get()).await;
     wait_for("calls wait", &node, async || metric(&node, WAITING) > 0).await;
     let (mut bytes, mut answered) = (0, 0);
     while answered < 60 {
@@ -104,7 +105,7 @@ async fn connections_that_do_not_read_are_closed_when_their_memory_is_needed() {
     let mut stalled = Vec::new();
     // Each reply is larger than a socket's buffers, and the list needs 14 of the 28 MiB.
     for _ in 0..2 {
-        stalled.push(send(&node, 1, &pb::RangeRequest { limit: 8, ..list() }).await);
+        stalled.push(send(node.client_port, 1, &pb::RangeRequest { limit: 8, ..list() }).await);
     }
     wait_for("both replies are unread", &node, async || metric(&node, WAITING) == 0 && metric(&node, USED) > 16 * MIB)
         .await;
@@ -221,4 +222,60 @@ async fn calls_and_other_watches_are_served_on_the_connection_of_a_paused_watch(
         }
         assert_eq!(refusals(&node, "unread_replies"), 0);
     }
+}
+
+async fn start_proxy(directory: &TempDir, node: &Node, mebibytes: usize) -> (Proxy, KvClient<Channel>) {
+    let flag = format!("--memory-budget-bytes={}", mebibytes * MIB);
+    let proxy = Proxy::grpc(directory.path(), std::slice::from_ref(node), &[&flag]);
+    let kv = KvClient::new(proxy.channel().await).max_decoding_message_size(usize::MAX);
+    (proxy, kv)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_keeps_unread_replies_within_its_budget_and_answers_them_later() {
+    const CALLS: u32 = 300;
+    let (directory, node, _) = start(256, 1).await;
+    let (proxy, mut kv) = start_proxy(&directory, &node, 32).await;
+    let before = proxy.memory_peak();
+    let mut greedy = send(proxy.port, CALLS, &get()).await;
+    let has_seen_all = async || metric(&node, "etcd_mvcc_range_total") >= CALLS as usize && metric(&node, USED) == 0;
+    wait_for("the member has answered all calls", &node, has_seen_all).await;
+    assert!((MIB as u64..=32 * MIB as u64).contains(&proxy.metric(USED)));
+    assert_eq!(kv.range(get()).await.unwrap().into_inner().kvs[0].value.len(), MIB);
+    let replaced = kv.put(pb::PutRequest { prev_kv: true, ..put(0) }).await.unwrap().into_inner();
+    assert_eq!(replaced.prev_kv.unwrap().value.len(), MIB);
+    let (mut bytes, mut answered) = (0, 0);
+    while answered < CALLS {
+        let frame = greedy.next().await.unwrap();
+        bytes += frame.payload.len();
+        answered += u32::from(frame.stream != 0 && frame.flags & END_STREAM != 0);
+    }
+    assert!(bytes > CALLS as usize * MIB);
+    let grown = proxy.memory_peak() - before;
+    assert!(grown < 150 * MIB as u64, "the peak has grown by {grown} bytes");
+    wait_for("the budget is free", &node, async || proxy.metric(USED) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_closes_a_stalled_connection_to_serve_a_reply_that_exceeds_its_budget() {
+    let (directory, node, _) = start(256, 20).await;
+    let (proxy, mut kv) = start_proxy(&directory, &node, 16).await;
+    let _stalled = send(proxy.port, 1, &pb::RangeRequest { limit: 12, ..list() }).await;
+    wait_for("the reply is unread", &node, async || proxy.metric(USED) > 8 * MIB as u64).await;
+    assert_eq!(kv.range(list()).await.unwrap().into_inner().kvs.len(), 20);
+    assert_eq!(proxy.metric(r#"quorate_refusals_total{limit="unread_replies"}"#), 1);
+    let mut chunks = kv.range_stream(list()).await.unwrap().into_inner();
+    while chunks.message().await.unwrap().is_some() {}
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    assert_eq!(kv.delete_range(delete).await.unwrap().into_inner().prev_kvs.len(), 20);
+    wait_for("the budget is free", &node, async || proxy.metric(USED) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_refuses_a_reply_above_its_size_limit_as_etcd_does() {
+    let (directory, node, _) = start(256, 1).await;
+    let proxy = Proxy::grpc(directory.path(), std::slice::from_ref(&node), &["--max-recv-bytes=1000"]);
+    let status = KvClient::new(proxy.channel().await).range(get()).await.unwrap_err();
+    assert_eq!(status.code(), Code::ResourceExhausted);
+    assert!(status.message().starts_with("grpc: received message larger than max"), "{status}");
 }

@@ -57,12 +57,16 @@ impl Proxy {
         self.process.log()
     }
 
-    async fn channel(&self) -> Channel {
+    pub(crate) fn memory_peak(&self) -> u64 {
+        quorate_launcher::memory(self.process.pid().unwrap()).unwrap().peak_bytes
+    }
+
+    pub(crate) async fn channel(&self) -> Channel {
         Endpoint::from_shared(format!("http://127.0.0.1:{}", self.port)).unwrap().connect().await.unwrap()
     }
 
     /// A number from the proxy's own metrics.
-    fn metric(&self, name: &str) -> u64 {
+    pub(crate) fn metric(&self, name: &str) -> u64 {
         let metrics = http_get(self.port, "/proxy/metrics");
         let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{name} is missing in:\n{metrics}")).parse().unwrap()

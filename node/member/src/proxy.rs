@@ -3,6 +3,8 @@
 
 pub mod cache;
 pub mod namespace;
+#[doc(hidden)]
+pub mod share;
 pub mod watch;
 
 /// A client's authentication token. The proxy passes it on to members and never interprets it.

@@ -42,6 +42,7 @@ use tonic::codec::{Codec, CompressionEncoding};
 use tonic::server::{Grpc, NamedService};
 use tower_service::Service;
 
+pub(crate) use self::any_call::decode;
 pub use self::caller::Caller;
 pub use self::catch_up::CatchUp;
 pub(crate) use self::format::Format;

@@ -72,7 +72,8 @@ impl ProxyProcess {
         let config =
             Config { namespace: Namespace::default(), fragment_bytes, unread_bytes_max: setup.unread_bytes_max };
         Self {
-            watches: Watches::new(config, Instant(now)),
+            watches: Watches::new(config, Instant(now))
+                .within(setup.unread_bytes_max.saturating_add(setup.unread_bytes_max / 2)),
             wake_at: Nanos::MAX,
             client_ids: BTreeMap::new(),
             clients: BTreeMap::new(),

@@ -19,7 +19,7 @@ use crate::rpc::{Outdated, Rpc};
 /// How many replies are kept. (etcd)
 const ENTRIES_MAX: usize = 2048;
 
-/// How large all replies may be together.
+/// How large all replies may be together, if the proxy has ample memory.
 const BYTES_MAX: usize = 64 << 20;
 
 /// How long a reply is served, from the time at which a member was asked for it. etcd's proxy keeps replies for ever.
@@ -36,6 +36,8 @@ pub struct Cache {
     is_ordered: bool,
     entries: BTreeMap<Key, Entry>,
     bytes: usize,
+    /// The limit on `bytes`, if it is not [`BYTES_MAX`].
+    bytes_max: Option<usize>,
     /// The highest revision in any reply.
     newest: i64,
     /// The highest revision in a reply to a change. Older replies may lack that change, so they are not cached.
@@ -158,6 +160,13 @@ impl Cache {
         Self { is_ordered, ..Self::default() }
     }
 
+    /// Keeps the cached replies within `bytes`, if that is below the default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(self, bytes: usize) -> Self {
+        Self { bytes_max: Some(bytes.min(BYTES_MAX)), ..self }
+    }
+
     /// Begins a range for the caller with `token`.
     #[must_use]
     pub fn lookup(&self, now: Instant, token: Option<Token>, request: pb::RangeRequest) -> Lookup {
@@ -179,7 +188,8 @@ impl Cache {
         if revision(reply) < read.newest {
             if !read.request.serializable {
                 // A linearizable read goes back only if the cluster was restored from a backup.
-                *self = Self { unsettled_since: self.unsettled_since, ..Self::new(self.is_ordered) };
+                let Self { unsettled_since, bytes_max, is_ordered, .. } = *self;
+                *self = Self { unsettled_since, bytes_max, ..Self::new(is_ordered) };
             } else if self.is_ordered {
                 read.request.serializable = false;
                 return Some(read);
@@ -206,10 +216,11 @@ impl Cache {
             self.bytes -= old.bytes;
             self.entries.remove(&key);
         }
-        if bytes > BYTES_MAX / 16 {
+        let bytes_max = self.bytes_max.unwrap_or(BYTES_MAX);
+        if bytes > bytes_max / 16 {
             return;
         }
-        while self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
+        while self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > bytes_max {
             self.remove_older_half();
         }
         self.bytes += bytes;

@@ -56,7 +56,8 @@ pub struct Config {
     pub namespace: Namespace,
     /// Replies of this many bytes are split for watchers that accept fragments.
     pub fragment_bytes: u64,
-    /// A client with this many bytes of unread replies gets no more events until it has read half of them.
+    /// A client with this many bytes of unread replies gets no more events until it has read half of them. The limit is
+    /// lower while the proxy is short of memory.
     pub unread_bytes_max: u64,
 }
 
@@ -169,6 +170,10 @@ pub struct Watches {
     /// The number of watchers that are on a feed.
     attached: u64,
     responses_saved: u64,
+    /// The total cost of all unread replies.
+    unread: u64,
+    /// Memory is short while `unread` is at least this much.
+    unread_max: u64,
 }
 
 impl Watches {
@@ -193,7 +198,16 @@ impl Watches {
             last_probe: 0,
             attached: 0,
             responses_saved: 0,
+            unread: 0,
+            unread_max: u64::MAX,
         }
+    }
+
+    /// Lowers each client's limit to a sixteenth while all clients together have `bytes` of unread replies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(self, bytes: u64) -> Self {
+        Self { unread_max: bytes, ..self }
     }
 
     /// Takes one input at time `now`, and appends the outputs to `out`.

@@ -14,10 +14,15 @@ pub struct MemoryBudget(Option<u64>);
 
 impl MemoryBudget {
     pub(super) fn from_flags(flags: &Flags) -> Self {
-        Self(Some(flags.uint("memory-budget-bytes")).filter(|bytes| *bytes > 0))
+        Self::new(flags.uint("memory-budget-bytes"))
     }
 
-    pub(super) fn check(self) -> Result<(), ConfigError> {
+    /// Returns the budget for this value of the flag.
+    pub(crate) fn new(bytes: u64) -> Self {
+        Self(Some(bytes).filter(|bytes| *bytes > 0))
+    }
+
+    pub(crate) fn check(self) -> Result<(), ConfigError> {
         let Some(bytes @ ..BYTES_MIN) = self.0 else { return Ok(()) };
         Err(ConfigError::invalid(format!("--memory-budget-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
     }

@@ -64,6 +64,6 @@ impl<C: Call<Reply: prost::Message + 'static> + Send + 'static> AnyCall for C {
 }
 
 /// Decodes a request message.
-pub(super) fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
+pub(crate) fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
     M::decode(request).map_err(|error| unreadable(&error.to_string()))
 }

@@ -38,7 +38,7 @@ where
 
 /// Reads the only message of `request`, which may have up to `bytes_max` bytes. A large message is charged to
 /// `resources` before it is read. The error is the response to the call.
-pub(super) async fn receive(
+pub(crate) async fn receive(
     request: Request,
     bytes_max: usize,
     resources: Option<&Resources>,

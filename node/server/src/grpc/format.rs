@@ -42,7 +42,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// Returns the format for the replies to a request. They use gzip if the request does.
-    pub(super) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
+    pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let accepts_gzip = || {
             let accepted = headers.get("grpc-accept-encoding").and_then(|value| value.to_str().ok());
             accepted.is_some_and(|accepted| accepted.split(',').any(|encoding| encoding.trim() == "gzip"))
@@ -55,7 +55,7 @@ impl Format {
     }
 
     /// Returns how many times its own size a reply needs until it is encoded.
-    pub(super) fn copies(&self) -> u64 {
+    pub(crate) fn copies(&self) -> u64 {
         match self {
             Self::Plain => 2,
             Self::Gzip => 3,
@@ -69,7 +69,7 @@ impl Format {
     }
 
     /// Returns the cost of encoding `bytes`, or `None` if it is low enough for a network thread.
-    pub(super) fn cost(&self, bytes: u64) -> Option<Cost> {
+    pub(crate) fn cost(&self, bytes: u64) -> Option<Cost> {
         let inline_bytes_max: u64 = if matches!(self, Self::Plain) { 256 << 10 } else { 4 << 10 };
         (bytes > inline_bytes_max).then_some(if bytes > 16 * inline_bytes_max { Cost::Long } else { Cost::Short })
     }
@@ -124,6 +124,11 @@ impl Format {
         charge.expose((PREFIX_BYTES + length) as u64);
         let frame = charged(pieces.pop().expect("the prefix is in a piece"), charge);
         Ok((pieces.into_iter().map(Bytes::from).collect(), Encoded { frame, length }))
+    }
+
+    /// Encodes the `reply` to a unary call, and returns the call's response.
+    pub(crate) fn respond(&self, reply: Box<dyn Reply>, charge: Charge) -> Result<Response, Status> {
+        self.encode_unary(reply, charge).map(|(pieces, rest)| self.unary_response(pieces, rest.frame))
     }
 
     /// Returns the response of a unary call that has succeeded. Its message consists of `pieces` and then `frame`.

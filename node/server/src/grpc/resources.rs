@@ -31,7 +31,7 @@ pub(crate) struct Resources {
     pub(crate) workers: Workers,
     pub(super) backlogs: Arc<Backlogs>,
     /// The client of calls that do not come from a connection.
-    pub(super) own_client: Client,
+    pub(crate) own_client: Client,
 }
 
 impl Resources {

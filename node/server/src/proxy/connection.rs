@@ -67,6 +67,8 @@ impl Connection {
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // The proxy cancels calls routinely, and h2 would close the connection once enough of them had late data.
+            .max_local_error_reset_streams(None)
             .keep_alive_interval(dial.ping_interval)
             .keep_alive_timeout(dial.ping_timeout)
             .keep_alive_while_idle(dial.pings_idle)

@@ -48,6 +48,9 @@ pub(crate) const GRPC_PROXY: &[Group] = &[
             "A prefix to add to all keys. Clients do not see it."),
         Flag::bool("experimental-serializable-ordering",
             "Never answer a serializable read with an older revision than an earlier response."),
+        Flag::uint("memory-budget-bytes", "0",
+            "The memory for replies that clients have not read, in bytes. Calls wait for their share. 0 means a quarter \
+             of the cgroup's limit or of the machine's memory. The minimum is 1 MiB."),
     ] },
     Group { title: "Discovery", flags: &[
         Flag::string("discovery-srv", "",

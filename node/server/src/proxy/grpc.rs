@@ -6,9 +6,11 @@ mod http;
 mod keep_alive;
 mod kv;
 mod members;
+mod messages;
 mod metrics;
-mod offload;
 mod options;
+mod share;
+mod unary;
 mod upstream;
 mod watch;
 
@@ -40,12 +42,12 @@ use super::command_line::Command;
 use super::discovery::discover;
 use super::flag_tables::GRPC_PROXY;
 use super::{StartError, next_step, until_signal};
+use crate::grpc::Resources;
 use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
 use crate::task;
 use crate::telemetry::logging;
 use crate::telemetry::metrics::certificates::{Certificates, Source};
-use crate::workers::Workers;
 
 pub(super) const COMMAND: Command =
     Command { name: "grpc-proxy", about: "grpc proxy", groups: GRPC_PROXY, start: |flags| Box::pin(start(flags)) };
@@ -59,7 +61,7 @@ struct Proxy {
     keep_alives: KeepAlives,
     metrics: Metrics,
     certificates: Certificates,
-    workers: Workers,
+    resources: Resources,
     /// The proxy's own entry for member lists. If `None`, clients get the cluster's real members.
     advertised: Option<Advertised>,
     /// The largest request that is sent to a member.
@@ -72,20 +74,23 @@ struct Proxy {
 impl Proxy {
     fn new(options: &Options, upstream: Upstream) -> Arc<Self> {
         let namespace = Namespace::new(&options.namespace);
-        let watches = WatchDriver::new(Config {
+        let watches = Config {
             namespace: namespace.clone(),
             fragment_bytes: options.send_bytes_max as u64,
             unread_bytes_max: watch::UNREAD_BYTES_MAX,
-        });
+        };
+        // In addition to the budget, the cache may have this size, and watchers are paused early beyond it.
+        let extra_bytes = options.budget_bytes / 2;
+        let cache = Cache::new(options.orders_serializable).within(usize::try_from(extra_bytes).unwrap_or(usize::MAX));
         Arc::new(Self {
             upstream,
             namespace,
-            cache: Mutex::new(Cache::new(options.orders_serializable)),
-            watches,
+            cache: Mutex::new(cache),
+            watches: WatchDriver::new(watches, extra_bytes),
             keep_alives: KeepAlives::default(),
             metrics: Metrics::new(),
             certificates: Certificates::default(),
-            workers: Workers::default(),
+            resources: Resources::new(options.budget_bytes),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
             recv_bytes_max: options.recv_bytes_max,
@@ -118,6 +123,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
     let upstream = upstream.map_err(|error| StartError::new(error.to_string()))?;
     let proxy = Proxy::new(&options, upstream);
     task::spawn(Arc::clone(&proxy).run_watch_timers());
+    task::spawn(proxy.resources.evict_stalled_clients());
     if let Some(Advertised { url, registry: Some(registry) }) = options.advertised.clone() {
         task::spawn(Arc::clone(&proxy).stay_registered(url, registry));
     }

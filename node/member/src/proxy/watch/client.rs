@@ -23,6 +23,9 @@ use crate::status::Status;
 /// the proxy sends the watcher a notification after this long.
 const FILTERED_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// While memory is short, a client is paused at its usual limit divided by this number.
+const SHORT_PART: u64 = 16;
+
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) token: Option<Token>,
@@ -114,6 +117,7 @@ impl Watches {
 
     pub(super) fn remove_client(&mut self, id: ClientId) {
         let Some(client) = self.clients.remove(&id) else { return };
+        self.unread -= client.unread;
         for (watch_id, watcher) in client.watchers {
             self.leave_feed(watcher.feed, (id, watch_id));
         }
@@ -156,10 +160,17 @@ impl Watches {
         self.stop_awaiting(id);
     }
 
+    /// Returns the cost of unread replies at which a client is paused.
+    fn unread_limit(&self) -> u64 {
+        self.config.unread_bytes_max / if self.unread >= self.unread_max { SHORT_PART } else { 1 }
+    }
+
     pub(super) fn taken(&mut self, id: ClientId, bytes: u64) {
+        let limit = self.unread_limit();
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.unread = client.unread.checked_sub(bytes).expect("a client reads only what was sent");
-        if client.is_full && client.unread <= self.config.unread_bytes_max / 2 {
+        self.unread -= bytes;
+        if client.is_full && client.unread <= limit / 2 {
             client.is_full = false;
             let paused = client.watchers.iter().filter(|(_, watcher)| watcher.feed.is_none());
             for watch_id in paused.map(|(&watch_id, _)| watch_id).collect::<Vec<_>>() {
@@ -175,10 +186,12 @@ impl Watches {
     }
 
     fn reply_or_hold(&mut self, id: ClientId, reply: WatchReply, is_held: bool) {
-        let unread_bytes_max = self.config.unread_bytes_max;
+        let bytes = cost(&reply);
+        self.unread += bytes;
+        let limit = self.unread_limit();
         let client = self.client(id);
-        client.unread += cost(&reply);
-        client.is_full |= client.unread >= unread_bytes_max;
+        client.unread += bytes;
+        client.is_full |= client.unread >= limit;
         match client.round.as_mut().filter(|_| is_held) {
             Some(round) => round.held.push(reply),
             None => self.out.push(Output::Reply(id, reply)),

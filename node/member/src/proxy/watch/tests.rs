@@ -271,6 +271,23 @@ fn a_slow_client_is_paused_without_holding_up_the_others_and_then_catches_up() {
 }
 
 #[test]
+fn clients_are_paused_early_while_memory_is_short() {
+    let mut it = Scenario::new();
+    it.watches.unread_max = 500;
+    let feed = it.create(1, "k", 0, 5);
+    (6..50).for_each(|revision| it.send(feed, events(&[revision])));
+    let unread = it.unread;
+    assert!((500..700).contains(&unread), "{unread} bytes are unread");
+    it.step(Input::Taken(ClientId(1), unread));
+    assert_eq!(it.watches.unread, 0);
+    it.received.clear();
+    let (feed, Connect { create, .. }) = it.last();
+    it.send(feed, created(50));
+    it.send(feed, events(&[create.start_revision]));
+    it.expect(&[&format!("1/0 [{}]", create.start_revision)]);
+}
+
+#[test]
 fn a_watcher_from_now_on_starts_at_the_newest_revision_unless_the_cluster_was_restored() {
     let mut it = Scenario::new();
     it.create(1, "k", 0, 100);

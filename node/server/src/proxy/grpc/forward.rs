@@ -1,6 +1,5 @@
 //! Forwards calls without decoding them. Messages, headers and trailers pass through unchanged.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,28 +8,26 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::http::Method;
-use axum::response::{IntoResponse as _, Response};
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use axum::response::Response;
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use quorate_client::grpc::outcome;
+use quorate_member::budget::Charge;
 use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::Token;
 use quorate_member::proxy::cache::{Change, revision_of_reply};
 use quorate_member::rpc::{Rpc, Shape};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic_prost::ProstCodec;
 use tower_service::Service as _;
 use tracing::info;
 
 use super::Proxy;
 use super::kv::PendingChange;
+use super::messages::{Messages, PREFIX_BYTES};
 use super::upstream::Attempt;
-use crate::grpc::{is_grpc, messages, transport_error, unknown};
+use crate::grpc::{is_grpc, unknown};
 use crate::timeouts::limit_silence;
-
-/// The bytes before each gRPC message: a flag for compression, and the length.
-const PREFIX_BYTES: usize = 5;
 
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
@@ -68,14 +65,25 @@ async fn send(proxy: &Proxy, rpc: Rpc, request: Request) -> Result<Response<toni
         let mut member = proxy.upstream.attempt(Call::new(Kind::Stream, None), None).await?;
         return member.call(request.map(tonic::body::Body::new)).await;
     }
+    let client = proxy.resources.client(request.extensions()).clone();
     let (parts, body) = limit_silence(request).into_parts();
-    let message = Messages::new(body, proxy.send_bytes_max, "trying to send message");
-    let message = Limited::new(message, proxy.send_bytes_max.saturating_add(PREFIX_BYTES)).collect().await;
-    let message = message.map_err(|error| match error.downcast::<Status>() {
-        Ok(status) => *status,
-        Err(error) => Status::cancelled(error.to_string()),
-    })?;
-    let message = message.to_bytes();
+    let mut body = Messages::new(body, proxy.send_bytes_max, "trying to send message");
+    let (mut message, mut charge) = (Vec::new(), None);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| match error.downcast::<Status>() {
+            Ok(status) => *status,
+            Err(error) => Status::cancelled(error.to_string()),
+        })?;
+        message.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if message.len() > proxy.send_bytes_max.saturating_add(PREFIX_BYTES) {
+            return Err(Status::cancelled("length limit exceeded"));
+        }
+        if charge.is_none() {
+            charge = proxy.resources.charge_request(&client, message.len() + body.rest()).await?;
+        }
+    }
+    charge.iter_mut().for_each(Charge::conceal);
+    let message = Bytes::from(message);
     let send = |mut member: Attempt| {
         let request = Request::from_parts(parts.clone(), tonic::body::Body::new(Full::new(message.clone())));
         // etcd answers no probes while it defragments, so that call must not be abandoned.
@@ -88,31 +96,6 @@ async fn send(proxy: &Proxy, rpc: Rpc, request: Request) -> Result<Response<toni
         }
     };
     proxy.upstream.call(rpc.row().kind, send).await
-}
-
-/// Answers a unary call whose messages the proxy understands.
-pub(super) async fn unary<Q, R, F>(
-    request: Request,
-    bytes_max: usize,
-    answer: impl FnOnce(MetadataMap, Q) -> F + Send,
-) -> Response
-where
-    Q: prost::Message + Default + 'static,
-    R: prost::Message + Default + 'static,
-    F: Future<Output = Result<R, Status>> + Send,
-{
-    let mut grpc = messages(ProstCodec::<R, Q>::default(), bytes_max, request.headers());
-    let mut answer = Some(answer);
-    let service = tower::service_fn(|request: tonic::Request<Q>| {
-        let (metadata, _, message) = request.into_parts();
-        let answered = answer.take().expect("a unary call has one request")(metadata, message);
-        async move { answered.await.map(tonic::Response::new) }
-    });
-    let response = grpc.unary(service, limit_silence(request)).await;
-    match Status::from_header_map(response.headers()).as_ref().and_then(transport_error) {
-        Some(status) => Status::from(status).into_http(),
-        None => response.into_response(),
-    }
 }
 
 /// The client's token, found in the way that members find it.
@@ -142,72 +125,6 @@ pub(super) async fn log_call(request: Request, next: axum::middleware::Next) -> 
     response
 }
 
-/// A body that ends with an error at a message that is too large.
-struct Messages<B> {
-    body: B,
-    bytes_max: usize,
-    /// The start of the error message.
-    what: &'static str,
-    /// The bytes received so far of the next message's prefix.
-    prefix: Vec<u8>,
-    /// The number of bytes remaining in the current message.
-    rest: usize,
-}
-
-impl<B> Messages<B> {
-    fn new(body: B, bytes_max: usize, what: &'static str) -> Self {
-        Self { body, bytes_max, what, prefix: Vec::new(), rest: 0 }
-    }
-
-    fn check(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
-        while !bytes.is_empty() {
-            if self.rest > 0 {
-                let some = self.rest.min(bytes.len());
-                (self.rest, bytes) = (self.rest - some, &bytes[some..]);
-                continue;
-            }
-            let some = (PREFIX_BYTES - self.prefix.len()).min(bytes.len());
-            self.prefix.extend_from_slice(&bytes[..some]);
-            bytes = &bytes[some..];
-            if let [_, a, b, c, d] = self.prefix[..] {
-                self.rest = u32::from_be_bytes([a, b, c, d]) as usize;
-                self.prefix.clear();
-                if self.rest > self.bytes_max {
-                    let text = format!("{} larger than max ({} vs. {})", self.what, self.rest, self.bytes_max);
-                    return Err(Status::resource_exhausted(text));
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Messages<B>
-where
-    B::Error: Into<tonic::codegen::StdError>,
-{
-    type Data = Bytes;
-    type Error = tonic::codegen::StdError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(frame) = std::task::ready!(Pin::new(&mut self.body).poll_frame(context)) else {
-            return Poll::Ready(None);
-        };
-        let frame = frame.map_err(Into::into)?;
-        if let Some(bytes) = frame.data_ref() {
-            self.check(bytes)?;
-        }
-        Poll::Ready(Some(Ok(frame)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-}
-
 /// The body of a member's reply. If it is cut off, the client receives an error status.
 struct Reply(Messages<tonic::body::Body>);
 
@@ -232,23 +149,5 @@ impl HttpBody for Reply {
 
     fn is_end_stream(&self) -> bool {
         self.0.is_end_stream()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_message_that_is_too_large_is_found_however_it_is_cut() {
-        let stream = [&[0, 0, 0, 0, 2, b'a', b'b'][..], &[0, 0, 0, 0, 0], &[0, 0, 0, 0, 4, b'c']].concat();
-        for piece in 1..stream.len() {
-            let check = |bytes_max| {
-                let mut messages = Messages::new((), bytes_max, "received message");
-                stream.chunks(piece).try_for_each(|bytes| messages.check(bytes))
-            };
-            assert!(check(4).is_ok());
-            assert_eq!(check(3).unwrap_err().message(), "received message larger than max (4 vs. 3)");
-        }
     }
 }

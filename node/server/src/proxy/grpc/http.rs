@@ -12,7 +12,6 @@ use axum::routing::get;
 use quorate_api::etcdserverpb as pb;
 use quorate_member::proxy::watch::{Connect, NEVER};
 use tokio::time::timeout;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::Proxy;
@@ -46,7 +45,7 @@ impl Proxy {
     async fn test_read(&self) -> Result<(), Unhealthy> {
         const TIMEOUT: Duration = Duration::from_secs(1);
         let request = pb::RangeRequest { key: "a".into(), limit: 1, ..Default::default() };
-        match timeout(TIMEOUT, self.range(MetadataMap::new(), request)).await {
+        match timeout(TIMEOUT, self.range(self.own_caller(&request), request)).await {
             Ok(Ok(_)) => Ok(()),
             // The read failed only because authentication is enabled, so the cluster is healthy.
             Ok(Err(status)) if is_refused(&status) => Ok(()),
@@ -97,7 +96,8 @@ fn answer(health: Result<(), Unhealthy>) -> Response {
 
 async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
     let cached_replies = proxy.cache().replies();
-    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies) + &proxy.certificates.render().await;
+    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies, &proxy.resources.budget)
+        + &proxy.certificates.render().await;
     ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text).into_response()
 }
 

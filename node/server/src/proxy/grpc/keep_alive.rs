@@ -15,7 +15,8 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::Proxy;
-use super::forward::{onward, unary};
+use super::forward::onward;
+use super::unary::{Caller, unary};
 use super::upstream::Attempt;
 use crate::grpc::messages;
 use crate::task;
@@ -126,13 +127,13 @@ impl Proxy {
 
 /// Serves `LeaseTimeToLive`, translating the lease's keys into the proxy's namespace.
 pub(super) async fn time_to_live(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
-    let answer = |metadata, message: pb::LeaseTimeToLiveRequest| async move {
+    let answer = |proxy: Arc<Proxy>, Caller { metadata, .. }, message: pb::LeaseTimeToLiveRequest| async move {
         let send = |member| async { proxy.lease(member).lease_time_to_live(onward(&metadata, message)).await };
         let mut reply = proxy.upstream.call(Kind::Read, send).await?.into_inner();
         proxy.namespace.leave_keys(&mut reply.keys);
         Ok::<_, Status>(reply)
     };
-    unary(request, MESSAGE_BYTES_MAX, answer).await
+    unary(proxy, request, MESSAGE_BYTES_MAX, answer).await
 }
 
 /// A size limit that no valid lease request reaches.

@@ -16,7 +16,8 @@ use tonic::metadata::MetadataMap;
 use tracing::{info, warn};
 
 use super::Proxy;
-use super::forward::{onward, unary};
+use super::forward::onward;
+use super::unary::{Caller, unary};
 use super::upstream::{OWN_CALL_TIMEOUT, own_call};
 
 /// The address that a proxy advertises to clients and to other proxies.
@@ -42,8 +43,9 @@ fn host_name() -> String {
 
 pub(super) async fn list(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let limit = proxy.send_bytes_max;
-    let answer = |metadata, message: pb::MemberListRequest| async move { proxy.members(&metadata, message).await };
-    unary(request, limit, answer).await
+    let answer =
+        |proxy: Arc<Proxy>, Caller { metadata, .. }, message| async move { proxy.members(&metadata, message).await };
+    unary(proxy, request, limit, answer).await
 }
 
 impl Proxy {
@@ -81,7 +83,7 @@ impl Proxy {
         // `0` is the byte after `/`, so this range covers all keys under the prefix.
         let (key, range_end) = (Bytes::from(format!("{prefix}/")), Bytes::from(format!("{prefix}0")));
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
-        let reply = self.range(MetadataMap::new(), request).await?;
+        let reply = self.range(self.own_caller(&request), request).await?;
         Ok(reply.kvs.iter().filter_map(|kv| registered_member(&kv.value)).collect())
     }
 
@@ -110,7 +112,7 @@ impl Proxy {
         let value = json!({ "Op": 0, "Addr": url, "Metadata": metadata }).to_string();
         let key = format!("{}/{url}", registry.prefix);
         let put = pb::PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
-        self.put(MetadataMap::new(), put).await?;
+        self.put(self.own_caller(&put), put).await?;
         Ok(lease)
     }
 

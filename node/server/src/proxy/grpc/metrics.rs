@@ -1,8 +1,9 @@
-//! The proxy's own metrics, under etcd's names.
+//! The proxy's own metrics. Those that etcd's proxy has too keep their names.
 
 use std::sync::Mutex;
 
 use prometheus::{IntCounter, IntGauge, Registry, TextEncoder};
+use quorate_member::budget::{Budget, Lane};
 use quorate_member::proxy::watch::Savings;
 
 pub(super) struct Metrics {
@@ -11,6 +12,8 @@ pub(super) struct Metrics {
     /// Locked while it is brought up to date, so that concurrent scrapes do not add the same difference twice.
     events_coalescing: Mutex<IntCounter>,
     cache_keys: IntGauge,
+    budget_bytes: IntGauge,
+    budget_used_bytes: IntGauge,
     pub(super) cache_hits: IntGauge,
     pub(super) cache_misses: IntGauge,
 }
@@ -18,11 +21,12 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new() -> Self {
         let registry = Registry::new();
-        let gauge = |name: &str, help: &str| {
-            let gauge = IntGauge::new(format!("etcd_grpc_proxy_{name}"), help).expect("the name is valid");
+        let named = |name: &str, help: &str| {
+            let gauge = IntGauge::new(name, help).expect("the name is valid");
             registry.register(Box::new(gauge.clone())).expect("names are unique");
             gauge
         };
+        let gauge = |name: &str, help: &str| named(&format!("etcd_grpc_proxy_{name}"), help);
         let events = IntCounter::new(
             "etcd_grpc_proxy_events_coalescing_total",
             "Number of watch responses saved by sharing watches.",
@@ -36,6 +40,8 @@ impl Metrics {
             ),
             events_coalescing: Mutex::new(events_coalescing),
             cache_keys: gauge("cache_keys_total", "Number of ranges in the cache."),
+            budget_bytes: named("quorate_memory_budget_bytes", "Size of the memory budget in bytes."),
+            budget_used_bytes: named("quorate_memory_budget_used_bytes", "Bytes of the memory budget that are in use."),
             cache_hits: gauge("cache_hits_total", "Number of serializable ranges served from the cache."),
             cache_misses: gauge("cache_misses_total", "Number of serializable ranges forwarded to a member."),
             registry,
@@ -43,7 +49,10 @@ impl Metrics {
     }
 
     /// Renders the metrics in Prometheus text format.
-    pub(super) fn render(&self, savings: Savings, cached_replies: usize) -> String {
+    pub(super) fn render(&self, savings: Savings, cached_replies: usize, budget: &Budget) -> String {
+        let used: u64 = [Lane::Replies, Lane::LargeReplies].map(|lane| budget.usage(lane).bytes).iter().sum();
+        self.budget_bytes.set(budget.limits().reply_bytes.try_into().unwrap_or(i64::MAX));
+        self.budget_used_bytes.set(used.try_into().unwrap_or(i64::MAX));
         self.watchers_coalescing.set(savings.watchers.try_into().unwrap_or(i64::MAX));
         self.cache_keys.set(cached_replies.try_into().unwrap_or(i64::MAX));
         let events = self.events_coalescing.lock().expect("no holder panics");

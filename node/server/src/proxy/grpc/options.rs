@@ -10,6 +10,7 @@ use quorate_tls::{
 };
 
 use super::members::{Advertised, Registry};
+use crate::config::MemoryBudget;
 use crate::listener::{Security, Tuning};
 use crate::proxy::StartError;
 use crate::proxy::connection::Dial;
@@ -28,6 +29,7 @@ pub(super) struct Options {
     pub(super) advertised: Option<Advertised>,
     pub(super) send_bytes_max: usize,
     pub(super) recv_bytes_max: usize,
+    pub(super) budget_bytes: u64,
     pub(super) orders_serializable: bool,
     pub(super) logs_calls: bool,
     pub(super) has_profiles: bool,
@@ -56,6 +58,8 @@ impl Options {
         if endpoints.is_empty() {
             return Err(StartError::new("--endpoints is empty"));
         }
+        let budget = MemoryBudget::new(flags.uint("memory-budget-bytes"));
+        budget.check().map_err(|error| StartError::new(error.to_string()))?;
         Ok(Self {
             listen_addr: flags.string("listen-addr").to_owned(),
             security: Security::new(acceptor.clone(), acceptor.is_none(), false),
@@ -78,6 +82,7 @@ impl Options {
             advertised: advertised(flags)?,
             send_bytes_max: bytes(flags, "max-send-bytes", 2 << 20),
             recv_bytes_max: bytes(flags, "max-recv-bytes", i32::MAX as usize),
+            budget_bytes: budget.bytes(),
             orders_serializable: flags.bool("experimental-serializable-ordering"),
             logs_calls: flags.bool("experimental-enable-grpc-logging"),
             has_profiles: flags.bool("enable-pprof"),

@@ -31,8 +31,9 @@ use crate::task;
 pub(super) const UNREAD_BYTES_MAX: u64 = 4 << 20;
 
 /// Bytes that a client has read are reported in batches of this size, so that few replies need the lock.
-const TAKEN_BYTES_MIN: u64 = 64 << 10;
-const _: () = assert!(TAKEN_BYTES_MIN < UNREAD_BYTES_MAX / 2, "paused watchers must resume");
+const TAKEN_BYTES_MIN: u64 = 8 << 10;
+const _: () =
+    assert!(TAKEN_BYTES_MIN < UNREAD_BYTES_MAX / 32, "paused watchers must resume, also at their lower limit");
 
 /// The state machine, and the streams that it knows.
 pub(super) struct WatchDriver {
@@ -69,8 +70,9 @@ impl Drop for AbortOnDrop {
 }
 
 impl WatchDriver {
-    pub(super) fn new(config: Config) -> Self {
-        let watches = Watches::new(config, Instant(0));
+    /// Creates a driver whose clients are paused early once they have `unread_bytes` of unread replies in total.
+    pub(super) fn new(config: Config, unread_bytes: u64) -> Self {
+        let watches = Watches::new(config, Instant(0)).within(unread_bytes);
         let streams = Streams { watches, clients: BTreeMap::new(), upstreams: BTreeMap::new(), last_client: 0 };
         Self { streams: Mutex::new(streams), earlier_deadline: Notify::new() }
     }
