@@ -201,7 +201,7 @@ impl Drop for GoClient {
     }
 }
 
-/// Formats the medians, followed by their ratios to etcd if etcd and another server were measured.
+/// Formats the medians, followed by their ratios to etcd and the ranges of those ratios, if etcd and another server were measured.
 fn render(workloads: &[Workload], servers: &[Server], samples: &Samples) -> String {
     let sample = |workload, index| Sample::combine(&samples[&(workload, index)]);
     let mut rows = Vec::new();
@@ -224,17 +224,26 @@ fn render(workloads: &[Workload], servers: &[Server], samples: &Samples) -> Stri
     if servers.len() < 2 || !servers[0].is_etcd {
         return medians;
     }
-    let ratios = |title: &str, workload, of: fn(Sample) -> f64| {
-        let ratio = |index| format!("{:.2}", of(sample(workload, index)) / of(sample(workload, 0)));
-        [title.to_owned()].into_iter().chain((1..servers.len()).map(ratio)).collect::<Vec<_>>()
-    };
-    let throughput = |&workload: &Workload| ratios(workload.title(), workload, |sample| sample.calls_per_second);
-    let mut rows: Vec<_> = workloads.iter().map(throughput).collect();
+    type Field = fn(&Sample) -> f64;
+    let mut fields: Vec<(&str, Workload, Field)> =
+        workloads.iter().map(|&workload| (workload.title(), workload, (|it| it.calls_per_second) as Field)).collect();
     if workloads.contains(&Workload::Put) {
-        rows.push(ratios("server CPU per put, 256 clients (lower is better)", Workload::Put, |it| it.server_micros));
+        fields.push(("server CPU per put, 256 clients (lower is better)", Workload::Put, |it| it.server_micros));
     }
-    let header: Vec<_> = ["Ratio to etcd"].into_iter().chain(servers[1..].iter().map(|it| it.name.as_str())).collect();
-    format!("{medians}\n{}", table(&header, &rows))
+    let compare = |title: &str, cell: &dyn Fn(Workload, usize, Field) -> String| {
+        let header: Vec<_> = [title].into_iter().chain(servers[1..].iter().map(|it| it.name.as_str())).collect();
+        let row = |&(title, workload, of): &(&str, Workload, Field)| {
+            [title.to_owned()].into_iter().chain((1..servers.len()).map(|index| cell(workload, index, of))).collect()
+        };
+        table(&header, &fields.iter().map(row).collect::<Vec<_>>())
+    };
+    let ratio = |workload, index, of: Field| format!("{:.2}", of(&sample(workload, index)) / of(&sample(workload, 0)));
+    let range = |workload, index, of: Field| {
+        let runs = samples[&(workload, index)].iter().zip(&samples[&(workload, 0)]);
+        let ratios = runs.map(|(ours, etcd)| of(ours) / of(etcd));
+        format!("{:.2} to {:.2}", ratios.clone().fold(f64::NAN, f64::min), ratios.fold(f64::NAN, f64::max))
+    };
+    format!("{medians}\n{}\n{}", compare("Ratio to etcd", &ratio), compare("Range of the ratios within runs", &range))
 }
 
 #[cfg(test)]
@@ -253,6 +262,11 @@ mod tests {
 |---|---|---|
 | put, 256 B, 256 clients | 2.00 | 4.00 |
 | server CPU per put, 256 clients (lower is better) | 0.50 | 0.25 |
+
+| Range of the ratios within runs | old | new |
+|---|---|---|
+| put, 256 B, 256 clients | 0.22 to 4.00 | 0.01 to 10.00 |
+| server CPU per put, 256 clients (lower is better) | 0.25 to 4.50 | 0.10 to 100.00 |
 ";
         let text = render(&[Workload::Put], &servers, &samples);
         assert!(text.ends_with(ratios), "{text}");
