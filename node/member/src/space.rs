@@ -7,7 +7,7 @@ use quorate_core::store::View;
 
 use crate::status::{Code, Status};
 
-/// The interval at which a server checks its disk, and calls [`check_backup`] for each backup.
+/// The interval at which a server checks its disk, and calls [`BackupLimit::check`] for each backup.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The tables may use this multiple of the logical size, plus a constant.
@@ -24,6 +24,9 @@ const NEGLIGIBLE_BYTES: u64 = 16 << 20;
 /// A transfer may additionally keep this multiple of the bytes that it has sent. The log lets a follower catch up while
 /// clients write twice as fast as the transfer runs, and this allows for merges that rewrite each row eight times.
 const TRANSFER_FACTOR: u64 = 16;
+/// A backup may keep the tables with which it began for this long, plus the time to send the store at the rate below.
+const BACKUP_TIME_MIN: Duration = Duration::from_secs(30);
+const BACKUP_BYTES_PER_SECOND: u64 = 10_000_000;
 
 /// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too. Deleted rows free
 /// their space only in a merge, and a merge writes its result before it deletes anything.
@@ -53,12 +56,37 @@ pub(crate) fn ends_transfer(rows: &dyn Rows, latest: &View, sent_bytes: u64) -> 
     keeps_too_much(rows, latest, TRANSFER_FACTOR * sent_bytes)
 }
 
-/// Checks whether the backup of `rows` may continue. `latest` is the member's latest state.
-///
-/// # Errors
-/// The backup keeps too much disk space in use. The caller must drop `rows` without waiting for the client.
-pub fn check_backup(rows: &dyn Rows, latest: &View) -> Result<(), Status> {
-    const WHY: &str = "the snapshot was canceled because it kept too much old data on the member's disk; \
-                       retry with a faster connection, or while there are fewer writes";
-    if keeps_too_much(rows, latest, 0) { Err(Status::new(Code::ResourceExhausted, WHY)) } else { Ok(()) }
+/// The disk space that a running backup may keep in use.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupLimit {
+    /// The size of the tables when the backup began.
+    table_bytes: u64,
+    /// The time for which the backup may keep those tables, however many of their rows have been deleted.
+    grace: Duration,
+}
+
+impl BackupLimit {
+    /// Returns the limit for a backup of `view` and `rows` that begins now.
+    #[must_use]
+    pub fn new(rows: &dyn Rows, view: &View) -> Self {
+        let grace = BACKUP_TIME_MIN + Duration::from_secs(view.logical_bytes() / BACKUP_BYTES_PER_SECOND);
+        Self { table_bytes: rows.disk_usage().table_bytes, grace }
+    }
+
+    /// Checks whether the backup of `rows` may continue after it has run for `elapsed`. `latest` is the member's latest
+    /// state.
+    ///
+    /// # Errors
+    /// The backup keeps too much disk space in use. The caller must drop `rows` without waiting for the client.
+    pub fn check(self, rows: &dyn Rows, latest: &View, elapsed: Duration) -> Result<(), Status> {
+        const WHY: &str = "the snapshot was canceled because it kept too much old data on the member's disk; \
+                           retry with a faster connection, or while there are fewer writes";
+        // A merge that frees much space would otherwise cancel even the fastest backup.
+        let allowed_bytes = if elapsed < self.grace { self.table_bytes } else { 0 };
+        if keeps_too_much(rows, latest, allowed_bytes) {
+            Err(Status::new(Code::ResourceExhausted, WHY))
+        } else {
+            Ok(())
+        }
+    }
 }

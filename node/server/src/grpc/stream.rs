@@ -16,6 +16,7 @@ use quorate_core::auth::Author;
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_etcd::snapshot::stream::SnapshotStream;
+use quorate_member::applier::Published;
 use quorate_member::budget::{Builder, Built, Charge, Cost, Place, Progress, Ticket};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::rpc::Rpc;
@@ -235,15 +236,17 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         };
         tokio::select! {
             end = send => end,
-            why = self.backup_canceled(&pinned.rows) => Err(why),
+            why = self.backup_canceled(&pinned) => Err(why),
         }
     }
 
-    /// Returns once the backup of `rows` keeps too much disk space in use, even if its client reads nothing.
-    async fn backup_canceled(&self, rows: &S) -> Status {
+    /// Returns once the backup of `state` keeps too much disk space in use, even if its client reads nothing.
+    async fn backup_canceled(&self, state: &Published<S>) -> Status {
+        let (rows, began) = (&state.rows, std::time::Instant::now());
+        let limit = space::BackupLimit::new(rows, &state.view);
         loop {
             tokio::time::sleep(space::CHECK_INTERVAL).await;
-            if let Err(why) = space::check_backup(rows, &self.member.published().view) {
+            if let Err(why) = limit.check(rows, &self.member.published().view, began.elapsed()) {
                 tracing::warn!(
                     bytes = rows.kept_bytes(),
                     "canceled a backup because it kept too much old data on disk"

@@ -1,5 +1,7 @@
 //! Runs the decisions of [`crate::space`] against a model of a small disk.
 
+use std::time::Duration;
+
 use std::ops::ControlFlow;
 
 use quorate_core::rng::Rng;
@@ -7,7 +9,7 @@ use quorate_core::rows::{DiskUsage, Rows};
 
 use super::*;
 use crate::service::disk::Monitor;
-use crate::space::{check_backup, ends_transfer};
+use crate::space::{BackupLimit, ends_transfer};
 
 const MIB: u64 = 1 << 20;
 
@@ -53,7 +55,7 @@ fn a_merge_always_fits_and_a_stalled_backup_stays_bounded() {
             } else {
                 disk.tables += cost;
             }
-            if check_backup(&&disk, &view).is_err() {
+            if BackupLimit::new(&disk, &view).check(&&disk, &view, Duration::MAX).is_err() {
                 (disk.kept, cancellations) = (0, cancellations + 1);
             }
             assert!(2 * disk.tables + disk.kept < disk.capacity, "seed {seed}: no room to merge with {disk:?}");
@@ -61,6 +63,19 @@ fn a_merge_always_fits_and_a_stalled_backup_stays_bounded() {
         }
     }
     assert!(refusals > 0 && cancellations > 0);
+}
+
+/// Regression: a merge that removed many deleted rows canceled a backup that had just begun.
+#[test]
+fn a_prompt_backup_may_keep_the_tables_with_which_it_began_if_they_fit() {
+    let view = TestMember::new().store.view();
+    let limit = BackupLimit::new(&Disk { capacity: 10_000 * MIB, tables: 600 * MIB, kept: 0 }, &view);
+    let merged = Disk { capacity: 10_000 * MIB, tables: 10 * MIB, kept: 600 * MIB };
+    let continues = |disk: &Disk, seconds| limit.check(disk, &view, Duration::from_secs(seconds)).is_ok();
+    assert!(continues(&merged, 29));
+    assert!(!continues(&merged, 30));
+    assert!(!continues(&Disk { kept: 900 * MIB, ..merged }, 1));
+    assert!(!continues(&Disk { capacity: 650 * MIB, ..merged }, 1));
 }
 
 #[test]
