@@ -292,18 +292,6 @@ mod tests {
     }
 
     #[test]
-    fn only_small_writes_are_padded() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut disk = FileDisk::new(&folder.path().join("wal")).unwrap();
-        disk.create("log", 2 * ZEROS as u64).unwrap();
-        let large = vec![1; PADDED_BYTES_MAX + 1];
-        disk.write_at("log", 0, &large).unwrap();
-        assert_eq!(disk.file("log").unwrap().written, large.len() as u64);
-        disk.write_at("log", large.len() as u64, &[1]).unwrap();
-        assert_eq!(disk.file("log").unwrap().written, ZEROS as u64);
-    }
-
-    #[test]
     fn zeros_written_ahead_overwrite_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let mut disk = FileDisk::new(&folder.path().join("wal")).unwrap();

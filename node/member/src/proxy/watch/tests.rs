@@ -283,8 +283,8 @@ fn clients_are_paused_early_while_memory_is_short() {
     it.received.clear();
     let (feed, Connect { create, .. }) = it.last();
     it.send(feed, created(50));
-    it.send(feed, events(&[create.start_revision]));
-    it.expect(&[&format!("1/0 [{}]", create.start_revision)]);
+    it.send(feed, events(&[create.start_revision, create.start_revision + 1]));
+    it.expect(&[&format!("1/0 [{}]", create.start_revision + 1)]);
 }
 
 #[test]

@@ -167,15 +167,16 @@ fn a_merge_waits_for_disk_space_while_flushes_continue() {
     let (mut backend, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
     let progress = Arc::clone(&backend.handle.shared().progress);
     set_free_bytes(&backend, 2 << 20);
-    for applied in 1..=14 {
+    let threshold = usize::from(engine::LEVEL_0_TABLES);
+    for applied in (1..).take(threshold + 6) {
         commit(&mut backend, &mut model, &[put(0, vec![1]), put(applied, vec![2; 500_000]), put(99, vec![1])]);
         flush(&mut backend, applied);
     }
     eventually(|| progress.state().is_merging.then_some(()));
     std::thread::sleep(Duration::from_millis(500));
-    assert!(progress.state().is_merging && progress.state().level_0_runs >= 8);
+    assert!(progress.state().is_merging && progress.state().level_0_runs >= threshold);
     set_free_bytes(&backend, 1 << 30);
-    eventually(|| (progress.state().level_0_runs < 8).then_some(()));
+    eventually(|| (progress.state().level_0_runs < threshold).then_some(()));
     assert!(rows(&backend.snapshot()) == rows(&model));
 }
 
