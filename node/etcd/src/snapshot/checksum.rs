@@ -16,14 +16,13 @@ type State = sha2::Sha256;
 
 /// The checksum of the bytes so far.
 #[doc(hidden)]
+#[cfg_attr(not(feature = "assembly-sha"), derive(Default))]
 pub struct Checksum(State);
 
+#[cfg(feature = "assembly-sha")]
 impl Default for Checksum {
     fn default() -> Self {
-        #[cfg(feature = "assembly-sha")]
-        return Self(State::new(&aws_lc_rs::digest::SHA256));
-        #[cfg(not(feature = "assembly-sha"))]
-        Self(State::default())
+        Self(State::new(&aws_lc_rs::digest::SHA256))
     }
 }
 
