@@ -139,11 +139,35 @@ pub const RARE: &[Mark] =
 static COUNTS: [core::sync::atomic::AtomicU64; Mark::ALL.len()] =
     [const { core::sync::atomic::AtomicU64::new(0) }; Mark::ALL.len()];
 
+#[cfg(feature = "marks")]
+extern crate std;
+
+#[cfg(feature = "marks")]
+std::thread_local! {
+    static REACHED: core::cell::Cell<u128> = const { core::cell::Cell::new(0) };
+}
+
+const _: () = assert!(Mark::ALL.len() <= u128::BITS as usize, "each mark needs a bit");
+
+/// Returns the marks that this thread has hit, as bits in the order of [`Mark::ALL`]. Always 0 without the feature `marks`.
+#[doc(hidden)]
+#[inline]
+#[must_use]
+pub fn reached_by_thread() -> u128 {
+    #[cfg(feature = "marks")]
+    return REACHED.get();
+    #[cfg(not(feature = "marks"))]
+    0
+}
+
 /// Counts one hit of `mark`. Does nothing without the feature `marks`.
 #[inline(always)]
 pub fn hit(mark: Mark) {
     #[cfg(feature = "marks")]
-    COUNTS[mark as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
+    {
+        COUNTS[mark as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
+        REACHED.set(REACHED.get() | 1 << mark as u16);
+    }
     let _ = mark;
 }
 
