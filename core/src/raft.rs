@@ -621,6 +621,13 @@ impl Raft {
         &self.identity
     }
 
+    /// Returns this member's vote in the current term, which may not be durable yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn vote(&self) -> Option<NodeId> {
+        self.vote
+    }
+
     /// Returns the index of the last log entry that is on stable storage.
     #[must_use]
     pub fn durable(&self) -> LogIndex {

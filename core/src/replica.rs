@@ -9,6 +9,7 @@
 //! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
 //! data. A [`BootId`] identifies one run of the member's process.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,6 +28,8 @@ use crate::{BootId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, Reques
 
 pub mod io;
 pub mod lease_expiry;
+#[doc(hidden)]
+pub mod observer;
 
 mod compactor;
 mod etcd;
@@ -66,6 +69,7 @@ use keep_alive::KeepAlives;
 use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
 use membership::Membership;
+use observer::{Observation, Observer};
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
@@ -162,6 +166,7 @@ pub struct Replica {
     /// See [`Replica::fence`].
     is_fenced: bool,
     traffic: Traffic,
+    observer: Option<Box<dyn Observer>>,
 }
 
 impl Replica {
@@ -209,6 +214,7 @@ impl Replica {
             following: None,
             is_fenced: false,
             traffic: Traffic::default(),
+            observer: None,
             config,
         }
     }
@@ -265,6 +271,8 @@ impl Replica {
             self.refuse(input, out);
             return;
         }
+        self.notify(Observation::Input(&input));
+        let earlier_outputs = out.len();
         match input {
             io::Input::Receive { from, message } => self.receive(from, message, out),
             io::Input::ReceiveExtension { message: ExtensionMessage::WantLevel(level), .. } => {
@@ -311,6 +319,7 @@ impl Replica {
         self.run_keep_alives(out);
         self.run_handover(out);
         self.check();
+        self.notify(Observation::Outputs(&out[earlier_outputs..]));
     }
 
     /// Notifies the replica that its stream to `to` has just opened, which means that earlier messages to `to` may have
@@ -319,6 +328,7 @@ impl Replica {
     pub fn stream_opened(&mut self, to: NodeId) {
         if self.remote_leader() == Some(to) {
             self.resubmit_requests();
+            self.notify(Observation::LeaderStreamOpened);
         }
     }
 
@@ -510,7 +520,9 @@ impl Replica {
     /// Steps Raft with one input and handles its outputs.
     fn consensus(&mut self, input: raft::Input, out: &mut Vec<io::Output>) {
         let mut outputs = core::mem::take(&mut self.raft_outputs);
+        self.notify(Observation::RaftInput(&input));
         self.raft.step(self.now, input, &mut outputs);
+        self.notify(Observation::RaftOutputs(&outputs));
         for output in outputs.drain(..) {
             match output {
                 raft::Output::Send { to, message } => {

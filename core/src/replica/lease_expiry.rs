@@ -216,6 +216,11 @@ impl LeaseExpiry {
         renewed
     }
 
+    /// Returns when [`LeaseExpiry::take_expired`] will return lease `id`, or `None` if the lease is not queued.
+    pub(super) fn timer(&self, id: LeaseId) -> Option<Instant> {
+        self.leases.get(&id).map(|timer| timer.expiry).filter(|expiry| self.expiries.contains(&(*expiry, id)))
+    }
+
     /// Returns the lease's granted TTL, or `None` if the lease does not exist.
     #[must_use]
     pub fn granted_ttl(&self, id: LeaseId) -> Option<Ttl> {

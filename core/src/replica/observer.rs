@@ -1,0 +1,51 @@
+//! Lets the simulator check every step of a [`Replica`] and of its Raft instance. The server sets no observer.
+
+use alloc::boxed::Box;
+use core::fmt::Debug;
+use core::panic::{RefUnwindSafe, UnwindSafe};
+
+use super::{Replica, io};
+use crate::{Instant, LeaseId, raft};
+
+/// The start or the end of a step. A step of the replica contains any number of steps of Raft.
+#[derive(Clone, Copy, Debug)]
+pub enum Observation<'a> {
+    /// The replica is about to handle this input.
+    Input(&'a io::Input),
+    /// The replica has finished a step with these outputs.
+    Outputs(&'a [io::Output]),
+    /// Raft is about to handle this input.
+    RaftInput(&'a raft::Input),
+    /// Raft has finished a step with these outputs, which the replica has not handled yet.
+    RaftOutputs(&'a [raft::Output]),
+    /// The stream to the leader has reopened, between two steps.
+    LeaderStreamOpened,
+}
+
+/// Receives the steps of one replica, and cannot influence them.
+pub trait Observer: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+    /// Handles an observation at time `now` of the member's clock.
+    fn observe(&mut self, now: Instant, replica: &Replica, observation: Observation<'_>);
+}
+
+impl Replica {
+    /// Reports all later steps to `observer`.
+    #[doc(hidden)]
+    pub fn set_observer(&mut self, observer: Box<dyn Observer>) {
+        self.observer = Some(observer);
+    }
+
+    /// Returns when this member will propose the expiry of lease `id`, or `None` if it runs no timer for that lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease_timer(&self, id: LeaseId) -> Option<Instant> {
+        self.leases.expiry.timer(id)
+    }
+
+    pub(super) fn notify(&mut self, observation: Observation<'_>) {
+        if let Some(mut observer) = self.observer.take() {
+            observer.observe(self.now, self, observation);
+            self.observer = Some(observer);
+        }
+    }
+}
