@@ -67,6 +67,7 @@ need() {
         ;;
       python-etcd3) from_pypi clients/venv-python -r jepsen/clients/python/requirements.txt ;;
       python-linters) from_pypi lint/venv -r ci/lint/requirements.txt ;;
+      tree-sitter) from_pypi tree-sitter -r ci/sim/mechanical/requirements.txt ;;
       pyyaml) from_pypi pyyaml pyyaml==6.0.3 ;;
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;

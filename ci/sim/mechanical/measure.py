@@ -1,0 +1,138 @@
+#!/usr/bin/env python3
+"""Measures how many randomly sampled mechanical mutations of core and node/member the simulator detects.
+
+One build of a copy of the source contains the whole sample. The seeds first run without a mutation, and each mutation
+then gets the seeds that reached its code. docs/internals/simulator.md explains the verdicts.
+"""
+
+import argparse
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from mutations import Mutation, find_mutations, plant
+
+ROOT = Path(__file__).resolve().parents[3]
+COPY = ROOT / "target/sim-mechanical"
+# A mutation can cause an endless loop. These limits end such a run, which counts as a detection.
+LIMITS = ["prlimit", "--cpu=30", f"--data={4 << 30}", "--core=0"]
+
+
+@dataclass(frozen=True)
+class Run:
+    arguments: list[str]
+    failure: str | None
+    # The trace hash, or the whole output of a mode that prints none.
+    trace: str
+    reached: set[int]
+
+
+def write_copy(mutations: dict[int, Mutation]) -> dict[str, dict[int, int]]:
+    """Updates the copy of the source, and returns the offsets of the mutations in each file."""
+    offsets = {}
+    for file in subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True).split("\0"):
+        if (ROOT / file).is_file():
+            source, offsets[file] = plant(file, (ROOT / file).read_bytes(), mutations)
+            path = COPY / file
+            if not path.exists() or path.read_bytes() != source:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(source)
+    return offsets
+
+
+def build(sample: int, count: int, cargo_flags: list[str]) -> tuple[str, dict[int, Mutation]]:
+    """Builds the simulator with `count` mutations. A mutation that does not compile is replaced by the next one."""
+    candidates = list(find_mutations(ROOT))
+    print(f"sampling {count} of {len(candidates)} mutations", flush=True)
+    random.Random(sample).shuffle(candidates)
+    chosen: dict[int, Mutation] = {}
+    remaining = enumerate(candidates)
+    for command in (["check", "-p", "quorate-member"], ["build", "-p", "quorate-sim"]):
+        while True:
+            while len(chosen) < count:
+                number, mutation = next(remaining)
+                if not any(map(mutation.overlaps, chosen.values())):
+                    chosen[number] = mutation
+            offsets = write_copy(chosen)
+            cargo = ["cargo", *command, "--release", "--locked", "--quiet", "--message-format=json", *cargo_flags]
+            result = subprocess.run(cargo, cwd=COPY, capture_output=True, text=True, check=False)
+            messages = [json.loads(line) for line in result.stdout.splitlines()]
+            if result.returncode == 0:
+                break
+            errors = [it["message"] for it in messages if it.get("message", {}).get("level") == "error"]
+            for span in (span for error in errors for span in error["spans"] if span["is_primary"]):
+                starts = offsets.get(span["file_name"], {})
+                if before := [(start, number) for number, start in starts.items() if start <= span["byte_end"]]:
+                    chosen.pop(max(before)[1], None)
+            if len(chosen) == count:
+                sys.exit("".join(error["rendered"] for error in errors) + result.stderr)
+    return next(it["executable"] for it in messages if it.get("executable")), chosen
+
+
+def commands(first: int, count: int) -> list[list[str]]:
+    """Returns the arguments of each run. One run in twenty uses each of the simulator's other modes."""
+    others = {5: "migration --seed {0}", 10: "liveness --seed {0}", 15: "failover {0}..{1}"}
+    return [others.get(seed % 20, "--seed {0}").format(seed, seed + 1).split() for seed in range(first, first + count)]
+
+
+def simulate(program: str, arguments: list[str], mutation: int | None) -> Run:
+    environment = {**os.environ, "MUTATION": str(mutation)}
+    command = [*LIMITS, program, *arguments]
+    result = subprocess.run(command, env=environment, capture_output=True, errors="replace", check=False)
+    trace = re.search(r"trace hash +(\w+)", result.stdout)
+    oracle = re.search(r"FAILED.*?\s([a-z0-9-]+): ", result.stdout, re.DOTALL)
+    failure = None if result.returncode == 0 else oracle[1] if oracle else f"exit status {result.returncode}"
+    reached = set(map(int, re.findall(r"reached mutation (\d+)", result.stderr)))
+    return Run(arguments, failure, trace[1] if trace else result.stdout, reached)
+
+
+def examine(program: str, clean: list[Run], mutation: int) -> tuple[str, str]:
+    """Returns the verdict on a mutation, and its evidence."""
+    runs = [run for run in clean if mutation in run.reached]
+    changed = 0
+    for tries, run in enumerate(runs, 1):
+        mutated = simulate(program, run.arguments, mutation)
+        if mutated.failure:
+            return "detected", f"{mutated.failure}, in run {tries}: {' '.join(run.arguments)}"
+        changed += mutated.trace != run.trace
+    return "missed" if changed else "unchanged" if runs else "unreached", f"{changed} of {len(runs)} traces differ"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("sample", type=int, help="the number that selects the mutations and the seeds")
+    parser.add_argument("--count", type=int, default=60, help="the number of mutations (default: 60)")
+    parser.add_argument("--runs", type=int, default=400, help="the most runs per mutation (default: 400)")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of parallel runs")
+    parser.add_argument("--config", help="a Cargo configuration file for the build")
+    options = parser.parse_args()
+    if not (options.sample >= 0 and 1 <= options.count <= 1000 and options.runs >= 1 and options.jobs >= 1):
+        parser.error("the numbers must be positive, and --count at most 1000")
+
+    flags = ["--config", str(Path(options.config).resolve())] if options.config else []
+    program, mutations = build(options.sample, options.count, flags)
+    verdicts: Counter[str] = Counter()
+    with ThreadPoolExecutor(options.jobs) as pool:
+        clean = list(pool.map(lambda it: simulate(program, it, None), commands(options.sample * 10_000, options.runs)))
+        for run in clean:
+            if run.failure:
+                print(f"FAILED without a mutation: quorate-sim {' '.join(run.arguments)}: {run.failure}")
+        passed = [run for run in clean if not run.failure]
+        results = pool.map(lambda number: examine(program, passed, number), mutations)
+        for (number, it), (verdict, evidence) in zip(mutations.items(), results, strict=True):
+            verdicts[verdict] += 1
+            print(f"{number:>3} {verdict:<9} {it.file}:{it.line} {it.description} ({evidence})", flush=True)
+    print(", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common()))
+    print(f"to run a seed with one mutation: MUTATION=NUMBER {program} --seed SEED")
+    sys.exit(len(passed) < len(clean))
+
+
+if __name__ == "__main__":
+    main()
