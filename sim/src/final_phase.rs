@@ -1,6 +1,8 @@
 //! The end of a run. The final phase ends all faults and requires progress. It then cuts the power of all members, and
 //! requires that every acknowledged write is still there.
 
+use std::mem::discriminant;
+
 use quorate_jepsen::history::Op;
 
 use self::drills::{Drills, drill_interval};
@@ -39,9 +41,20 @@ mod probe;
 mod rolling_restart;
 mod snapshot_allowance;
 
-/// The minimum number of operations per simulated minute. If faults prevented that many, clients catch up after
-/// healing.
-const OPERATIONS_PER_MINUTE_MIN: u64 = 5_000;
+/// The percentage of their planned operations that clients must send. If faults prevented that many, clients catch up
+/// after healing, in runs with a long ending.
+const OPERATIONS_PERCENT_MIN: u64 = 42;
+
+/// A longer fault phase always gets the long ending, which then adds little to its cost.
+const BRIEF_DURATION_MAX: Nanos = 20 * SECOND;
+/// A run with more operations always gets the long ending, because its watchers may need the time.
+const BRIEF_OPERATIONS_MAX: u64 = 1_000;
+
+/// The time that any step of the final phase may take, in addition to [`RECOVERIES_MAX`] recoveries. Most steps have
+/// tighter deadlines, but those can move, for example with each new leader.
+const PHASE_TIME_MAX: Nanos = 400 * SECOND;
+/// The number of times that the cluster may have to recover within one step of the final phase.
+const RECOVERIES_MAX: u64 = 10;
 
 /// The steps of the final phase, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,11 +75,11 @@ enum Phase {
     Preparing,
     /// The v2 nodes with a TTL expire, and the ticks stop. With a quota, a client then deletes the other nodes.
     SettlingV2,
-    /// Half of the runs wait here until all leases have expired. In the others, leases are alive at the power cut.
+    /// An eighth of the runs wait here until all leases have expired. In the others, leases are alive at the power cut.
     Expiring,
     /// A write and a read on every member, before the power cut and after it.
     Probing { after_power_cut: bool, step: usize },
-    /// In half of the runs, between two rounds of probes: see `drills.rs`.
+    /// In some runs, between two rounds of probes: see `drills.rs`.
     Drills,
     /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs`.
     Idle,
@@ -91,6 +104,10 @@ impl Phase {
 /// The current step of the final phase, and the state of each of its parts.
 pub(crate) struct FinalPhase {
     phase: Phase,
+    /// The run skips the slow waits. See [`Setup::has_long_ending`].
+    is_brief: bool,
+    /// The time at which the current kind of step began, and its time limit.
+    bound: (Nanos, Nanos),
     pub(crate) probe: Probe,
     pub(crate) drills: Drills,
     pub(crate) idle_reads: IdleReads,
@@ -106,6 +123,8 @@ impl FinalPhase {
     pub(crate) fn new(setup: &Setup) -> Self {
         Self {
             phase: Phase::default(),
+            is_brief: false,
+            bound: (0, 0),
             probe: Probe::default(),
             drills: Drills::default(),
             idle_reads: IdleReads::new(),
@@ -137,6 +156,7 @@ impl FinalPhase {
         actors: &mut Actors,
         now: Nanos,
     ) -> Verdict {
+        let before = self.phase;
         match self.phase {
             Phase::Before => {
                 env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
@@ -145,6 +165,10 @@ impl FinalPhase {
                     members: 0,
                     until: now,
                 });
+                self.is_brief = !env.setup.has_long_ending()
+                    && !env.is_embedded
+                    && env.setup.duration < BRIEF_DURATION_MAX
+                    && env.totals.operations < BRIEF_OPERATIONS_MAX;
                 let stragglers = nemesis.stragglers.take(env);
                 heal_all(env, now);
                 if let Some((stragglers, left)) = stragglers {
@@ -183,7 +207,8 @@ impl FinalPhase {
                 }
             },
             Phase::Recovering { until } => {
-                let enough = OPERATIONS_PER_MINUTE_MIN * env.setup.duration / (60 * SECOND);
+                let planned = env.setup.clients as u64 * (env.setup.duration / env.setup.think.max(MILLI));
+                let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
                 let is_enough = env.setup.script.is_none() && env.totals.operations >= enough;
                 if (now >= until || is_enough) && self.rolling_restart.step(env, oracles, now)? {
                     self.phase = Phase::Draining;
@@ -230,8 +255,13 @@ impl FinalPhase {
                 if self.old_images.step(env, oracles, &mut self.probe, now)?
                     && self.idle_restarts.step(env, oracles, &mut self.probe, &mut self.idle_reads, now)?
                 {
-                    let leases_until = now + self.leader_rotation.begin(env, oracles, now);
-                    self.phase = Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 };
+                    self.phase = if self.is_brief {
+                        let changes_seen = actors.changes_received();
+                        Phase::CatchingUp { until: now + 5 * SECOND, leases_until: now, changes_seen }
+                    } else {
+                        let leases_until = now + self.leader_rotation.begin(env, oracles, now);
+                        Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 }
+                    };
                     self.probe.deadline = now + 300 * SECOND;
                 }
             }
@@ -244,12 +274,14 @@ impl FinalPhase {
                     // Slow readers need more time for many changes.
                     self.phase = Phase::CatchingUp { until: now + 5 * SECOND, leases_until, changes_seen: received };
                 } else {
-                    if let Some(reference) = &oracles.reference {
-                        reference.check_leases_expired()?;
+                    if !self.is_brief {
+                        if let Some(reference) = &oracles.reference {
+                            reference.check_leases_expired()?;
+                        }
+                        // Leases that expire may have created newer revisions since the last read.
+                        let settled = self.probe.last_read.unwrap_or(oracles.history.newest_revision);
+                        actors.check_progress(env, oracles, now, settled)?;
                     }
-                    // Leases that expire may have created newer revisions since the last read.
-                    let settled = self.probe.last_read.unwrap_or(oracles.history.newest_revision);
-                    actors.check_progress(env, oracles, now, settled)?;
                     (0..env.machines.len()).try_for_each(|member| oracles.check_rows(env, member))?;
                     self.phase = Phase::Over;
                 }
@@ -257,6 +289,7 @@ impl FinalPhase {
             Phase::CatchingUp { .. } => self.leader_rotation.step(env, oracles, now),
             Phase::Over => {}
         }
+        self.check_bound(env, oracles, now, before)?;
         env.stage = self.phase.stage();
         set_up_recorded_members(env, oracles, now);
         let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
@@ -264,9 +297,23 @@ impl FinalPhase {
         Ok(())
     }
 
+    /// Fails a step that does not end, so that every run ends and names its seed.
+    fn check_bound(&mut self, env: &Env, oracles: &Oracles, now: Nanos, before: Phase) -> Verdict {
+        if discriminant(&before) != discriminant(&self.phase) {
+            self.bound = (now, PHASE_TIME_MAX + RECOVERIES_MAX * oracles.recovery_time_max(env));
+        }
+        let (since, limit) = self.bound;
+        if now <= since + limit {
+            return Ok(());
+        }
+        let text =
+            format!("the run does not end: its final phase has been at {:?} for {} s", self.phase, limit / SECOND);
+        Err(Oracle::Liveness.violation(text))
+    }
+
     /// Returns the phase that waits for leases to expire, or begins probing if this run does not wait.
     fn begin_expiring(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Phase {
-        let waits = swarm::stream(env.setup.seed, Stream::Workload, 1_001).chance(1, 2);
+        let waits = env.setup.has_long_ending() && swarm::stream(env.setup.seed, Stream::Workload, 1_001).chance(1, 2);
         // An embedding program may renew its leases forever.
         if waits && !env.is_embedded { Phase::Expiring } else { self.begin_probing(env, oracles, now) }
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use quorate_core::mutant::{self, Mutant};
 
 use crate::migration;
-use crate::plan::swarm::Setup;
+use crate::plan::swarm::{Choices, Setup};
 use crate::run::{cpu_seconds, run};
 
 mod first_seeds;
@@ -217,7 +217,7 @@ fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try
         let violation = if is_about_migration {
             migration::run(seed, false).violation
         } else {
-            run(Setup::draw(seed), false).violation
+            run(Setup::generate(seed, Choices::default()), false).violation
         };
         (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + 1, seed, cpu_seconds() - began);
         made.oracle = violation.map(|(violation, _)| violation.oracle.into());

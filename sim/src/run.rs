@@ -9,10 +9,13 @@ use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Once};
 
+use quorate_core::reach::Mark;
+
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
 use crate::simulation::World;
+use crate::time::Nanos;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
 pub const FROM_MAX: u64 = u64::MAX / 2;
@@ -66,7 +69,19 @@ pub fn run(setup: Setup, log: bool) -> Report {
 #[must_use]
 pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
     let setup = Arc::new(setup);
-    on_own_thread(move || simulate_in_runtime(setup, recording))
+    on_own_thread(move || simulate_in_runtime(setup, recording).0)
+}
+
+/// The coverage marks that a run has reached, each with the simulated time of its first hit.
+pub type FirstHits = Vec<(Mark, Nanos)>;
+
+/// Runs `setup`, and also returns its marks. There are none in a build without the `marks` feature.
+///
+/// # Panics
+/// Panics if a thread cannot be started.
+#[must_use]
+pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
+    on_own_thread(move || simulate_in_runtime(Arc::new(setup), Recording::default()))
 }
 
 /// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
@@ -89,7 +104,7 @@ pub(crate) fn catch_panic(run: impl FnOnce() -> Verdict) -> Verdict {
 }
 
 #[cfg(madsim)]
-fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> Report {
+fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
     let runtime = madsim::runtime::Runtime::with_seed_and_config(setup.seed, madsim::Config::default());
     runtime.block_on(async { simulate(setup, recording) })
 }
@@ -97,12 +112,12 @@ fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> Report {
 #[cfg(not(madsim))]
 use simulate as simulate_in_runtime;
 
-fn simulate(setup: Arc<Setup>, recording: Recording) -> Report {
+fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
     let seed = setup.seed;
     let mut world = World::new(setup, recording);
     let verdict = catch_panic(|| world.run());
     let now = world.now();
-    Report {
+    let report = Report {
         seed,
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),
@@ -112,7 +127,8 @@ fn simulate(setup: Arc<Setup>, recording: Recording) -> Report {
         timeline: world.env.recorder.timeline.take(),
         violation: verdict.err().map(|violation| (violation, now)),
         log: world.env.trace.into_log(),
-    }
+    };
+    (report, world.first_hits)
 }
 
 /// CPU time that this process has used, in seconds.
@@ -137,7 +153,7 @@ mod tests {
     fn a_seed_gives_the_same_run_outside_the_madsim_runtime() {
         for seed in 0..4 {
             let setup = Setup::draw_with(seed, Some(15 * SECOND));
-            let outside = simulate(Arc::new(setup.clone()), Recording::default());
+            let (outside, _) = simulate(Arc::new(setup.clone()), Recording::default());
             let inside = run(setup, false);
             assert_eq!((outside.hash, outside.events), (inside.hash, inside.events), "seed {seed}");
         }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_core::reach::{self, Mark};
+
 use crate::actors::Actors;
 use crate::actors::proxy::Proxy;
 use crate::actors::v2_clients::V2Clients;
@@ -17,7 +19,7 @@ use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
 use crate::plan::swarm::Setup;
-use crate::time::{MILLI, Nanos, SECOND};
+use crate::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
 pub(crate) mod embedding;
@@ -39,6 +41,8 @@ pub(crate) struct World {
     actions: Option<Box<Actions>>,
     /// The current simulated second, and the number of events in it so far.
     events_this_second: (Nanos, u64),
+    /// The coverage marks that [`World::run`] has reached, each with the time of its first hit.
+    pub(crate) first_hits: Vec<(Mark, Nanos)>,
 }
 
 impl World {
@@ -47,7 +51,16 @@ impl World {
         let (oracles, nemesis, final_phase) = (Oracles::new(&setup), Nemesis::new(&setup), FinalPhase::new(&setup));
         let mut env = Env::new(setup, recording);
         let actors = Actors::new(&mut env);
-        let mut world = Self { env, oracles, nemesis, actors, final_phase, actions: None, events_this_second: (0, 0) };
+        let mut world = Self {
+            env,
+            oracles,
+            nemesis,
+            actors,
+            final_phase,
+            actions: None,
+            events_this_second: (0, 0),
+            first_hits: Vec::new(),
+        };
         world.schedule_start();
         world
     }
@@ -63,7 +76,7 @@ impl World {
             env.events.push(at, queue::NEMESIS, event);
         }
         for (number, fault) in env.setup.schedule.iter().enumerate() {
-            env.events.push(fault.at, queue::NEMESIS, Event::ScheduledFault(number));
+            env.events.push(fault.at, queue::SCHEDULE, Event::ScheduledFault(number));
         }
         self.actors.schedule(env);
         env.events.push(env.setup.duration, queue::NEMESIS, Event::FinalPhaseStep);
@@ -87,12 +100,22 @@ impl World {
                 reached = now;
             }
             self.reseed_when_due(now);
+            let marks = reach::reached_by_thread();
             self.step(now, event)?;
+            self.record_first_hits(now, reach::reached_by_thread() & !marks);
             if self.final_phase.is_over() {
                 break;
             }
         }
         self.check_whole_run()
+    }
+
+    /// Records the marks in the bit set `new`.
+    fn record_first_hits(&mut self, now: Nanos, new: u128) {
+        if new != 0 {
+            let marks = Mark::ALL.iter().filter(|mark| new >> **mark as u16 & 1 == 1);
+            self.first_hits.extend(marks.map(|mark| (*mark, now)));
+        }
     }
 
     /// Replaces all random streams once the time in [`Setup::future`] has come.
@@ -126,20 +149,25 @@ impl World {
             self.env.machines[member].deferred.push(event);
         } else if let Some((link, until)) = self.actors.lock_clients.sleeping_until(&self.env, now, &event) {
             self.env.postpone(link, until, event);
-        } else if let Some(link) = self.quiet_client(&event) {
-            self.env.events.push(now + 10 * MILLI, queue::client(link, 2), event);
+        } else if let Some((link, until)) = self.quiet_client(now, &event) {
+            self.env.events.push(until, queue::client(link, 2), event);
         } else if let Some(event) = self.host().pass_gate(now, event) {
             self.dispatch(now, event)?;
         }
         Ok(())
     }
 
-    /// Returns the client that `event` would make act, if clients are pausing.
-    fn quiet_client(&mut self, event: &Event) -> Option<usize> {
+    /// If `event` would make a client act while clients are pausing, returns that client and the time to try again.
+    fn quiet_client(&mut self, now: Nanos, event: &Event) -> Option<(usize, Nanos)> {
+        let quiet_until = (self.env.stage == RunStage::Quiet).then_some(now + 50 * MILLI);
         match *event {
-            _ if self.env.stage != RunStage::Quiet => None,
-            Event::ClientStep { link, .. } => self.actors.on_link(link).pauses_when_quiet().then_some(link),
-            Event::ClientAction(number) => Some(self.env.setup.script.as_ref()?.get(number)?.client),
+            Event::ClientStep { link, .. } => {
+                let until =
+                    quiet_until.or_else(|| self.env.setup.silent_until(now).filter(|_| !self.env.is_embedded))?;
+                // Clients resume at different times, so that a recorded script replays them in the same order.
+                self.actors.on_link(link).pauses_when_quiet().then_some((link, until + link as Nanos * MICRO))
+            }
+            Event::ClientAction(number) => Some(self.env.setup.script.as_ref()?.get(number)?.client).zip(quiet_until),
             _ => None,
         }
     }

@@ -15,6 +15,35 @@ pub const MILLI: Nanos = 1_000_000;
 /// A second.
 pub const SECOND: Nanos = 1_000_000_000;
 
+/// The units of a span, from the largest.
+const UNITS: [(&str, Nanos); 7] =
+    [("h", 3_600 * SECOND), ("m", 60 * SECOND), ("s", SECOND), ("ms", MILLI), ("us", MICRO), ("µs", MICRO), ("ns", 1)];
+
+/// Parses a span such as `1.5s`, `20ms` or `500us`. Returns `None` unless it is a whole number of nanoseconds.
+#[must_use]
+pub fn parse_span(text: &str) -> Option<Nanos> {
+    let (number, name) = text.split_at(text.find(char::is_alphabetic)?);
+    let (_, unit) = UNITS.into_iter().find(|(other, _)| *other == name)?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit.into())?;
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (scaled / divisor).try_into().ok().filter(|_| scaled.is_multiple_of(divisor) && !fraction.contains('+'))
+}
+
+/// Formats a span exactly, for [`parse_span`].
+#[must_use]
+pub fn format_span(span: Nanos) -> String {
+    format!("{:?}", std::time::Duration::from_nanos(span)).replace('µ', "u")
+}
+
+/// Describes the spans that [`parse_micros`] accepts, for error messages.
+pub(crate) const MICROS_EXPECTED: &str = "a duration such as 1.5s, 20ms or 500us, in whole microseconds";
+
+/// Parses the time or span of a fault or a client action. Schedule files have a resolution of a microsecond.
+pub(crate) fn parse_micros(text: &str) -> Option<Nanos> {
+    parse_span(text).filter(|span| span.is_multiple_of(MICRO))
+}
+
 /// Time, hash, and the slot of an event. Reversed, since a [`BinaryHeap`] gives the greatest first.
 type Key = Reverse<(Nanos, u64, usize)>;
 
@@ -110,6 +139,15 @@ mod tests {
             queue.push(5, 20, 99);
         }
         std::iter::from_fn(|| queue.pop()).map(|(_, event)| event).collect()
+    }
+
+    #[test]
+    fn spans_are_parsed_exactly_or_refused() {
+        let valid = ["1.5s", "1500ms", "1500000us", "0.025m", &format_span(1_500 * MILLI)];
+        assert_eq!(valid.map(parse_span), [Some(1_500 * MILLI); 5]);
+        for text in ["", "5", "s", ".s", ".+5s", "-1s", "1,5s", "1.5.0s", "1e3s", "0.5ns", "99999999h", "1 s"] {
+            assert_eq!(parse_span(text), None, "{text}");
+        }
     }
 
     #[test]

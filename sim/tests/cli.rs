@@ -354,6 +354,27 @@ fn a_printed_schedule_gives_the_same_run() {
 }
 
 #[test]
+fn results_are_written_as_json_and_junit() {
+    let [json, junit] = ["results.json", "results.xml"].map(|name| file(name, ""));
+    let flags = ["--seeds", "3..5", "--members", "1", "--faults", "none", "--json"];
+    let output = simulator().args(flags).arg(&json).arg("--junit").arg(&junit).output().expect("it starts");
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stdout));
+    let results: serde_json::Value = serde_json::from_slice(&fs::read(&json).expect("written")).expect("JSON");
+    assert_eq!((results["passed"].as_bool(), results["seeds"][1]["seed"].as_u64()), (Some(true), Some(4)));
+    assert!(results["counters"]["operations"].as_u64() > Some(0), "{results}");
+    assert!(fs::read_to_string(&junit).expect("written").contains(r#"tests="2" failures="0""#));
+    [json, junit].into_iter().try_for_each(fs::remove_file).expect("just written");
+}
+
+#[test]
+fn invalid_choices_are_refused_before_the_run() {
+    refused(&["--seed", "1", "--members", "8"], "1..=7");
+    refused(&["campaign", "--faults", "kill,fry"], "unknown fault class \"fry\"");
+    refused(&["--seed", "1", "--faults", "kill", "--schedule", "file"], "cannot be used with");
+    refused(&["--seeds", "0..1000000", "--junit", "/nowhere/at/all"], "writing /nowhere/at/all");
+}
+
+#[test]
 fn the_changes_of_a_schedule_file_are_printed() {
     // The simulator prints these lines in a different order.
     let lines = [

@@ -81,7 +81,7 @@ impl Actor for WatchClients {
             let new = self.clients[number].draw_watchers(newest, 3);
             self.add_watchers(env, now, number, new);
         }
-        let at = now + self.clients[number].think_time();
+        let at = now + self.clients[number].think_time() / if begun { 1 } else { env.setup.watcher_haste() };
         env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
     }
 

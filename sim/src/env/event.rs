@@ -129,6 +129,8 @@ pub(crate) enum ProxyTimer {
 /// queues.
 pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;
+    /// The scheduled faults have their own number, so that adding a fault does not reorder earlier events.
+    pub(crate) const SCHEDULE: usize = 999;
     pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {
         (lane * 8 + from) * 8 + to
     }

@@ -1,7 +1,7 @@
 //! Drills: work that a healed cluster must finish while a client keeps writing.
 //!
 //! During faults any call may fail and any member may lag, and the other checks of progress run after the clients have
-//! stopped. So half of all runs have drills, one after the other, once every member has answered its probes:
+//! stopped. So a sixth of all runs have drills, one after the other, once every member has answered its probes:
 //! - `load`: a follower catches up through a snapshot (`drills/snapshot.rs`), and a watcher catches up with the
 //!   history.
 //! - `load`, `lease`: huge requests cause no election and delay no keep-alive (`drills/overload.rs`).

@@ -245,8 +245,13 @@ pub enum Fault {
 impl Fault {
     /// Returns this fault with all times rounded down to microseconds, the resolution of schedule files.
     #[must_use]
-    pub fn in_micros(mut self) -> Self {
-        let round = |span: &mut Nanos| *span = *span / MICRO * MICRO;
+    pub fn in_micros(self) -> Self {
+        self.map_spans(|span| span / MICRO * MICRO)
+    }
+
+    /// Returns this fault with `change` applied to its durations and delays.
+    pub(crate) fn map_spans(mut self, change: impl Fn(Nanos) -> Nanos) -> Self {
+        let map = |span: &mut Nanos| *span = change(*span);
         match &mut self {
             Self::Kill { down, .. }
             | Self::Upgrade { down, .. }
@@ -255,7 +260,7 @@ impl Fault {
             | Self::LogBitRot { down, .. }
             | Self::LoseState { down, .. }
             | Self::CrashPoint { down, .. }
-            | Self::Blackout { down } => round(down),
+            | Self::Blackout { down } => map(down),
             Self::Pause { span, .. }
             | Self::Partition { span, .. }
             | Self::Cut { span, .. }
@@ -264,14 +269,14 @@ impl Fault {
             | Self::DiskFull { span, .. }
             | Self::Throttle { span, .. }
             | Self::DisruptTransitions { span }
-            | Self::SlowDisk { span, .. } => round(span),
+            | Self::SlowDisk { span, .. } => map(span),
             Self::DisruptLeaders { after, span } | Self::IsolateLeaders { after, span } => {
-                round(after);
-                round(span);
+                map(after);
+                map(span);
             }
             Self::LossyLinks { reorder_delay_max, span, .. } => {
-                round(reorder_delay_max);
-                round(span);
+                map(reorder_delay_max);
+                map(span);
             }
             Self::ClockRate { .. }
             | Self::WallClock { .. }

@@ -21,7 +21,7 @@ use crate::plan::workload::credentials::Credentials;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Watcher;
 use crate::plan::{recorded, wire};
-use crate::time::{MICRO, Nanos};
+use crate::time::{MICRO, MICROS_EXPECTED, Nanos, parse_micros};
 
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -339,10 +339,7 @@ fn check_unchanged(word: &str, written: &[u8], sent: &[u8]) -> Result<(), ParseE
 }
 
 fn span(text: &str) -> Result<Nanos, ParseError> {
-    let micros = text.strip_suffix("us").and_then(|digits| digits.parse::<Nanos>().ok());
-    micros
-        .and_then(|micros| micros.checked_mul(MICRO))
-        .ok_or_else(|| ParseError::Invalid(text.into(), "a duration in microseconds, such as 500us"))
+    parse_micros(text).ok_or_else(|| ParseError::Invalid(text.into(), MICROS_EXPECTED))
 }
 
 struct Hex<'a>(&'a [u8]);

@@ -16,13 +16,18 @@ use crate::plan::script::{ActionKind, ClientAction};
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 pub mod budget;
+mod choices;
 mod describe;
 mod draw;
 mod faults;
+mod pace;
 pub mod policies;
 pub mod proxy;
+mod settings;
 mod v2;
+mod variant;
 
+pub use choices::Choices;
 pub(crate) use draw::pick;
 use draw::ppm;
 use faults::draw_schedule;
@@ -293,7 +298,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Draws the setup of `seed`.
+    /// Draws the steady run of `seed`: a minute under full load. See also [`Setup::generate`].
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         Self::draw_with(seed, None)
@@ -302,11 +307,18 @@ impl Setup {
     /// Draws the setup of `seed` for a run of this duration; `None`: a minute.
     #[must_use]
     pub fn draw_with(seed: u64, duration: Option<Nanos>) -> Self {
+        Self::draw_steady(seed, Choices { duration, ..Choices::default() })
+    }
+
+    /// Draws a run under full load.
+    fn draw_steady(seed: u64, choices: Choices) -> Self {
         let rng = &mut stream(seed, Stream::Setup, 0);
         let members = pick(rng, &[(10, 1), (5, 2), (54, 3), (5, 4), (18, 5), (4, 6), (4, 7)]);
+        let members = choices.members.unwrap_or(members);
         let policies = Policies::draw(seed);
         let (churn, more_clocks) = draw::churn(seed, members, &policies);
-        let classes = draw::classes(rng, seed, members, churn.as_ref(), &policies);
+        let supported = draw::supported_classes(members, churn.as_ref(), &policies);
+        let classes = choices.faults.unwrap_or(draw::classes(rng, seed, churn.as_ref())).intersection(supported);
         let election = pick(rng, &[(1, 100), (2, 300), (2, 1_000), (1, 2_000)]) * MILLI;
         let clients = pick(rng, &[(1, 4), (4, 10), (1, 16)]);
         let clock_rate = |rng: &mut Rng| if classes.clock { ppm(rng) } else { 0 };
@@ -326,7 +338,7 @@ impl Setup {
             clients_from: 100 * MILLI,
             keys: pick(rng, &[(1, 3), (3, 20), (1, 200)]),
             mix: draw::mix(seed),
-            duration: duration.unwrap_or(60 * SECOND),
+            duration: choices.duration.unwrap_or(60 * SECOND),
             classes,
             late_start,
             has_former_data: late_start.is_some() && stream(seed, Stream::LateStart, 2).chance(1, 2),
@@ -357,7 +369,9 @@ impl Setup {
             // Each watcher message also takes a turn. Handled one at a time, these messages would saturate the applier.
             setup.knobs.apply_inputs_max = setup.knobs.apply_inputs_max.max(20);
         }
-        setup.degraded_links = draw::degraded_links(&setup);
+        if choices.faults.is_none() || classes.lossy_links {
+            setup.degraded_links = draw::degraded_links(&setup);
+        }
         let far = if v2::is_drawn(seed) { v2::WALL_CLOCK_ERROR_MAX } else { 3_600 };
         let wall_clock = |n| stream(seed, Stream::Clock, 1_000 + n).below(2 * far).cast_signed() - far.cast_signed();
         setup.wall_clocks = (0..setup.machines()).map(wall_clock).collect();
@@ -389,10 +403,10 @@ impl Setup {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
-    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). Half of the seeds have drills.
+    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). A sixth of the seeds have drills.
     #[must_use]
     pub fn has_drills(&self) -> bool {
-        stream(self.seed, Stream::Drill, 0).chance(1, 2)
+        stream(self.seed, Stream::Drill, 0).chance(1, 6)
     }
 
     /// Whether some entries take seconds to apply while faults are active (`env/member/work.rs`). A quarter of the seeds
@@ -558,17 +572,22 @@ impl Setup {
     }
 
     /// The schedule file of this setup: the seed, the settings that differ from the seed's own, the faults and the
-    /// script.
+    /// script. It covers only the settings in [`Setting`], and [`Setup::to_text`] covers all.
     #[must_use]
     pub fn file(&self) -> String {
         let mut lines = vec![self.describe()];
         lines.extend(self.differences(&Self::draw(self.seed)).iter().map(ToString::to_string));
+        lines.extend(self.timed_lines());
+        lines.join("\n") + "\n"
+    }
+
+    /// Returns the lines of the faults and the script, in the order of their times.
+    fn timed_lines(&self) -> impl Iterator<Item = String> {
         let mut timed: Vec<(Nanos, String)> = self.schedule.iter().map(|it| (it.at, it.to_string())).collect();
         let client_actions = self.script.iter().flat_map(|script| script.iter());
         timed.extend(client_actions.map(|action| (action.at, format!("{action} # {}", action.describe()))));
         timed.sort_by_key(|(at, _)| *at);
-        lines.extend(timed.into_iter().map(|(_, line)| line));
-        lines.join("\n") + "\n"
+        timed.into_iter().map(|(_, line)| line)
     }
 
     /// Overrides a setting.
@@ -602,22 +621,25 @@ impl Setup {
     /// The settings that turn `other`, a setup of the same seed, into this one by [`Setup::set`].
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<Setting> {
-        let sets = |setup: &Self| {
-            [
-                Setting::Duration(setup.duration),
-                Setting::ClientsFrom(setup.clients_from),
-                Setting::Clients(setup.clients),
-                Setting::Watchers(setup.watchers),
-                Setting::Admins(setup.admins()),
-                Setting::Contenders(setup.contenders()),
-                Setting::Controllers(setup.controllers()),
-                Setting::Variation(setup.variation),
-                Setting::CatchupEntries(setup.knobs.catchup_entries),
-                Setting::FlushBatches(setup.knobs.flush_batches),
-            ]
-        };
-        let changed = sets(self).into_iter().zip(sets(other)).filter(|(ours, theirs)| ours != theirs);
-        changed.map(|(ours, _)| ours).chain(self.script.as_ref().map(|_| Setting::Script)).collect()
+        self.settings()
+            .filter(|ours| *ours == Setting::Script || other.settings().all(|theirs| theirs != *ours))
+            .collect()
+    }
+
+    fn settings(&self) -> impl Iterator<Item = Setting> {
+        let values = [
+            Setting::Duration(self.duration),
+            Setting::ClientsFrom(self.clients_from),
+            Setting::Clients(self.clients),
+            Setting::Watchers(self.watchers),
+            Setting::Admins(self.admins()),
+            Setting::Contenders(self.contenders()),
+            Setting::Controllers(self.controllers()),
+            Setting::Variation(self.variation),
+            Setting::CatchupEntries(self.knobs.catchup_entries),
+            Setting::FlushBatches(self.knobs.flush_batches),
+        ];
+        values.into_iter().chain(self.script.as_ref().map(|_| Setting::Script))
     }
 }
 

@@ -120,3 +120,16 @@ fn v2_clients_write_read_and_watch_while_nodes_expire() {
         assert!(checked.contains(kind), "no {kind} in {checked:?}");
     }
 }
+
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn a_step_of_the_final_phase_that_never_ends_is_a_violation() {
+    let mut world = world();
+    let violation = (11..3_600).find_map(|second| {
+        // The final phase waits for all calls, and these never end.
+        let processes = world.env.machines.iter_mut().filter_map(|machine| machine.process.as_mut());
+        processes.for_each(|process| process.v2.calls = 1);
+        world.advance(second * SECOND).err()
+    });
+    assert!(violation.expect("the run ends").to_string().contains("its final phase has been at Draining"));
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use quorate_sim::run::FROM_MAX;
+use quorate_sim::swarm::Classes;
 
 use crate::seeds::Seeds;
 use crate::shard::Shard;
@@ -54,7 +55,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "causality"])]
     pub(crate) print_schedule: bool,
     /// With `--seed`, run the schedule in this file instead of the generated one. `--print-schedule` shows the format
-    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "faults"])]
     pub(crate) schedule: Option<PathBuf>,
     /// If the run of `--seed` fails, search for a shorter run that fails in the same way, and write its schedule to
     /// this file
@@ -79,10 +80,36 @@ pub(crate) struct Arguments {
     /// Enable this mutant (a deliberately planted bug), for example R41. Needs a build with `--features mutants`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
-    /// Stop faults and client operations after this many simulated seconds, from 10 to 86400. The default is 60, or
-    /// the setting in the schedule
+    #[command(flatten)]
+    pub(crate) shape: ShapeArguments,
+    /// Write the result of each seed and all counters to this file as JSON
+    #[arg(long, value_name = "FILE", conflicts_with = "print_schedule")]
+    pub(crate) json: Option<PathBuf>,
+    /// Write a JUnit XML report to this file, with one test for each seed
+    #[arg(long, value_name = "FILE", conflicts_with = "print_schedule")]
+    pub(crate) junit: Option<PathBuf>,
+}
+
+// The flags that override the choices of a seed.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct ShapeArguments {
+    /// Inject faults under full load for this many simulated seconds, from 10 to 86400. By default, most seeds choose a
+    /// short run with a light load
     #[arg(long, value_name = "SECONDS", value_parser = duration())]
     pub(crate) duration: Option<u64>,
+    /// Start with this many members, from 1 to 7. By default, the seed chooses
+    #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=7))]
+    pub(crate) members: Option<usize>,
+    #[arg(long, value_name = "CLASSES", help = faults_help())]
+    pub(crate) faults: Option<Classes>,
+}
+
+fn faults_help() -> String {
+    format!(
+        "Schedule only these classes of faults: `all`, `none`, or a comma-separated list of {:#}. By default, the seed \
+         chooses",
+        Classes::all()
+    )
 }
 
 #[derive(Debug, Subcommand)]
@@ -92,6 +119,9 @@ pub(crate) enum Command {
     /// A campaign runs the seeds in pieces of 50, and checks the first tenth of each piece for determinism. It records
     /// each finished piece in a ledger, so a later campaign on the same code skips that piece. If a piece's ledger file
     /// is damaged, the campaign prints a warning and runs the piece again.
+    ///
+    /// In a build with `--features marks`, the ledger also keeps the seeds that reach rare branches. Each piece runs ten
+    /// variants of them, which continue from the rare branch with other faults and new random choices.
     ///
     /// If a seed fails, the campaign writes an HTML report to the ledger directory and stops. The last line of its
     /// output is the command that reproduces the failure. A campaign also fails if it tested too little, because rare
@@ -186,9 +216,8 @@ pub(crate) struct CampaignArguments {
     /// Run this many seeds in parallel. The default is the number of cores
     #[arg(long)]
     pub(crate) jobs: Option<usize>,
-    /// Stop faults and client operations after this many simulated seconds, from 10 to 86400. The default is 60
-    #[arg(long, value_name = "SECONDS", value_parser = duration())]
-    pub(crate) duration: Option<u64>,
+    #[command(flatten)]
+    pub(crate) shape: ShapeArguments,
 }
 
 #[derive(Debug, Args)]
@@ -201,8 +230,8 @@ pub(crate) struct PieceArguments {
     pub(crate) jobs: usize,
     #[arg(long)]
     pub(crate) verbose: bool,
-    #[arg(long, value_parser = duration())]
-    pub(crate) duration: Option<u64>,
+    #[command(flatten)]
+    pub(crate) shape: ShapeArguments,
 }
 
 #[derive(Debug, Args)]

@@ -2,7 +2,9 @@
 //!
 //! [`plan`] splits the range into pieces and shards. [`piece`] runs each piece in a child process, which stores a
 //! [`tally`] in the [`ledger`]. [`summary`] adds up the tallies, including those of earlier campaigns, and checks them.
+//! The [`corpus`] keeps and varies the seeds that reach rare branches.
 
+mod corpus;
 mod ledger;
 pub(crate) mod piece;
 pub(crate) mod plan;
@@ -20,6 +22,7 @@ use quorate_sim::trace::Digest;
 
 use crate::arguments::CampaignArguments;
 use crate::marks;
+use crate::replay::Replay;
 use crate::verdict::Detail;
 use ledger::Ledger;
 use piece::Launcher;
@@ -28,15 +31,16 @@ use summary::Summary;
 
 /// Runs a campaign, and returns whether all seeds passed and they tested enough.
 pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    let &CampaignArguments { seeds, shard, duration, require_marks, verbose, .. } = arguments;
+    let &CampaignArguments { seeds, shard, shape, require_marks, verbose, .. } = arguments;
     if require_marks {
         marks::ensure_counted()?;
     }
     let program = env::current_exe().context("finding the simulator's executable")?;
     let code = arguments.code.clone().map_or_else(|| hash_of(&program), Ok)?;
-    let ledger = Ledger::create(&arguments.ledger, &code, duration)?;
+    let replay = Replay::of_shape(shape);
+    let ledger = Ledger::create(&arguments.ledger, &code, &replay)?;
     let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
-    let launcher = Launcher { program: &program, ledger: &ledger, jobs, duration, verbose };
+    let launcher = Launcher { program: &program, ledger: &ledger, jobs, replay, verbose };
 
     let mut progress = Progress::new(seeds, shard);
     let mut summary = Summary::new();

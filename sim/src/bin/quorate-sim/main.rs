@@ -18,6 +18,7 @@ mod range;
 #[cfg(test)]
 mod reference;
 mod replay;
+mod results;
 mod seeds;
 mod shard;
 mod single;
@@ -26,6 +27,7 @@ mod verdict;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::Parser as _;
 
 use arguments::{Arguments, Command};
@@ -59,6 +61,10 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     if arguments.require_marks {
         marks::ensure_counted()?;
     }
+    // A run can take a long time, so report an unwritable output file before it starts.
+    for path in arguments.json.iter().chain(&arguments.junit) {
+        single::check_writable(path).with_context(|| format!("writing {}", path.display()))?;
+    }
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
         (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),
@@ -67,7 +73,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
         (Some(Command::Migration(arguments)), ..) => migration::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
         (None, Some(seed), _) => single::run(arguments, seed, out),
-        (None, None, Some(seeds)) => Ok(range::run(arguments, seeds, out)?),
+        (None, None, Some(seeds)) => range::run(arguments, seeds, out),
         (None, None, None) => unreachable!("clap requires --seed, --seeds or a subcommand"),
     }
 }

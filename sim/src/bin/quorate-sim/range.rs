@@ -1,22 +1,25 @@
 //! `--seeds`: runs a range of seeds on several threads. A campaign runs its pieces with the same code.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Mutex;
 
+use quorate_core::reach::Mark;
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
-use quorate_sim::run::run as simulate;
-use quorate_sim::time::SECOND;
+use quorate_sim::run::{run as simulate, run_with_marks};
+use quorate_sim::time::{Nanos, SECOND};
 
 use crate::arguments::Arguments;
 use crate::progress::Progress;
 use crate::replay::Replay;
+use crate::results::{Results, SeedResult};
 use crate::seeds::Seeds;
 use crate::verdict::{self, Detail};
 use crate::{determinism, limits, marks};
 
 /// Runs `seeds`, and returns whether all of them passed and the range tested enough.
-pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> io::Result<bool> {
+pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> anyhow::Result<bool> {
     let batch = Batch { seeds, replay: Replay::new(arguments), jobs: arguments.jobs, keep_going: arguments.keep_going };
     let count = seeds.count();
     let progress = Progress::new(count);
@@ -43,6 +46,7 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     if passed {
         verdict::print_passed(outcome.totals.undecided, out)?;
     }
+    Results { seeds: &outcome.results, totals: &outcome.totals, passed }.write(arguments)?;
     Ok(passed)
 }
 
@@ -65,6 +69,10 @@ pub(crate) struct Outcome {
     pub(crate) failures: Vec<Failure>,
     /// The seeds whose history the checker gave up on, in ascending order.
     pub(crate) undecided: Vec<u64>,
+    /// The result of every seed that has run, in ascending order.
+    pub(crate) results: Vec<SeedResult>,
+    /// For each coverage mark, the number of seeds that reached it, and the highest of them with the time of its hit.
+    pub(crate) marks: BTreeMap<Mark, (u64, (u64, Nanos))>,
 }
 
 /// A seed that violated a guarantee, was nondeterministic, or both.
@@ -80,7 +88,15 @@ impl Batch<'_> {
     pub(crate) fn run(&self, progress: Option<&Progress>) -> Outcome {
         let outcome = Mutex::new(Outcome::default());
         self.seeds.run_in_parallel(self.jobs, |seed| {
-            let (totals, failure) = self.run_seed(seed);
+            let setup = self.replay.generate(seed);
+            #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
+            let began = std::time::Instant::now();
+            let (report, marks) = run_with_marks(setup.clone());
+            let is_nondeterministic = self.replay.check && simulate(setup, false).hash != report.hash;
+            let result = SeedResult::new(&report, began.elapsed(), is_nondeterministic);
+            let (totals, violation) = (report.totals, report.violation.map(|(violation, _)| violation));
+            let has_failed = is_nondeterministic || violation.is_some();
+            let failure = has_failed.then_some(Failure { seed, violation, is_nondeterministic });
             let continues = failure.is_none() || self.keep_going;
             if let Some(progress) = progress {
                 if let Some(Failure { violation, .. }) = &failure {
@@ -93,21 +109,18 @@ impl Batch<'_> {
             outcome.totals.add(&totals);
             outcome.failures.extend(failure);
             outcome.undecided.extend((totals.undecided > 0).then_some(seed));
+            outcome.results.push(result);
+            for (mark, at) in marks {
+                let (seeds, latest) = outcome.marks.entry(mark).or_default();
+                (*seeds, *latest) = (*seeds + 1, (seed, at).max(*latest));
+            }
             continues
         });
         let mut outcome = outcome.into_inner().expect("no thread panics while it holds the lock");
         outcome.failures.sort_by_key(|failure| failure.seed);
         outcome.undecided.sort_unstable();
+        outcome.results.sort_by_key(|result| result.seed);
         outcome
-    }
-
-    fn run_seed(&self, seed: u64) -> (Totals, Option<Failure>) {
-        let setup = self.replay.generate(seed);
-        let report = simulate(setup.clone(), false);
-        let is_nondeterministic = self.replay.check && simulate(setup, false).hash != report.hash;
-        let violation = report.violation.map(|(violation, _)| violation);
-        let has_failed = is_nondeterministic || violation.is_some();
-        (report.totals, has_failed.then_some(Failure { seed, violation, is_nondeterministic }))
     }
 
     /// Prints the totals, and each failure with the command that reproduces it.

@@ -4,10 +4,10 @@ use std::env;
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
-use quorate_sim::swarm::Setup;
+use quorate_sim::swarm::{Choices, Classes, Setup};
 use quorate_sim::time::SECOND;
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, ShapeArguments};
 use crate::seeds::Seeds;
 
 /// The options, other than the seed, that are needed to reproduce a failure.
@@ -15,6 +15,8 @@ use crate::seeds::Seeds;
 pub(crate) struct Replay<'a> {
     /// `--duration`, in simulated seconds.
     pub(crate) duration: Option<u64>,
+    pub(crate) members: Option<usize>,
+    pub(crate) faults: Option<Classes>,
     pub(crate) check: bool,
     pub(crate) mutant: Option<&'a str>,
     pub(crate) require_marks: bool,
@@ -24,18 +26,36 @@ pub(crate) struct Replay<'a> {
 impl<'a> Replay<'a> {
     pub(crate) fn new(arguments: &'a Arguments) -> Self {
         Self {
-            duration: arguments.duration,
             check: arguments.check,
             mutant: arguments.mutant.as_deref(),
             // One seed of a range is not expected to reach all marks.
             require_marks: arguments.require_marks && arguments.seed.is_some(),
             schedule: arguments.schedule.as_deref(),
+            ..Self::of_shape(arguments.shape)
         }
     }
 
-    /// Returns the setup that `seed` generates, before any schedule file is applied.
+    pub(crate) fn of_shape(ShapeArguments { duration, members, faults }: ShapeArguments) -> Self {
+        Self { duration, members, faults, ..Self::default() }
+    }
+
+    pub(crate) fn choices(&self) -> Choices {
+        Choices::new(self.duration.map(|seconds| seconds * SECOND), self.members, self.faults)
+    }
+
+    /// Returns the flags for [`Self::choices`], each after a space. A schedule replaces `--faults`.
+    pub(crate) fn shape_flags(&self) -> String {
+        let flags = [
+            self.duration.map(|seconds| format!(" --duration {seconds}")),
+            self.members.map(|members| format!(" --members {members}")),
+            self.faults.filter(|_| self.schedule.is_none()).map(|faults| format!(" --faults {faults}")),
+        ];
+        flags.into_iter().flatten().collect()
+    }
+
+    /// Returns the setup that `seed` generates.
     pub(crate) fn generate(&self, seed: u64) -> Setup {
-        Setup::draw_with(seed, self.duration.map(|seconds| seconds * SECOND))
+        Setup::generate(seed, self.choices())
     }
 
     /// Returns the command that runs `seed` again.
@@ -50,9 +70,7 @@ impl<'a> Replay<'a> {
 
     fn command(&self, mut flags: String) -> String {
         let mut cargo = String::from("cargo run --release -p quorate-sim");
-        if let Some(seconds) = self.duration {
-            flags += &format!(" --duration {seconds}");
-        }
+        flags += &self.shape_flags();
         if self.check {
             flags += " --check";
         }

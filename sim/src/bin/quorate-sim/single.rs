@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_sim::causality::{Point, curve, plot};
@@ -10,24 +11,25 @@ use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::run::{run as simulate, run_recorded};
 use quorate_sim::shrink::{Shrunk, shrink};
-use quorate_sim::swarm::Setup;
+use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{schedule, text_file, timeline};
 
 use crate::arguments::Arguments;
 use crate::replay::Replay;
+use crate::results::{Results, SeedResult};
 use crate::verdict::{self, Detail};
 use crate::{determinism, marks};
 
 /// Runs `seed`, and returns whether all checks passed.
 pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
     let replay = Replay::new(arguments);
-    let mut setup = replay.generate(seed);
-    if let Some(path) = &arguments.schedule {
-        setup = apply_schedule(setup, path)?;
-    }
+    let mut setup = match &arguments.schedule {
+        Some(path) => read_schedule(seed, replay.choices(), path)?,
+        None => replay.generate(seed),
+    };
     if arguments.print_schedule {
-        write!(out, "{}", setup.file())?;
+        write!(out, "{}", setup.to_text())?;
         return Ok(true);
     }
     // A run can take a long time, so report an unwritable output file before it starts.
@@ -36,13 +38,14 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     }
 
     let detail = Detail::of_stdout(arguments.verbose);
-    let mut report = run_and_print(arguments, &setup, detail, out)?;
+    let (mut report, took) = run_and_print(arguments, &setup, detail, out)?;
     let mut passed = marks::print(arguments.require_marks, detail, out)?;
     if let Some((violation, at)) = &report.violation {
         writeln!(out, "FAILED at {} ms\n{violation}", at / MILLI)?;
         passed = false;
     }
-    if arguments.check && !determinism::compare(&report, &simulate(setup.clone(), true), out)? {
+    let is_nondeterministic = arguments.check && !determinism::compare(&report, &simulate(setup.clone(), true), out)?;
+    if is_nondeterministic {
         writeln!(out, "FAILED: the run is not deterministic")?;
         passed = false;
     }
@@ -51,6 +54,8 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     } else {
         writeln!(out, "again: {}", replay.seed_command(seed))?;
     }
+    let seeds = &[SeedResult::new(&report, took, is_nondeterministic)];
+    Results { seeds, totals: &report.totals, passed }.write(arguments)?;
 
     if let Some(path) = &arguments.shrink
         && let Some(shrunk) = shrink_and_print(&setup, &report, path, arguments.shrink_cpu, out)?
@@ -75,22 +80,24 @@ pub(crate) fn write_page(setup: &Setup, points: &[Point], path: &Path) -> anyhow
     fs::write(path, page(setup, &report, timeline, points)).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Returns `setup` with the changes from the schedule file at `path`.
-fn apply_schedule(setup: Setup, path: &Path) -> anyhow::Result<Setup> {
+/// Returns the setup that the schedule file at `path` describes.
+fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow::Result<Setup> {
     let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
     let text = text.with_context(|| format!("reading {}", path.display()))?;
-    let file = schedule::parse(&text).with_context(|| format!("in {}", path.display()))?;
-    if let Some(other) = file.seed.filter(|other| *other != setup.seed) {
-        anyhow::bail!(
-            "{} was made for seed {other}: to use it with another seed, remove its `# seed {other}` line",
+    let setup = Setup::from_text(seed, choices, &text).map_err(anyhow::Error::msg);
+    let setup = setup.with_context(|| format!("in {}", path.display()))?;
+    for line in setup.contradicted_comments(&text) {
+        eprintln!(
+            "quorate-sim: warning: {}: the comment in line {line} does not describe this run: only `set` lines change \
+             the settings",
             path.display()
         );
     }
-    setup.with(file).map_err(anyhow::Error::msg).with_context(|| format!("in {}", path.display()))
+    Ok(setup)
 }
 
 /// Checks that a file can be written at `path`, without changing an existing file or leaving a new one behind.
-fn check_writable(path: &Path) -> io::Result<()> {
+pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             OpenOptions::new().append(true).create_new(true).open(path)?;
@@ -101,7 +108,12 @@ fn check_writable(path: &Path) -> io::Result<()> {
 }
 
 /// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
-fn run_and_print(arguments: &Arguments, setup: &Setup, detail: Detail, out: &mut impl Write) -> io::Result<Report> {
+fn run_and_print(
+    arguments: &Arguments,
+    setup: &Setup,
+    detail: Detail,
+    out: &mut impl Write,
+) -> io::Result<(Report, Duration)> {
     #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
     let began = std::time::Instant::now();
     let report = simulate(setup.clone(), arguments.log || arguments.check);
@@ -113,15 +125,18 @@ fn run_and_print(arguments: &Arguments, setup: &Setup, detail: Detail, out: &mut
     }
     if detail == Detail::Short {
         let (seed, hash, simulated) = (setup.seed, report.hash, report.totals.simulated_nanos / SECOND);
-        let took = took.as_secs_f64();
-        writeln!(out, "seed {seed}: trace hash {hash:016x}, {simulated} simulated seconds in {took:.1} s")?;
+        writeln!(
+            out,
+            "seed {seed}: trace hash {hash:016x}, {simulated} simulated seconds in {:.1} s",
+            took.as_secs_f64()
+        )?;
         verdict::print_headline(report.totals.labelled(), out)?;
-        return Ok(report);
+        return Ok((report, took));
     }
     writeln!(out, "seed {}\n  trace hash      {:016x}\n  events          {}", setup.seed, report.hash, report.events)?;
     write!(out, "{}", report.totals)?;
     writeln!(out, "  wall seconds    {:.3}", took.as_secs_f64())?;
-    Ok(report)
+    Ok((report, took))
 }
 
 /// Searches for the smallest schedule that violates the same guarantee, writes it to `path`, and prints its timeline.
@@ -136,7 +151,7 @@ fn shrink_and_print(
     let write = |shrunk: &Shrunk| {
         let Shrunk { setup, violation: (violation, at), .. } = shrunk;
         let text = violation.to_string().replace('\n', "\n# ");
-        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.file(), at / MILLI))
+        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text(), at / MILLI))
     };
     let mut report_progress = |shrunk: &Shrunk| {
         let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;

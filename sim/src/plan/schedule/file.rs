@@ -9,7 +9,7 @@ use super::{Fault, Impairment, ScheduledFault, Setting};
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
 use crate::plan::script::{self, ActionKind, ClientAction};
-use crate::time::{MICRO, Nanos, SECOND};
+use crate::time::{MICRO, MICROS_EXPECTED, Nanos, SECOND, parse_micros};
 
 /// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -172,7 +172,8 @@ impl FromStr for Setting {
     fn from_str(line: &str) -> Result<Self, ParseError> {
         let (name, value) = line
             .strip_prefix("set ")
-            .and_then(|rest| rest.trim().split_once('='))
+            .and_then(|rest| rest.split_once('='))
+            .map(|(name, value)| (name.trim(), value.trim()))
             .ok_or_else(|| ParseError(format!("expected `set name=value`, found `{line}`")))?;
         let number = || value.parse::<u64>().map_err(|_| ParseError(format!("{value} is not a number")));
         let count = || value.parse::<usize>().map_err(|_| ParseError(format!("{value} is not a number")));
@@ -339,10 +340,7 @@ impl Fields<'_> {
 }
 
 fn parse_span(text: &str) -> Result<Nanos, ParseError> {
-    let micros = text.strip_suffix("us").and_then(|digits| digits.parse::<Nanos>().ok());
-    micros
-        .and_then(|micros| micros.checked_mul(MICRO))
-        .ok_or_else(|| ParseError(format!("{text} is not a duration in microseconds, such as 500us")))
+    parse_micros(text).ok_or_else(|| ParseError(format!("{text} is not {MICROS_EXPECTED}")))
 }
 
 impl FromStr for ScheduledFault {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::policies::Policies;
-use super::{Churn, Classes, Contest, ControlPlane, Latencies, Mix, Setup};
+use super::{Churn, Contest, ControlPlane, Latencies, Mix, Setup};
 use crate::time::Nanos;
 
 impl Setup {
@@ -18,7 +18,7 @@ impl Setup {
         });
         let degraded_links = (!self.degraded_links.is_empty()).then(|| format!("{:?}", self.degraded_links));
         let settings = [
-            ("fault classes", Some(fault_classes(self.classes))),
+            ("fault classes", Some(format!("{:#}", self.classes))),
             ("operations", Some(operations(self.mix))),
             ("membership changes", self.churn.map(membership_changes)),
             ("lock or election", self.contest.map(contenders)),
@@ -47,24 +47,6 @@ fn duration(nanos: Nanos) -> String {
 
 fn on_or_off(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }
-}
-
-/// Lists the enabled classes.
-fn fault_classes(classes: Classes) -> String {
-    // The pattern has no `..`, so a class that is missing from the list is a compile error.
-    macro_rules! named {
-        ($($class:ident)*) => {{
-            let Classes { $($class),* } = classes;
-            [$((stringify!($class), $class)),*]
-        }};
-    }
-    let all = named! {
-        kill power wipe pause partition lossy_links slow_disk clock transfer disrupt_leaders isolate_leaders
-        disrupt_transitions log_bit_rot disk_error disk_full crash_point slow_apply throttle swizzle flap
-        rolling_restart upgrade divergence state_bit_rot lose_state straggler
-    };
-    let enabled: Vec<String> = all.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.replace('_', "-")).collect();
-    if enabled.is_empty() { "none".into() } else { enabled.join(", ") }
 }
 
 fn operations(Mix { puts, ranges, deletes, txns, compactions, leases }: Mix) -> String {

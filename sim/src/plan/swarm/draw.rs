@@ -71,45 +71,64 @@ pub(super) fn control_plane(seed: u64, policies: &Policies) -> Option<ControlPla
     is_drawn.then_some(plane)
 }
 
-/// Draws the fault classes for a cluster with `members` initial members.
-pub(super) fn classes(rng: &mut Rng, seed: u64, members: usize, churn: Option<&Churn>, policies: &Policies) -> Classes {
+/// Returns the fault classes that a cluster with `members` initial members and this workload can have.
+pub(super) fn supported_classes(members: usize, churn: Option<&Churn>, policies: &Policies) -> Classes {
     // The operator's oracles do not know the alarms that members raise and clear by themselves.
     let allows_damage = !policies.has_operator();
     // Rebuilding a member needs a majority of other members. Without one, the cluster could make no further changes.
     let is_static = members >= 3 && churn.is_none();
-    // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
-    let divergence = churn.is_some() || (members >= 3 && stream(seed, Stream::Churn, 1_000).chance(1, 3));
-    let lose_state = (churn.is_some() || members >= 3) && stream(seed, Stream::Churn, 1_002).chance(1, 3);
-    // Stragglers need the probe to show that the others make progress. The probe can neither log in nor free space.
-    let allows_probe = is_static && !policies.auth && policies.quota_bytes.is_none();
-    let members = churn.map_or(members, |churn| churn.machines);
+    let can_rebuild = allows_damage && (is_static || churn.is_some());
+    let machines = churn.map_or(members, |churn| churn.machines);
+    Classes {
+        wipe: machines >= 3,
+        partition: machines >= 2,
+        lossy_links: machines >= 2,
+        transfer: machines >= 2,
+        disrupt_leaders: machines >= 2,
+        isolate_leaders: machines >= 2,
+        log_bit_rot: machines >= 3,
+        throttle: machines >= 2,
+        swizzle: machines >= 3,
+        flap: machines >= 2,
+        divergence: can_rebuild,
+        lose_state: can_rebuild,
+        state_bit_rot: is_static && allows_damage,
+        // Stragglers need the probe to show that the others make progress. The probe can neither log in nor free space.
+        straggler: is_static && !policies.restricts_clients(),
+        ..Classes::all()
+    }
+}
+
+/// Draws the fault classes. The run gets those that it [supports](supported_classes).
+pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classes {
     Classes {
         kill: rng.chance(1, 2),
         power: rng.chance(1, 2),
-        wipe: rng.chance(1, 2) && members >= 3,
+        wipe: rng.chance(1, 2),
         pause: rng.chance(1, 2),
-        partition: rng.chance(1, 2) && members >= 2,
-        lossy_links: rng.chance(1, 2) && members >= 2,
+        partition: rng.chance(1, 2),
+        lossy_links: rng.chance(1, 2),
         slow_disk: rng.chance(1, 3),
         clock: rng.chance(1, 2),
-        transfer: rng.chance(1, 3) && members >= 2,
-        disrupt_leaders: rng.chance(1, 3) && members >= 2,
-        log_bit_rot: rng.chance(1, 3) && members >= 3,
+        transfer: rng.chance(1, 3),
+        disrupt_leaders: rng.chance(1, 3),
+        log_bit_rot: rng.chance(1, 3),
         disk_error: rng.chance(1, 3),
         disk_full: rng.chance(1, 5),
         crash_point: rng.chance(1, 3),
         slow_apply: rng.chance(1, 4),
-        throttle: rng.chance(1, 6) && members >= 2,
-        swizzle: rng.chance(1, 4) && members >= 3,
-        flap: rng.chance(1, 5) && members >= 2,
+        throttle: rng.chance(1, 6),
+        swizzle: rng.chance(1, 4),
+        flap: rng.chance(1, 5),
         rolling_restart: rng.chance(1, 5),
         upgrade: stream(seed, Stream::Upgrade, 1_000).chance(1, 4),
-        divergence: divergence && allows_damage,
-        state_bit_rot: is_static && allows_damage && stream(seed, Stream::Churn, 1_001).chance(1, 3),
-        lose_state: lose_state && allows_damage,
-        isolate_leaders: members >= 2 && stream(seed, Stream::Schedule, 1_001).chance(1, 6),
+        // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
+        divergence: churn.is_some() || stream(seed, Stream::Churn, 1_000).chance(1, 3),
+        state_bit_rot: stream(seed, Stream::Churn, 1_001).chance(1, 3),
+        lose_state: stream(seed, Stream::Churn, 1_002).chance(1, 3),
+        isolate_leaders: stream(seed, Stream::Schedule, 1_001).chance(1, 6),
         disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 4 }),
-        straggler: allows_probe && stream(seed, Stream::Schedule, 1_000).chance(1, 3),
+        straggler: stream(seed, Stream::Schedule, 1_000).chance(1, 3),
     }
 }
 

@@ -8,12 +8,15 @@ use std::path::{Path, PathBuf};
 use std::{io, process};
 
 use anyhow::Context as _;
+use quorate_sim::swarm::Setup;
 use quorate_sim::text_file;
 use quorate_sim::trace::Digest;
 use serde_json::{Map, Value};
 
 use super::tally::Tally;
+use crate::replay::Replay;
 use crate::seeds::Seeds;
+use crate::single;
 
 /// The size limit of a ledger file. A real file has less than 10 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -32,16 +35,23 @@ pub(super) enum ReadError {
     Checksum,
 }
 
-/// The results of one version of the code, with one `--duration`.
+/// The results of one version of the code, with one choice of `--duration`, `--members` and `--faults`.
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) directory: PathBuf,
 }
 
 impl Ledger {
-    /// Opens the subdirectory of `root` for this code and duration, and creates it if necessary.
-    pub(super) fn create(root: &Path, code: &str, duration: Option<u64>) -> anyhow::Result<Self> {
-        let directory = root.join(duration.map_or_else(|| code.to_owned(), |seconds| format!("{code}+{seconds}s")));
+    /// Opens the subdirectory of `root` for this code and these choices, and creates it if necessary.
+    pub(super) fn create(root: &Path, code: &str, replay: &Replay<'_>) -> anyhow::Result<Self> {
+        let parts = [
+            Some(code.to_owned()),
+            replay.duration.map(|seconds| format!("+{seconds}s")),
+            replay.members.map(|members| format!("+{members}members")),
+            // The list itself can be too long for a file name.
+            replay.faults.map(|faults| format!("+faults{:016x}", Digest::default().text(&faults.to_string()).get())),
+        ];
+        let directory = root.join(parts.into_iter().flatten().collect::<String>());
         fs::create_dir_all(&directory).with_context(|| format!("creating the ledger {}", directory.display()))?;
         Ok(Self { directory })
     }
@@ -54,6 +64,22 @@ impl Ledger {
     /// Returns the path of the HTML report for a seed that failed.
     pub(super) fn page_path(&self, seed: u64) -> PathBuf {
         self.directory.join(format!("seed-{seed}.html"))
+    }
+
+    /// Writes the HTML report of a failed run, and prints its path and the command that reproduces the run.
+    pub(super) fn report_failure(
+        &self,
+        setup: &Setup,
+        replay: &Replay<'_>,
+        out: &mut impl io::Write,
+    ) -> io::Result<()> {
+        let page = self.page_path(setup.seed);
+        match single::write_page(setup, &[], &page) {
+            Ok(()) => writeln!(out, "report: {}", page.display())?,
+            // The failed seed matters more than its report, so keep the exit code and the last line.
+            Err(error) => eprintln!("quorate-sim: {error:#}"),
+        }
+        writeln!(out, "again: {}", replay.seed_command(setup.seed))
     }
 
     /// Returns the tally of `piece`, or `None` if the piece has no file.

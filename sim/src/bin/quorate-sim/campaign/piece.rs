@@ -11,14 +11,14 @@ use anyhow::Context as _;
 use quorate_sim::run::cpu_seconds;
 
 use super::ledger::Ledger;
-use super::plan;
 use super::tally::Tally;
+use super::{corpus, plan};
 use crate::arguments::PieceArguments;
 use crate::range::{Batch, Outcome};
 use crate::replay::Replay;
 use crate::seeds::Seeds;
 use crate::verdict::Detail;
-use crate::{EXIT_ERROR, EXIT_FAILED, marks, single};
+use crate::{EXIT_ERROR, EXIT_FAILED, marks};
 
 /// Starts the child processes of a campaign.
 pub(super) struct Launcher<'a> {
@@ -26,7 +26,7 @@ pub(super) struct Launcher<'a> {
     pub(super) program: &'a Path,
     pub(super) ledger: &'a Ledger,
     pub(super) jobs: usize,
-    pub(super) duration: Option<u64>,
+    pub(super) replay: Replay<'a>,
     pub(super) verbose: bool,
 }
 
@@ -37,7 +37,7 @@ impl Launcher<'_> {
         directory.push(&self.ledger.directory);
         let mut command = Command::new(self.program);
         command.args(["campaign-piece", &piece.to_string(), &format!("--jobs={}", self.jobs)]).arg(directory);
-        command.args(self.duration.map(|seconds| format!("--duration={seconds}")));
+        command.args(self.replay.shape_flags().split_whitespace());
         command.args(self.verbose.then_some("--verbose"));
         // The next seed needs the same memory again. Returning it to the kernel in between costs 10% of the time.
         command.env("MIMALLOC_PURGE_DELAY", "-1");
@@ -51,9 +51,8 @@ impl Launcher<'_> {
             Some(EXIT_FAILED) => Ok(None),
             Some(EXIT_ERROR) => anyhow::bail!("the campaign stopped at seeds {piece} because of the error above"),
             _ => {
-                let replay = Replay { duration: self.duration, ..Replay::default() };
                 writeln!(out, "seeds {piece} FAILED: the simulator crashed ({status})")?;
-                writeln!(out, "again: {}", replay.range_command(piece))?;
+                writeln!(out, "again: {}", self.replay.range_command(piece))?;
                 Ok(None)
             }
         }
@@ -63,23 +62,29 @@ impl Launcher<'_> {
 /// The child process. Records the piece in the ledger if it passes, and otherwise prints the failure and returns
 /// `false`.
 pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    let &PieceArguments { seeds, jobs, duration, .. } = arguments;
+    let &PieceArguments { seeds, jobs, shape, .. } = arguments;
     let detail = Detail::of_stdout(arguments.verbose);
     let ledger = Ledger { directory: arguments.directory.clone() };
-    let replay = Replay { duration, ..Replay::default() };
+    let replay = Replay::of_shape(shape);
 
     let all = Batch { seeds, replay, jobs, keep_going: false };
     let outcome = all.run(None);
     if !check(&all, &outcome, &ledger, detail, out)? {
         return Ok(false);
     }
-    // Take the tally now, so that it does not include the marks and CPU time of the determinism check.
-    let tally = Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
+    // Take the tally now, so that it does not include the marks and CPU time of the determinism check or the variants.
+    let mut tally =
+        Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
 
     let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
     if !check(&sample, &sample.run(None), &ledger, detail, out)? {
         return Ok(false);
     }
+    let variants = corpus::keep_and_vary(&ledger, &all, &outcome)?;
+    if !corpus::check(&ledger, &variants, jobs, out)? {
+        return Ok(false);
+    }
+    tally.variants = variants.len() as u64;
     ledger.write(seeds, &tally)?;
     Ok(true)
 }
@@ -96,13 +101,7 @@ fn check(
     let Some(first) = outcome.failures.first() else { return Ok(true) };
     batch.print(outcome, detail, out)?;
     marks::print(false, detail, out)?;
-    let page = ledger.page_path(first.seed);
-    match single::write_page(&batch.replay.generate(first.seed), &[], &page) {
-        Ok(()) => writeln!(out, "report: {}", page.display())?,
-        // The failed seed matters more than its report, so keep the exit code and the last line.
-        Err(error) => eprintln!("quorate-sim: {error:#}"),
-    }
-    writeln!(out, "again: {}", batch.replay.seed_command(first.seed))?;
+    ledger.report_failure(&batch.replay.generate(first.seed), &batch.replay, out)?;
     Ok(false)
 }
 
@@ -120,7 +119,7 @@ mod tests {
     #[test]
     fn a_failure_ends_with_the_report_and_the_command_of_the_first_seed() {
         let root = env::temp_dir().join(format!("quorate-sim-{}-failed-piece", process::id()));
-        let ledger = Ledger::create(&root, "code", None).unwrap();
+        let ledger = Ledger::create(&root, "code", &Replay::default()).unwrap();
         let replay = Replay { duration: Some(10), ..Replay::default() };
         let batch = Batch { seeds: Seeds { from: 0, to: 50 }, replay, jobs: 1, keep_going: false };
         let failure =

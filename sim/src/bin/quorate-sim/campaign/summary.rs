@@ -65,6 +65,9 @@ impl Summary {
         for (label, count) in counters.iter().chain(&[("seeds", *seeds), ("CPU seconds", cpu_millis / 1_000)]) {
             writeln!(out, "  {label:<30} {count:>12}")?;
         }
+        if self.total.variants > 0 {
+            writeln!(out, "  {:<30} {:>12}", "variants of rare runs", self.total.variants)?;
+        }
         if *cpu_millis > 0 {
             let per_cpu_second = |count: u64| count as f64 * 1_000.0 / *cpu_millis as f64;
             writeln!(out, "  {:<30} {:>12.1}", "seeds a CPU second", per_cpu_second(*seeds))?;

@@ -10,6 +10,8 @@ use crate::marks;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) seeds: u64,
+    /// The number of variants of kept seeds. The other numbers do not include these runs.
+    pub(super) variants: u64,
     /// The CPU time of the runs, without the determinism check.
     pub(super) cpu_millis: u64,
     pub(super) simulated_seconds: u64,
@@ -27,7 +29,16 @@ impl Tally {
     pub(super) fn new(seeds: u64, cpu_millis: u64, totals: &Totals, marks: Vec<(Mark, u64)>) -> Self {
         let (counters, rare_events) = (totals.labelled(), totals.rare().to_vec());
         let simulated_seconds = totals.simulated_nanos / SECOND;
-        Self { seeds, cpu_millis, simulated_seconds, undecided: totals.undecided, counters, rare_events, marks }
+        Self {
+            seeds,
+            variants: 0,
+            cpu_millis,
+            simulated_seconds,
+            undecided: totals.undecided,
+            counters,
+            rare_events,
+            marks,
+        }
     }
 
     /// Returns a tally in which every number is 0.
@@ -37,9 +48,10 @@ impl Tally {
 
     /// Returns every number, each with a unique name.
     pub(super) fn fields_mut(&mut self) -> Vec<(String, &mut u64)> {
-        let Self { seeds, cpu_millis, simulated_seconds, undecided, counters, rare_events, marks } = self;
+        let Self { seeds, variants, cpu_millis, simulated_seconds, undecided, counters, rare_events, marks } = self;
         let mut fields = vec![
             ("seeds".into(), seeds),
+            ("variants".into(), variants),
             ("CPU milliseconds".into(), cpu_millis),
             ("simulated seconds".into(), simulated_seconds),
             ("undecided".into(), undecided),
