@@ -102,6 +102,7 @@ pub fn finish_replacing<D: Disk>(disk: &mut D) -> io::Result<Option<u64>> {
     if !disk.list()?.iter().any(|name| name == NEXT) {
         return Ok(None);
     }
+    sync_inherited_names(disk)?;
     let aside = move_aside(disk)?;
     rename_durably(disk, NEXT, &file_name(1))?;
     Ok(Some(aside))
@@ -263,6 +264,7 @@ impl<D: Disk> Wal<D> {
         mut layout: Layout,
     ) -> io::Result<Self> {
         assert!(options.segment_bytes <= 512 << 20, "segments of {} bytes", options.segment_bytes);
+        sync_inherited_names(&mut disk)?;
         let mut has_reserve = disk.list()?.iter().any(|name| name == RESERVE);
         let segment = place(&mut disk, options, name, sequence, previous_end, &checkpoint, &mut has_reserve)?;
         layout.begin(sequence);
@@ -419,6 +421,12 @@ impl<D: Disk> Wal<D> {
         self.failed = result.as_ref().err().map(ToString::to_string);
         result
     }
+}
+
+/// Makes the directory durable before a start changes it. The previous process may have died between a rename and its
+/// sync. A power loss could then undo that rename, but keep a later change that relies on it.
+fn sync_inherited_names<D: Disk>(disk: &mut D) -> io::Result<()> {
+    disk.sync_dir()
 }
 
 /// Renames a file. The new name survives a power loss on return.
