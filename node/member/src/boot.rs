@@ -67,7 +67,7 @@ use conflict::{check_owner, last_index};
 use log::open_checked_log;
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
 pub use restorable::is_sound_quorum;
-use restorable::{RecoveryPlan, can_lose_state, is_removed, plan};
+use restorable::{RecoveryPlan, is_removed, plan};
 
 /// Where a member keeps its log and its applied state.
 pub trait Storage {
@@ -281,13 +281,20 @@ fn recover<S: Storage>(
         check_has_data(&opened.recovered)?;
     }
     report(StartEvent::LogOpened(opened.result.clone()));
+    let is_alone = options.forces_new_cluster;
+    let plan = |log: &Recovered, applied| match plan(&boot, log, applied) {
+        Ok(RecoveryPlan::KeepLog(missing) | RecoveryPlan::StartOver(missing)) if is_alone => {
+            Err(gap(log, applied, missing))
+        }
+        plan => plan.map_err(|missing| gap(log, applied, missing)),
+    };
     // Refuse before an empty state is created, which would be in the way of the operator who puts the real one back.
     if inventory.is_some_and(|inventory| !inventory.generations.contains(&opened.recovered.generation)) {
-        plan(&boot, &opened.recovered, LogIndex(0)).map_err(|missing| gap(&opened.recovered, LogIndex(0), missing))?;
+        plan(&opened.recovered, LogIndex(0))?;
     }
 
     let mut applier = match open_state(storage, &options.applier, &opened, report) {
-        Err(BootError::State(reason)) if can_lose_state(&boot, &opened.recovered) => {
+        Err(BootError::State(reason)) if plan(&opened.recovered, LogIndex(0)).is_ok() => {
             storage.put_state_aside()?;
             report(StartEvent::StatePutAside(reason));
             open_state(storage, &options.applier, &opened, report)?
@@ -297,12 +304,8 @@ fn recover<S: Storage>(
     if let Some(configured) = options.replica.publish.as_ref().filter(|_| !options.forces_new_cluster) {
         check_owner(&opened.recovered, &applier.members(), applier.applied(), configured)?;
     }
-    let refusal = |missing| gap(&opened.recovered, applier.applied(), missing);
-    match plan(&boot, &opened.recovered, applier.applied()).map_err(refusal)? {
+    match plan(&opened.recovered, applier.applied())? {
         RecoveryPlan::Continue => {}
-        RecoveryPlan::KeepLog(missing) | RecoveryPlan::StartOver(missing) if options.forces_new_cluster => {
-            return Err(refusal(missing));
-        }
         RecoveryPlan::KeepLog(missing) => {
             applier = applier.without_state();
             report(StartEvent::StateLost(missing));

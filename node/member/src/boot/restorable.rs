@@ -53,14 +53,6 @@ pub(super) fn can_discard_damaged(boot: &BootOptions, log: Option<&SalvagedLog>)
     }
 }
 
-/// Whether an applied state that cannot be used may be put aside: the log reaches back to the first entry, or the
-/// others can restore the member.
-pub(super) fn can_lose_state(boot: &BootOptions, recovered: &Recovered) -> bool {
-    let can_others_restore =
-        || if is_relied_on(recovered) { is_restorable(recovered) } else { can_discard(boot, recovered) };
-    recovered.start_index == LogIndex(0) || can_others_restore()
-}
-
 /// Whether other members may rely on this member's acknowledgements and votes. When they no longer do, they exclude its
 /// incarnation.
 fn is_relied_on(recovered: &Recovered) -> bool {
