@@ -29,6 +29,7 @@ pub mod driver;
 pub mod lifecycle;
 #[cfg(not(feature = "mutants"))]
 pub mod log_writer;
+pub mod peer;
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]
 pub mod quorum_info;

@@ -6,6 +6,8 @@ use quorate_core::raft::Raft;
 use quorate_core::store::View;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
+use crate::service::MemberStatus;
+
 /// The active configurations according to one member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumInfo {
@@ -54,5 +56,21 @@ impl QuorumInfo {
             self.recovery_state == RecoveryState::Normal && self.commit >= config_index && !is_named
         };
         view.excludes(incarnation) || is_replaced()
+    }
+
+    /// Whether a member with this `status` and `view` tells a peer that [it is excluded](Self::is_excluded). A member whose
+    /// own state is diverged or still empty does not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reports_excluded(
+        &self,
+        status: &MemberStatus,
+        view: &View,
+        incarnation: (NodeId, Incarnation),
+        config_index: LogIndex,
+    ) -> bool {
+        !status.is_diverged
+            && view.members().iter().next().is_some()
+            && self.is_excluded(view, incarnation, config_index)
     }
 }

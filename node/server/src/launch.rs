@@ -393,8 +393,7 @@ impl Running {
                 () = self.member.reached(Phase::Leaving) => {}
             }
             self.member.stop(handover_timeout).await;
-            let (incarnation, commit) =
-                self.member.with_raft(|raft| (raft.identity().incarnation, raft.status().commit.min(raft.durable())));
+            let (incarnation, commit) = self.member.with_raft(quorate_member::boot::Stamp::position_of);
             self.data_dir.stamp_commit(incarnation, commit);
             self.client_servers.shutdown().await;
             self.directory.close();

@@ -28,16 +28,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::format::codec;
-use quorate_core::{ClusterId, Incarnation, NodeId};
+use quorate_member::peer::CLUSTER_MISMATCH;
 use tokio::sync::mpsc;
 
 pub use accept::router;
 pub use directory::{Directory, Network};
-
-/// The lowest and highest peer protocol versions that this build supports.
-const PROTOCOL: (u32, u32) = (1, 1);
+pub use quorate_member::peer::{HelloError, Identity};
 
 /// The maximum number of bytes queued for one stream. Further frames are dropped, but an empty queue accepts any batch.
 fn queue_bytes_max() -> usize {
@@ -54,51 +51,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// The beginning of the reason for refusing a member of another cluster. (etcd's text)
-const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
-
-/// The identity that this member presents to its peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster ID.
-    pub cluster: ClusterId,
-    /// The member ID.
-    pub member: NodeId,
-    /// The incarnation of the member's data directory.
-    pub incarnation: Incarnation,
-}
-
-/// Why a stream between two members is refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloError {
-    /// The first message was not a hello.
-    #[error("the peer's first message was not a hello")]
-    Missing,
-    /// The peer belongs to a different cluster.
-    #[error("{CLUSTER_MISMATCH}: the peer belongs to cluster {theirs:x}, but this member belongs to cluster {ours:x}")]
-    Cluster {
-        /// The peer's cluster.
-        theirs: u64,
-        /// This member's cluster.
-        ours: u64,
-    },
-    /// The peer expected a different member at this URL.
-    #[error("the peer expects member {wanted:x}, but this is member {ours:x}")]
-    Member {
-        /// The ID that the peer expected.
-        wanted: u64,
-        /// This member's ID.
-        ours: u64,
-    },
-    /// The two members have no protocol version in common.
-    #[error("no common peer protocol: the peer supports {min} to {max}, this member {} to {}", PROTOCOL.0, PROTOCOL.1)]
-    Protocol {
-        /// The lowest version that the peer supports.
-        min: u32,
-        /// The highest version that the peer supports.
-        max: u32,
-    },
-}
 
 /// Why this member refuses an incoming stream.
 #[derive(Debug, thiserror::Error)]
@@ -107,39 +59,6 @@ enum Refusal {
     Hello(#[from] HelloError),
     #[error("{REMOVED}")]
     Removed,
-}
-
-impl Identity {
-    /// Builds the first message of a stream to member `to`. `urls` are this member's peer URLs.
-    fn hello(self, to: NodeId, urls: &[String]) -> pb::Message {
-        let hello = pb::Hello {
-            cluster_id: self.cluster.0,
-            member_id: self.member.0,
-            incarnation: self.incarnation.0,
-            protocol_min: PROTOCOL.0,
-            protocol_max: PROTOCOL.1,
-            to: to.0,
-            peer_urls: urls.to_vec(),
-        };
-        pb::Message { message: Some(pb::message::Message::Hello(hello)) }
-    }
-
-    /// Validates the first message of a stream, and returns the sender's ID and peer URLs.
-    fn check(self, first: Option<pb::Message>) -> Result<(NodeId, Vec<String>), HelloError> {
-        let Some(pb::Message { message: Some(pb::message::Message::Hello(hello)) }) = first else {
-            return Err(HelloError::Missing);
-        };
-        if hello.cluster_id != self.cluster.0 {
-            return Err(HelloError::Cluster { theirs: hello.cluster_id, ours: self.cluster.0 });
-        }
-        if hello.to != self.member.0 {
-            return Err(HelloError::Member { wanted: hello.to, ours: self.member.0 });
-        }
-        if hello.protocol_max < PROTOCOL.0 || hello.protocol_min > PROTOCOL.1 {
-            return Err(HelloError::Protocol { min: hello.protocol_min, max: hello.protocol_max });
-        }
-        Ok((NodeId(hello.member_id), hello.peer_urls))
-    }
 }
 
 /// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a
@@ -193,6 +112,3 @@ impl Lane {
         *self.queue.lock().expect("no holder panics") = None;
     }
 }
-
-#[cfg(test)]
-mod tests;

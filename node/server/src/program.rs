@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate_etcd::config_error::ConfigError;
 use quorate_member::lifecycle::handover_timeout;
+use quorate_member::peer::REMOVED_DELAY;
 use quorate_member::service::ETCD_VERSION;
 use quorate_member::url::Url;
 use quorate_system::argv;
@@ -211,8 +212,6 @@ fn notify(state: State) {
 /// Serves until the process must exit, and returns how to exit. Returns `None` if the cluster has excluded this
 /// incarnation. The member must then be launched again as if it had lost its disk.
 async fn until_end(config: &MemberConfig, mut running: Running, signals: &mut Signals) -> Option<End> {
-    /// How long a removed member keeps running, so that clients and peers learn of its removal. (etcd)
-    const REMOVED_DELAY: Duration = Duration::from_secs(1);
     let (ready, next_step) = (running.ready(), next_step::line(config));
     // These tasks are aborted when this function returns.
     let mut announcing = JoinSet::new();

@@ -10,6 +10,7 @@
 use quorate_core::entry::{Payload, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
+use quorate_core::raft::Raft;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_core::{Generation, Incarnation, LogIndex, NodeId};
@@ -27,6 +28,22 @@ pub struct Stamp {
     pub segment: u64,
     /// An entry that is committed and durable in the log.
     pub commit: LogIndex,
+}
+
+impl Stamp {
+    /// Returns the incarnation of `raft` and its last entry that is committed and durable, for [`Stamp::advanced`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position_of(raft: &Raft) -> (Incarnation, LogIndex) {
+        (raft.identity().incarnation, raft.status().commit.min(raft.durable()))
+    }
+
+    /// Returns the stamp that a member stores when it stops at `commit`, unless this stamp is of another incarnation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advanced(self, incarnation: Incarnation, commit: LogIndex) -> Option<Self> {
+        (self.incarnation == incarnation).then(|| Self { commit: commit.max(self.commit), ..self })
+    }
 }
 
 /// The contents of a member's storage, apart from the log.

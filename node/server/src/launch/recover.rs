@@ -10,6 +10,7 @@ use quorate_core::request::Member as MemberInfo;
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
+use quorate_member::lifecycle::admission_timeout;
 use quorate_member::url::Url;
 use quorate_member::{applier, wal};
 use quorate_storage::datadir::DataDir;
@@ -285,7 +286,7 @@ fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Co
             feature_level_max: FEATURE_LEVEL,
         },
         boot_id: Incarnation(boot_id),
-        request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
+        request_timeout: admission_timeout(config.election_timeout),
         read_retry: Duration::from_millis(500),
         apply_lag_max: 5000,
         held_max: 10_000,

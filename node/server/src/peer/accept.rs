@@ -97,8 +97,12 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
         let asked = request.into_inner().incarnation.filter(|asked| asked.cluster_id == cluster_id);
         let is_excluded = asked.is_some_and(|asked| {
             let (named, member) = ((NodeId(asked.member_id), Incarnation(asked.incarnation)), &self.server.member);
-            !member.status().is_diverged
-                && quorum_info.is_excluded(&member.published().view, named, LogIndex(asked.config_index))
+            quorum_info.reports_excluded(
+                &member.status(),
+                &member.published().view,
+                named,
+                LogIndex(asked.config_index),
+            )
         });
         let set = |set: Vec<NodeId>| pb::Voters { ids: set.into_iter().map(|id| id.0).collect() };
         let active_configs = quorum_info.active_configs().into_iter().map(set).collect();

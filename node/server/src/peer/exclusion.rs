@@ -7,18 +7,16 @@
 //! may have to catch up.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::rows::Rows;
+use quorate_member::peer::EXCLUSION_POLL_INTERVAL;
 use quorate_member::url::Url;
 use tracing::{info, warn};
 
 use super::{Directory, join};
 use crate::runtime::Member;
 
-/// The interval between polling rounds.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait is logged once per this many rounds.
 const ROUNDS_PER_LOG: u32 = 30;
 
@@ -58,7 +56,7 @@ pub async fn wait<S>(
                  quorum without it and exclude this incarnation"
             );
         }
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(EXCLUSION_POLL_INTERVAL).await;
         if !member.status().is_diverged {
             return;
         }

@@ -65,9 +65,9 @@ impl DataDir {
     /// that was made while the member ran.
     pub fn stamp_commit(&self, incarnation: Incarnation, commit: LogIndex) {
         if let Ok(Some(stamp)) = self.read_stamp()
-            && stamp.incarnation == incarnation
+            && let Some(stamp) = stamp.advanced(incarnation, commit)
         {
-            self.write_stamp(Stamp { commit: commit.max(stamp.commit), ..stamp });
+            self.write_stamp(stamp);
         }
     }
 
