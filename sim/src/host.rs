@@ -13,7 +13,7 @@ mod actions;
 mod calls;
 mod gate;
 mod peers;
-mod start;
+pub(crate) mod start;
 mod turns;
 mod v2;
 

@@ -117,6 +117,8 @@ pub mod time;
 #[doc(hidden)]
 pub mod trace;
 #[doc(hidden)]
+pub mod trials;
+#[doc(hidden)]
 pub mod world;
 
 #[doc(hidden)]

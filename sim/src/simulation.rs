@@ -107,7 +107,8 @@ impl World {
                 break;
             }
         }
-        self.check_whole_run()
+        self.check_whole_run()?;
+        crate::trials::run(&mut self.env)
     }
 
     /// Records the marks in the bit set `new`.

@@ -18,3 +18,4 @@ mod restarts;
 mod schedules;
 mod script;
 mod seeds;
+mod trials;

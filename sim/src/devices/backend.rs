@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_core::rng::Rng;
-use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_member::boot::{Inventory, Stamp};
@@ -39,7 +39,14 @@ struct GenerationState {
     flush_batches: u64,
     /// The disk is stalled, so no flush completes.
     is_stalled: bool,
+    usage: DiskUsage,
+    /// The bytes that each snapshot keeps on the disk.
+    kept_bytes: u64,
+    defragmentations: u64,
 }
+
+/// The size of a row on the disk.
+const ROW_BYTES: u64 = 64;
 
 /// The maximum number of memtables in memory. At this limit, a commit waits until one is flushed.
 const MEMTABLES_MAX: u64 = 5;
@@ -163,6 +170,9 @@ impl SimBackends {
             rng: Rng::new(store.rng.next_u64()),
             flush_batches: store.flush_batches,
             is_stalled: false,
+            usage: DiskUsage::default(),
+            kept_bytes: 0,
+            defragmentations: 0,
         }))
     }
 
@@ -219,6 +229,26 @@ impl SimBackends {
         for generation in lock(&self.0).generations.values() {
             lock(generation).is_corrupt = true;
         }
+    }
+
+    /// Durably sets a row in all generations, without the storage engine noticing.
+    pub(crate) fn overwrite_row(&self, key: &[u8], value: &[u8]) {
+        for generation in lock(&self.0).generations.values() {
+            lock(generation).rows.insert(Blob::copy(key), vec![(0, Some(Blob::copy(value)))]);
+        }
+    }
+
+    /// Sets the disk usage that the existing generations report, and the bytes that each of their snapshots keeps.
+    pub(crate) fn set_usage(&self, usage: DiskUsage, kept_bytes: u64) {
+        for generation in lock(&self.0).generations.values() {
+            let state = &mut *lock(generation);
+            (state.usage, state.kept_bytes) = (usage, kept_bytes);
+        }
+    }
+
+    /// Returns how often the existing generations were defragmented.
+    pub(crate) fn defragmentations(&self) -> u64 {
+        lock(&self.0).generations.values().map(|rows| lock(rows).defragmentations).sum()
     }
 
     /// Returns the number of distinct batches that have open snapshots.
@@ -336,7 +366,7 @@ impl Backend for SimBackend {
 
     fn disk_bytes(&self) -> u64 {
         let rows = lock(&self.rows);
-        rows.rows.iter().map(|(key, versions)| (key.len() + versions.len() * 16) as u64).sum()
+        rows.usage.table_bytes.max(ROW_BYTES * rows.rows.len() as u64)
     }
 
     /// Never finds damage, because the `StateBitRot` fault notifies the member directly.
@@ -347,6 +377,7 @@ impl Backend for SimBackend {
     /// Releases no space. As in the real backend, commits and flushes continue during defragmentation.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.flush()?;
+        lock(&self.rows).defragmentations += 1;
         let bytes = self.disk_bytes();
         Ok(Box::new(move || Ok(bytes)))
     }
@@ -444,6 +475,14 @@ impl Rows for SimSnapshot {
                 return;
             }
         }
+    }
+
+    fn disk_usage(&self) -> DiskUsage {
+        lock(&self.rows).usage
+    }
+
+    fn kept_bytes(&self) -> u64 {
+        lock(&self.rows).kept_bytes
     }
 
     /// Uses small parts, so that a small state takes the same code path as a large one.

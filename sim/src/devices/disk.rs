@@ -84,11 +84,23 @@ struct DiskState {
     crash_point: Option<CrashPoint>,
     /// The part of the log that survives any power cut.
     log: DurableLog,
+    /// `log` is not kept up to date.
+    is_untracked: bool,
+    /// See [`SimDisk::keep_images`].
+    images: Option<Vec<(&'static str, SimDisk)>>,
 }
 
 impl DiskState {
+    fn copy(&self) -> SimDisk {
+        SimDisk(Rc::new(RefCell::new(Self { log: self.log.copy(), ..self.clone() })))
+    }
+
     /// Called before each change: fails if the process has to crash here.
-    fn begin_change(&mut self) -> io::Result<()> {
+    fn begin_change(&mut self, operation: &'static str) -> io::Result<()> {
+        if let Some(mut images) = self.images.take() {
+            images.push((operation, self.copy()));
+            self.images = Some(images);
+        }
         let Some(crash_point) = &mut self.crash_point else { return Ok(()) };
         if crash_point.changes_left == 0 {
             crash_point.is_reached = true;
@@ -178,8 +190,35 @@ impl SimDisk {
     /// Returns another disk with the same contents.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let state = self.0.borrow();
-        Self(Rc::new(RefCell::new(DiskState { log: state.log.copy(), ..state.clone() })))
+        self.0.borrow().copy()
+    }
+
+    /// Returns an empty disk without a [`DurableLog`], which could not follow a log that loses synced records.
+    pub(crate) fn untracked() -> Self {
+        Self(Rc::new(RefCell::new(DiskState { is_untracked: true, ..DiskState::default() })))
+    }
+
+    /// Makes the disk copy itself before each change, until [`SimDisk::take_images`].
+    pub(crate) fn keep_images(&self) {
+        self.0.borrow_mut().images = Some(Vec::new());
+    }
+
+    /// Returns the copies since [`SimDisk::keep_images`], each with the operation that followed it.
+    pub(crate) fn take_images(&self) -> Vec<(&'static str, Self)> {
+        self.0.borrow_mut().images.take().unwrap_or_default()
+    }
+
+    /// Durably replaces the bytes of an existing file by the result of `edit`. `None` removes the file.
+    pub(crate) fn edit_at_rest(&self, name: &str, edit: impl FnOnce(Vec<u8>) -> Option<Vec<u8>>) {
+        let state = &mut *self.0.borrow_mut();
+        let file = state.file(name).expect("the file exists");
+        file.sync();
+        match edit(file.current.clone()) {
+            Some(bytes) => (file.current, file.durable) = (bytes.clone(), bytes),
+            None => drop(state.names.remove(name)),
+        }
+        state.durable_names.clone_from(&state.names);
+        state.pending.clear();
     }
 
     /// The disk is replaced by an empty one.
@@ -298,7 +337,7 @@ impl Disk for SimDisk {
 
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
-        state.begin_change()?;
+        state.begin_change("create")?;
         let len = usize::try_from(bytes).expect("a file fits into memory");
         if let Some(room) = &mut state.room {
             *room = room.checked_sub(len).ok_or_else(full)?;
@@ -318,7 +357,7 @@ impl Disk for SimDisk {
         let state = &mut *self.0.borrow_mut();
         state.digest.text(name).number(offset).bytes(bytes);
         let offset = usize::try_from(offset).expect("a file fits into memory");
-        state.begin_change()?;
+        state.begin_change("write")?;
         let (error, left) = (state.take_error(DiskOperation::Write), state.room);
         let file = state.file(name)?;
         let len = file.current.len();
@@ -345,7 +384,7 @@ impl Disk for SimDisk {
         let state = &mut *self.0.borrow_mut();
         state.digest.text(name).number(bytes);
         let len = usize::try_from(bytes).expect("a file fits into memory");
-        state.begin_change()?;
+        state.begin_change("truncate")?;
         let file = state.file(name)?;
         let len = len.min(file.current.len());
         file.change(Change::Resize(len));
@@ -355,8 +394,9 @@ impl Disk for SimDisk {
     fn sync(&mut self, name: &str) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
         state.digest.text(name);
-        state.begin_change()?;
+        state.begin_change("sync")?;
         let (error, log) = (state.take_error(DiskOperation::Sync), state.log.clone());
+        let is_tracked = !state.is_untracked && wal::sequence(name).is_some();
         let file = state.file(name)?;
         match error {
             Some(mut rng) => {
@@ -364,7 +404,7 @@ impl Disk for SimDisk {
                 Err(io::Error::other("the disk cannot sync this"))
             }
             None => {
-                let written = if wal::sequence(name).is_some() { file.pending.clone() } else { Vec::new() };
+                let written = if is_tracked { file.pending.clone() } else { Vec::new() };
                 file.sync();
                 for change in &written {
                     if let Change::Write { offset, bytes } = change {
@@ -380,7 +420,7 @@ impl Disk for SimDisk {
     fn sync_dir(&mut self) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
         state.digest.number(1);
-        state.begin_change()?;
+        state.begin_change("directory sync")?;
         state.durable_names = state.names.clone();
         state.pending.clear();
         state.remove_unnamed_files();
@@ -389,7 +429,7 @@ impl Disk for SimDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
-        state.begin_change()?;
+        state.begin_change("rename")?;
         let renamed = state.file(from)?;
         // A recycled file still holds bytes of its former use.
         (renamed.synced, renamed.followed, renamed.logged) = (0, 0, 0);
@@ -405,7 +445,7 @@ impl Disk for SimDisk {
     fn remove(&mut self, name: &str) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
         state.file(name)?;
-        state.begin_change()?;
+        state.begin_change("remove")?;
         state.digest.text(name);
         state.change_directory(DirectoryChange::Remove(name.to_owned()));
         Ok(())

@@ -141,6 +141,16 @@ impl Process {
         &self.published
     }
 
+    /// Returns the published state for a long reader, such as a backup.
+    pub(crate) fn pin(&self) -> Arc<applier::Published<SimSnapshot>> {
+        Arc::clone(&self.published)
+    }
+
+    /// Turns `--strict-reconfig-check` off.
+    pub(crate) fn allow_risky_changes(&mut self) {
+        self.settings.strict_reconfig_check = false;
+    }
+
     /// Whether the driver has pending input.
     #[must_use]
     pub fn has_input(&self) -> bool {
@@ -241,14 +251,12 @@ impl Process {
         QuorumInfo::of(self.replica().raft())
     }
 
-    /// Whether it reports that the cluster has excluded the incarnation of `other`. The server decides this in
-    /// `peer::accept`.
+    /// Whether it reports that the cluster has excluded the incarnation of `other`.
     #[must_use]
     pub fn excludes(&self, other: &Self) -> bool {
         let asked = other.replica().raft().identity();
         let (view, asked) = (&self.published.view, (asked.member, asked.incarnation));
-        let knows = !self.status.is_diverged && view.members().iter().next().is_some();
-        knows && self.quorum_info().is_excluded(view, asked, other.config_index)
+        self.quorum_info().reports_excluded(&self.status, view, asked, other.config_index)
     }
 
     /// Whether it refuses streams of `id`, because that member was removed from the cluster.
@@ -417,12 +425,7 @@ impl Process {
     }
 
     pub(crate) fn server_state(&self) -> ServerState<'_> {
-        ServerState {
-            settings: &self.settings,
-            status: &self.status,
-            view: &self.published.view,
-            rows: &self.published.rows,
-        }
+        ServerState::new(&self.settings, &self.status, &self.published)
     }
 }
 

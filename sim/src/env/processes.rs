@@ -26,6 +26,9 @@ const LONG_TURN_MIN: Nanos = 100 * MICRO;
 /// In runs with huge entries, one in this many indexes may be huge.
 const HUGE_ONE_IN: u64 = 400;
 
+/// The number of file operations with which a start opens an intact log.
+const START_CHANGES: u64 = 11;
+
 impl Env {
     /// Schedules the next turn of each of the member's threads that has work or a deadline.
     pub(crate) fn schedule_turns(&mut self, now: Nanos, member: usize) {
@@ -134,6 +137,11 @@ impl Env {
     pub(crate) fn disk_failed(&mut self, now: Nanos, member: usize, error: &io::Error) {
         let machine = &mut self.machines[member];
         let how = if machine.disk.take_crash() { machine.planned_crash.take() } else { None };
+        if how.is_some() && machine.rng.chance(1, 2) {
+            // The recovery from this crash is interrupted too.
+            machine.disk.set_crash_point(u32::try_from(machine.rng.below(START_CHANGES)).expect("few changes"));
+            machine.planned_crash = Some((CrashKind::Power, 10 * MILLI));
+        }
         self.totals.disk_failures += u64::from(how.is_none());
         let (crash, down) = how.unwrap_or_else(|| (CrashKind::Process, 100 * MILLI + machine.rng.below(SECOND)));
         self.trace.event(now, Kind::Disk, member, 0, &[], || format!("the log failed: {error}"));

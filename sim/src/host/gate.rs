@@ -203,7 +203,11 @@ impl Host<'_> {
             return Err(Oracle::Stop.violation(text));
         }
         self.env.last_disruption = now;
-        self.env.kill(now, member, stop.down, CrashKind::Process);
+        let machine = &mut self.env.machines[member];
+        match machine.process.as_mut().map(|process| process.close(&machine.backends)) {
+            Some(Err(error)) => self.env.disk_failed(now, member, &error),
+            _ => self.env.kill(now, member, stop.down, CrashKind::Process),
+        }
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! Handles what a member receives from its peers: frames, and the news that it was removed or excluded.
 
 use bytes::Bytes;
-use quorate_core::NodeId;
+use quorate_core::{Instant, NodeId};
+use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
 use super::Host;
 use crate::env::event::{Event, queue};
@@ -13,13 +14,6 @@ use crate::oracles::lost_state::is_excluded_by_cluster;
 use crate::oracles::{Oracle, Verdict};
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
-
-/// How long a process continues to run after it has learned of its removal. The server calls this `FAREWELL`.
-const REMOVAL_NOTICE_TIME: Nanos = SECOND;
-
-/// How often a member without a state asks its peers whether they have excluded it. The server does this in
-/// `peer::over`.
-const ASK_INTERVAL: Nanos = SECOND;
 
 impl Host<'_> {
     /// Delivers a frame to machine `to`, unless it was lost in flight.
@@ -35,6 +29,10 @@ impl Host<'_> {
         // A frame in flight is lost if its link was cut, and may be lost if its sender has died. The receiving machine
         // may also belong to another member by now.
         let is_another = self.env.machines[to].id != Some(receiver);
+        if let Some(own) = self.env.machines[to].process.as_ref().filter(|_| is_another).map(|it| it.identity()) {
+            let hello = Identity { member: sender, ..own }.hello(receiver, &[]);
+            assert!(own.check(Some(hello)).is_err(), "{} accepts a stream that is meant for {receiver}", own.member);
+        }
         if is_another || !self.env.network.is_open(from, to) || epoch < self.env.machines[from].frames_valid_since {
             self.env.trace.event(now, Kind::Network, to, from as u64, &[], || format!("lost in flight from {from}"));
             return Ok(());
@@ -103,7 +101,7 @@ impl Host<'_> {
         self.env.trace.event(now, Kind::Member, machine, id.0, &[], || format!("{id} learns that it was removed"));
         self.oracles.membership.check_removed(id, "was told that it is removed")?;
         self.env.machines[machine].removed = true;
-        self.env.events.push(now + REMOVAL_NOTICE_TIME, queue::NEMESIS, Event::Retire { member: machine, id });
+        self.env.events.push((Instant(now) + REMOVED_DELAY).0, queue::NEMESIS, Event::Retire { member: machine, id });
         Ok(())
     }
 
@@ -117,7 +115,11 @@ impl Host<'_> {
             self.env.trace.event(now, Kind::Member, member, 0, &[], || "is told that it is excluded".into());
             return self.exclude_incarnation(now, member);
         }
-        self.env.events.push(now + ASK_INTERVAL, queue::NEMESIS, Event::AskIfExcluded { member, epoch });
+        self.env.events.push(
+            (Instant(now) + EXCLUSION_POLL_INTERVAL).0,
+            queue::NEMESIS,
+            Event::AskIfExcluded { member, epoch },
+        );
         Ok(())
     }
 

@@ -215,20 +215,8 @@ impl Host<'_> {
         }
     }
 
-    /// Asks the peers for the voters, until one of them knows member `id`. With `decides`, that peer must also know the
-    /// active configurations, and a quorum of them must answer. A member needs that if its log or its state is
-    /// unusable. The server does this in `peer::join` and `launch::recover`.
     fn ask_members(&self, machine: usize, id: NodeId, decides: bool) -> Option<StartOptions> {
-        let sound = self.env.reached(machine).filter(|process| !process.quorum_info().active_configs().is_empty());
-        let sound: Vec<NodeId> = sound.map(|process| process.replica().raft().identity().member).collect();
-        self.env.reached(machine).find_map(|process| {
-            let members = process.published().view.members();
-            members.get(id)?;
-            let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-            let active_configs = Some(process.quorum_info().active_configs()).filter(|sets| !sets.is_empty());
-            let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
-            (is_confirmed || !decides).then_some(StartOptions { joins: true, voters, active_configs })
-        })
+        ask_members(&self.env.reached(machine).collect::<Vec<_>>(), id, decides)
     }
 
     /// Schedules another attempt to start the member, unless it was removed.
@@ -253,4 +241,20 @@ impl Host<'_> {
         self.env.retire(now, member, id);
         Ok(())
     }
+}
+
+/// Asks `peers` for the voters, until one of them knows member `id`. With `decides`, that peer must also know the active
+/// configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable. The server
+/// does this in `peer::join` and `launch::recover`.
+pub(crate) fn ask_members(peers: &[&Process], id: NodeId, decides: bool) -> Option<StartOptions> {
+    let sound = peers.iter().filter(|process| !process.quorum_info().active_configs().is_empty());
+    let sound: Vec<NodeId> = sound.map(|process| process.replica().raft().identity().member).collect();
+    peers.iter().find_map(|process| {
+        let members = process.published().view.members();
+        members.get(id)?;
+        let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let active_configs = Some(process.quorum_info().active_configs()).filter(|sets| decides && !sets.is_empty());
+        let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
+        (is_confirmed || !decides).then_some(StartOptions { joins: true, voters, active_configs })
+    })
 }

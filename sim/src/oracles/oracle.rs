@@ -99,7 +99,7 @@ oracles! {
     /// Requests are authorized by users and roles and limited by quota and alarms; hashes agree.
     Audit = "audit" in ["oracles/audit.rs"],
     /// The NOSPACE alarm is raised only if there is no space.
-    Space = "space" in ["oracles/space.rs"],
+    Space = "space" in ["oracles/space.rs", "trials.rs"],
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
@@ -151,6 +151,7 @@ oracles! {
         "nemesis/former_member.rs",
         "oracles/lost_state.rs",
         "oracles/storage.rs",
+        "trials.rs",
     ],
     /// A member never serves an older state than it has served before, across restarts and lost disks.
     Served = "served" in ["oracles/restart.rs"],

@@ -1,12 +1,17 @@
 //! The start and the stop of a simulated process. The server's own `quorate_member::lifecycle` decides on both.
 
+use std::io;
+
 use quorate_core::request::Member;
 use quorate_core::rng::Rng;
 use quorate_core::{NodeId, replica};
+use quorate_member::boot::Stamp;
 use quorate_member::driver::io::Event;
 use quorate_member::lifecycle::{Admission, Gate, handover_timeout};
+use quorate_member::peer::Identity;
 
 use super::Process;
+use crate::devices::backend::SimBackends;
 
 impl Process {
     /// What the member does with clients.
@@ -31,6 +36,29 @@ impl Process {
     pub fn clients_gone(&mut self) {
         self.driver.clients_gone();
         self.wake();
+    }
+
+    /// Closes the log and updates its stamp in `backends`, as a server does before it exits.
+    pub(crate) fn close(&mut self, backends: &SimBackends) -> io::Result<()> {
+        self.log.close()?;
+        let (incarnation, commit) = Stamp::position_of(self.replica().raft());
+        if let Some(stamp) = backends.inventory().stamp.and_then(|stamp| stamp.advanced(incarnation, commit)) {
+            backends.set_stamp(stamp);
+        }
+        Ok(())
+    }
+
+    /// Returns the identity that it presents to its peers.
+    pub(crate) fn identity(&self) -> Identity {
+        let own = self.replica().raft().identity();
+        Identity { cluster: own.cluster, member: own.member, incarnation: own.incarnation }
+    }
+
+    /// Accepts a stream that `peer` has opened to this member.
+    pub(crate) fn accept_stream(&mut self, peer: &Self) {
+        let hello = peer.identity().hello(self.identity().member, &peer.own_record().peer_urls);
+        let (from, _) = self.identity().check(Some(hello)).expect("a member accepts the streams of its own cluster");
+        self.events.push(Event::Input(replica::io::Input::PeerConnected { from }));
     }
 
     /// The stream to `to` has been opened again.

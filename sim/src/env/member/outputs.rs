@@ -3,6 +3,7 @@
 use quorate_core::operation::Provenance;
 use quorate_core::replica;
 use quorate_member::applier::io::Output;
+use quorate_member::backend::Backend as _;
 use quorate_member::driver;
 
 use super::{Actions, Process};
@@ -18,6 +19,7 @@ impl Process {
             match output {
                 Output::Publish(published) => {
                     self.status.applied = published.applied;
+                    self.status.disk_bytes = self.applier.backend().disk_bytes();
                     self.published = published;
                 }
                 Output::Respond(stream, response) => {

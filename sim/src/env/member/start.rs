@@ -9,9 +9,10 @@ use quorate_core::request::Member as Published;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
 use quorate_member::applier;
-use quorate_member::backend::BackendError;
+use quorate_member::backend::{Backend as _, BackendError};
 use quorate_member::boot::{self, BootError, BootOptions, StartOptions, Started, Storage};
 use quorate_member::driver::{self, Driver};
+use quorate_member::lifecycle::admission_timeout;
 use quorate_member::log_writer::LogWriter;
 use quorate_member::service::watch::Encoder;
 use quorate_member::service::{MemberStatus, Settings, WallClock};
@@ -95,6 +96,17 @@ impl Process {
     /// # Errors
     /// The disks cannot be used.
     pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
+        Self::start_forcing(start, false, disk, backends, rng)
+    }
+
+    /// Does the work of [`Process::start`], with or without `--force-new-cluster`.
+    pub(crate) fn start_forcing(
+        start: &Start<'_>,
+        forces_new_cluster: bool,
+        disk: &SimDisk,
+        backends: &SimBackends,
+        rng: &mut Rng,
+    ) -> Result<Self, BootError> {
         let Start { member, joins, knobs, policies, now, .. } = *start;
         let voters = start.voters.clone();
         let active_configs = start.active_configs.clone();
@@ -110,7 +122,7 @@ impl Process {
             boot: BootOptions { cluster: CLUSTER, member, voters, incarnation, joins, active_configs },
             is_excluded: start.is_excluded,
             begins_with_majority: start.begins_with_majority,
-            forces_new_cluster: false,
+            forces_new_cluster,
             wal: wal::Options { segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments") },
             applier: applier::Config {
                 member,
@@ -132,7 +144,7 @@ impl Process {
             responder,
             limits: Limits::default(),
             quota_bytes: policies.quota_bytes,
-            initial_cluster: Vec::new(),
+            initial_cluster: replica.config().initial_members.clone(),
             strict_reconfig_check: start.churn.is_none_or(|churn| churn.strict),
             learners_max: start.churn.map_or(1, |churn| churn.learners_max),
             election_timeout: Duration::from_nanos(knobs.election),
@@ -142,7 +154,7 @@ impl Process {
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),
-            disk_bytes: 0,
+            disk_bytes: applier.backend().disk_bytes(),
             is_diverged: replica.is_diverged(),
         };
         Ok(Self {
@@ -196,7 +208,7 @@ fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
             feature_level_max: start.level,
         },
         boot_id: Incarnation(rng.next_u64()),
-        request_timeout: Duration::from_nanos(5_000_000_000 + 2 * knobs.election),
+        request_timeout: admission_timeout(Duration::from_nanos(knobs.election)),
         read_retry: Duration::from_nanos(knobs.read_retry),
         apply_lag_max: knobs.apply_lag_max,
         held_max: knobs.held_max,

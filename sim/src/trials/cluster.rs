@@ -1,0 +1,313 @@
+//! A small cluster that a trial controls step by step. It runs the same processes as the main run, but its disks take no
+//! time, and each frame takes one tick.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb as pb;
+use quorate_core::entry::FEATURE_LEVEL;
+use quorate_core::rng::Rng;
+use quorate_core::{Instant, NodeId};
+use quorate_member::boot::BootError;
+use quorate_member::service::Method;
+use quorate_member::status::Status;
+use quorate_member::wal;
+
+use super::{Outcome, below};
+use crate::devices::backend::SimBackends;
+use crate::devices::disk::SimDisk;
+use crate::env::member::{Actions, CallId, CallProgress, Process, Start};
+use crate::host::start::{StartOptions, ask_members};
+use crate::plan::addresses::{initial_member_id, peer_url};
+use crate::plan::call::Rpc;
+use crate::plan::swarm::policies::Policies;
+use crate::plan::swarm::{Knobs, Setup};
+use crate::plan::workload::caller::one_of;
+use crate::time::{MILLI, Nanos, SECOND};
+
+const TICK: Nanos = 10 * MILLI;
+/// The maximum number of turns of one process in a tick.
+const TURNS_MAX: usize = 6;
+/// The time within which a cluster must do anything that it can do at all.
+pub(super) const TIMEOUT: Nanos = 60 * SECOND;
+
+/// A member's disks.
+pub(super) struct Disks {
+    pub(super) log: SimDisk,
+    pub(super) state: SimBackends,
+}
+
+impl Disks {
+    pub(super) fn copy(&self) -> Self {
+        Self { log: self.log.copy(), state: self.state.copy() }
+    }
+}
+
+pub(super) struct Node {
+    pub(super) id: NodeId,
+    pub(super) disks: Disks,
+    pub(super) process: Option<Process>,
+    /// The member has learned that the cluster has excluded its incarnation.
+    pub(super) is_excluded: bool,
+}
+
+pub(super) struct TrialCluster {
+    pub(super) nodes: Vec<Node>,
+    /// The first nodes are the initial members. The others join.
+    pub(super) initial_members: usize,
+    pub(super) now: Nanos,
+    pub(super) knobs: Knobs,
+    /// The keys and values that the cluster has acknowledged.
+    pub(super) acknowledged: BTreeMap<Bytes, Bytes>,
+    /// The steps so far, for the message of a violation.
+    pub(super) steps: Vec<String>,
+    /// Members start with `--force-new-cluster`.
+    pub(super) forces_new_cluster: bool,
+    policies: Policies,
+    rng: Rng,
+    /// The answer to the one call in progress.
+    answer: Option<Result<Bytes, Status>>,
+}
+
+impl TrialCluster {
+    /// Creates a cluster without nodes.
+    pub(super) fn new(setup: &Setup, rng: &mut Rng) -> Self {
+        let knobs = Knobs {
+            heartbeat: 200 * MILLI,
+            election: SECOND,
+            read_retry: 500 * MILLI,
+            segment_bytes: one_of(rng, &[512, 2_048]),
+            catchup_entries: one_of(rng, &[3, 3, 1_000]),
+            flush_batches: one_of(rng, &[1, 1, 20]),
+            held_max: 1_000,
+            ..setup.knobs
+        };
+        Self {
+            nodes: Vec::new(),
+            initial_members: 0,
+            now: 0,
+            knobs,
+            acknowledged: BTreeMap::new(),
+            steps: Vec::new(),
+            forces_new_cluster: false,
+            policies: Policies { quota_bytes: None, auto_compaction: None, ..setup.policies },
+            rng: Rng::new(rng.next_u64()),
+            answer: None,
+        }
+    }
+
+    /// Replaces all nodes by this many initial members with empty disks.
+    pub(super) fn provision(&mut self, members: usize) {
+        self.steps.push(format!("{members} initial members"));
+        (self.nodes, self.initial_members) = (Vec::new(), members);
+        (0..members).for_each(|member| self.add_node(initial_member_id(member)));
+    }
+
+    fn add_node(&mut self, id: NodeId) {
+        let state = SimBackends::new(Rng::new(self.rng.next_u64()), self.knobs.flush_batches);
+        let disks = Disks { log: SimDisk::untracked(), state };
+        self.nodes.push(Node { id, disks, process: None, is_excluded: false });
+    }
+
+    /// Starts a new cluster, and waits until it serves.
+    pub(super) fn bootstrap(&mut self, members: usize) -> Outcome {
+        self.provision(members);
+        (0..members).try_for_each(|member| self.start(member, None))?;
+        self.await_serving()
+    }
+
+    /// Adds a member to the member list, and returns its ID.
+    pub(super) fn add_member(&mut self, is_learner: bool) -> Outcome<NodeId> {
+        self.steps.push(format!("a {} is added", if is_learner { "learner" } else { "voter" }));
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(self.nodes.len(), 2380)], is_learner };
+        Ok(NodeId(self.call(self.leader()?, Rpc::MemberAdd, &request)??.member.ok_or("no member was added")?.id))
+    }
+
+    /// Adds a voter, and waits until it serves.
+    pub(super) fn grow(&mut self) -> Outcome {
+        let (member, id) = (self.nodes.len(), self.add_member(false)?);
+        self.add_node(id);
+        self.start(member, self.ask_members(member, false))?;
+        self.await_serving()
+    }
+
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Process> + Clone {
+        self.nodes.iter().filter_map(|node| node.process.as_ref())
+    }
+
+    pub(super) fn process(&mut self, member: usize) -> &mut Process {
+        self.nodes[member].process.as_mut().expect("the trial has started this member")
+    }
+
+    pub(super) fn leader(&self) -> Outcome<usize> {
+        let leads = |node: &Node| node.process.as_ref().is_some_and(|it| it.status().leader == Some(node.id));
+        Ok(self.nodes.iter().position(leads).ok_or("there is no leader")?)
+    }
+
+    pub(super) fn serves(&self, member: usize) -> bool {
+        self.nodes[member].process.as_ref().is_some_and(|process| process.gate().is_healthy())
+    }
+
+    /// Returns the answer of the running members to a starting one. See [`ask_members`].
+    pub(super) fn ask_members(&self, member: usize, decides: bool) -> Option<StartOptions> {
+        ask_members(&self.processes().collect::<Vec<_>>(), self.nodes[member].id, decides)
+    }
+
+    /// Whether the member needs an answer from the others before it can try to start.
+    pub(super) fn must_join(&self, member: usize) -> Outcome<bool> {
+        Ok(member >= self.initial_members && !wal::exists(&mut self.nodes[member].disks.log.clone())?)
+    }
+
+    /// Starts a member with the `answer` of the others, or else with its flags.
+    pub(super) fn start(&mut self, member: usize, answer: Option<StartOptions>) -> Result<(), BootError> {
+        let joins = member >= self.initial_members;
+        let voters = (0..self.initial_members).filter(|_| !joins).map(initial_member_id).collect();
+        let options = answer.unwrap_or(StartOptions { joins, voters, active_configs: None });
+        let node = &mut self.nodes[member];
+        let start = Start {
+            machine: member,
+            member: node.id,
+            voters: options.voters,
+            joins: options.joins,
+            active_configs: options.active_configs,
+            initial_members: self.initial_members,
+            churn: None,
+            is_excluded: std::mem::take(&mut node.is_excluded),
+            begins_with_majority: false,
+            level: FEATURE_LEVEL,
+            knobs: &self.knobs,
+            policies: &self.policies,
+            now: Instant(self.now),
+        };
+        let Disks { log, state } = &node.disks;
+        let mut process = Process::start_forcing(&start, self.forces_new_cluster, log, state, &mut self.rng)?;
+        process.set_wall_clock(self.now / SECOND);
+        process.allow_risky_changes();
+        for other in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {
+            other.accept_stream(&process);
+            process.accept_stream(other);
+        }
+        self.nodes[member].process = Some(process);
+        Ok(())
+    }
+
+    /// Lets the member's process exit cleanly, if it runs.
+    pub(super) fn stop(&mut self, member: usize) -> Outcome {
+        let node = &mut self.nodes[member];
+        if let Some(mut process) = node.process.take() {
+            process.close(&node.disks.state)?;
+        }
+        node.disks.state.crash();
+        Ok(())
+    }
+
+    /// Stops all members, after a heartbeat has told them the commit index.
+    pub(super) fn stop_all(&mut self) -> Outcome {
+        self.run_for(2 * self.knobs.heartbeat)?;
+        (0..self.nodes.len()).try_for_each(|member| self.stop(member))
+    }
+
+    pub(super) fn run_for(&mut self, span: Nanos) -> Outcome {
+        self.run_until(span, |_| false).map(drop)
+    }
+
+    /// Runs until `is_done` holds, and returns false if that takes longer than `timeout`.
+    pub(super) fn run_until(&mut self, timeout: Nanos, is_done: impl Fn(&Self) -> bool) -> Outcome<bool> {
+        let deadline = self.now + timeout;
+        while !is_done(self) && self.now < deadline {
+            self.now += TICK;
+            (0..self.nodes.len()).try_for_each(|member| self.run_turns(member))?;
+        }
+        Ok(is_done(self))
+    }
+
+    /// Waits until all running members serve.
+    pub(super) fn await_serving(&mut self) -> Outcome {
+        let all_serve = self.run_until(TIMEOUT, |cluster| cluster.processes().all(|it| it.gate().is_healthy()))?;
+        require!(all_serve, "not all members serve: {:?}", self.processes().map(Process::status).collect::<Vec<_>>());
+        Ok(())
+    }
+
+    fn run_turns(&mut self, member: usize) -> Outcome {
+        let (now, node) = (Instant(self.now), &mut self.nodes[member]);
+        let applies = |it: &Process| it.can_apply() || it.applier_deadline() <= now;
+        let has_work = |it: &Process| it.has_input() || it.deadline() <= now || applies(it);
+        let Some(process) = node.process.as_mut().filter(|it| has_work(it)) else { return Ok(()) };
+        let (from, mut actions) = (node.id, Actions::default());
+        for _ in 0..TURNS_MAX {
+            process.turn(now, &mut actions);
+            if process.can_write() {
+                process.write()?;
+                process.synced(false)?;
+            }
+            if applies(process) {
+                process.apply(now, usize::MAX, &mut actions)?;
+            }
+            actions.history.drain(..).for_each(|read| process.history_read(read.run()));
+            self.answer = self.answer.take().or(finish_call(process, now, &mut actions));
+            if !has_work(process) {
+                break;
+            }
+        }
+        require!(actions.diverged.is_none(), "the state of member {member} has diverged");
+        node.is_excluded |= actions.is_excluded;
+        for frame in actions.frames {
+            let receiver = self.nodes.iter_mut().find(|node| node.id == frame.to).and_then(|it| it.process.as_mut());
+            if let Some(receiver) = receiver.filter(|receiver| !receiver.refuses(from)) {
+                receiver.receive(from, frame.bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a request to a member, and waits for the answer.
+    pub(super) fn call<M: Method>(
+        &mut self,
+        member: usize,
+        rpc: Rpc,
+        request: &M,
+    ) -> Outcome<Result<M::Reply, Status>> {
+        let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: 0 }, Actions::default());
+        let process = self.process(member);
+        process.call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
+        self.answer = finish_call(process, now, &mut actions);
+        self.run_until(TIMEOUT, |cluster| cluster.answer.is_some())?;
+        let answer = self.answer.take().ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?;
+        Ok(answer.map(crate::plan::wire::message))
+    }
+
+    /// Puts a new value of 8 bytes under one of a few keys of 2 bytes.
+    pub(super) fn put(&mut self, member: usize) -> Outcome<Result<(), Status>> {
+        let key = Bytes::from(format!("k{}", below(&mut self.rng, 6)));
+        let value = Bytes::copy_from_slice(&self.rng.next_u64().to_le_bytes());
+        let request = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+        Ok(self.call(member, Rpc::Put, &request)?.map(|_| drop(self.acknowledged.insert(key, value))))
+    }
+
+    /// Sends this many puts to the leader, which must acknowledge them.
+    pub(super) fn write(&mut self, puts: u64) -> Outcome {
+        (0..puts).try_for_each(|_| Ok(self.put(self.leader()?)??))
+    }
+
+    /// Checks that each member that serves has exactly the acknowledged data.
+    pub(super) fn check_data(&mut self) -> Outcome {
+        let request =
+            pb::RangeRequest { key: "k".into(), range_end: "l".into(), serializable: true, ..Default::default() };
+        for member in 0..self.nodes.len() {
+            if self.serves(member) {
+                let pairs = self.call(member, Rpc::Range, &request)??.kvs;
+                let found: BTreeMap<_, _> = pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+                require!(found == self.acknowledged, "member {member} serves {found:?}, not {:?}", self.acknowledged);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Continues the call in progress, and returns its answer if it has ended.
+fn finish_call(process: &mut Process, now: Instant, actions: &mut Actions) -> Option<Result<Bytes, Status>> {
+    match actions.resumed_calls.pop().map(|call| process.finish(now, call)) {
+        Some(CallProgress::Answered(answer)) => Some(answer),
+        _ => actions.answers.pop().map(|(_, answer)| answer),
+    }
+}
