@@ -1,5 +1,7 @@
 //! `quorate dev`: its start, its data directory, and what it leaves behind.
 
+mod chaos;
+mod command;
 mod parent;
 mod playground;
 

@@ -1,18 +1,21 @@
-//! `quorate dev`: a local cluster for learning and development.
+//! `quorate dev`: a local cluster for learning, development and tests.
 //!
 //! The process that the user starts is the *parent*. It runs each member as a child process, relays the traffic between
 //! the members so that it can cut it, and serves the console on a port of its own. The parent has only one thread that
 //! runs tasks, because the kernel kills a member when the thread that started it exits (see [`process`]).
 
+mod chaos;
 mod client;
 mod cluster;
 mod data_dir;
+mod fixture;
 mod network;
 mod options;
 mod ports;
 mod process;
 mod routes;
 mod scratch;
+mod supervisor;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -21,8 +24,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_system::signals::{Signals, end_by};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use self::chaos::Relay;
 use self::cluster::Cluster;
 use self::data_dir::DataDir;
 #[cfg(test)]
@@ -47,6 +51,8 @@ enum DevError {
     Action(#[from] client::CommandError),
     #[error("cannot create a temporary directory in {}: {error}", .parent.display())]
     Scratch { parent: PathBuf, error: io::Error },
+    #[error("cannot write the timeline to {}: {error}", .path.display())]
+    Timeline { path: PathBuf, error: io::Error },
     #[error("the cluster did not start: {0}")]
     MemberExited(String),
     #[error("the cluster did not start: {0} is not ready after {START_TIMEOUT:?}")]
@@ -55,7 +61,7 @@ enum DevError {
     Io(&'static str, io::Error),
 }
 
-/// Runs `quorate dev` or its cleanup process. Returns `None` if `args`, which exclude the program name, ask for neither.
+/// Runs `quorate dev` or one of its hidden subcommands. Returns `None` for other `args`, which exclude the program name.
 pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
     if let Err(error) = process::exit_with_parent() {
         eprintln!("{error}");
@@ -63,6 +69,9 @@ pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
     }
     let invocation = match args.split_first()? {
         (name, []) if name == scratch::COMMAND => return Some(scratch::run_cleanup()),
+        (name, [parent, program, args @ ..]) if name == supervisor::COMMAND => {
+            return Some(supervisor::run(parent, program, args).unwrap_or_else(fixture::fail));
+        }
         (name, args) if name == "dev" => Invocation::parse(args),
         _ => return None,
     };
@@ -72,6 +81,7 @@ pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Ok(Invocation::Start(options)) => block_on(serve(&options)).map(end_by),
+        Ok(Invocation::Run(options, fixture)) => Ok(fixture::run(&options, &fixture)),
         Ok(Invocation::Command { console_port, path }) => block_on(async {
             print(&client::command(console_port, &path).await?);
             Ok(ExitCode::SUCCESS)
@@ -94,6 +104,14 @@ fn block_on<T>(future: impl Future<Output = Result<T, DevError>>) -> Result<T, D
     runtime.map_err(|error| DevError::Io("start the runtime", error))?.block_on(future)
 }
 
+/// A function that shows a message to the user: [`print()`] or [`note`].
+type Printer = fn(&str);
+
+/// Prints a line to stderr, with a prefix that distinguishes it from the output of the user's command.
+fn note(text: &str) {
+    let _ = io::stderr().write_all(format!("quorate: {text}\n").as_bytes());
+}
+
 /// Prints a line. A closed stdout is ignored, so that the cluster survives `quorate dev | head`.
 fn print(text: &str) {
     let _ = io::stdout().write_all(format!("{text}\n").as_bytes());
@@ -104,31 +122,13 @@ fn print(text: &str) {
 /// Other signals keep their default action, so `nohup` works. If one of them kills the parent, the kernel kills the
 /// members and the cleanup process deletes the files.
 async fn serve(options: &Options) -> Result<SignalKind, DevError> {
-    let no_handler = |error| DevError::Io("install signal handlers", error);
-    let mut signals = Signals::new().map_err(no_handler)?;
-    let mut child_exits = signal(SignalKind::child()).map_err(no_handler)?;
-
-    // Check the directory and the ports first, so that a refused start creates nothing.
-    let size = match &options.data_dir {
-        Some(path) => data_dir::cluster_size(path, options.members)?,
-        None => options.members.unwrap_or(options::MEMBERS_DEFAULT),
-    };
-    let Ports { members, console } = Ports::reserve(options, size)?;
-    let data_dir = options.data_dir.as_deref().map(|path| DataDir::open(path, size)).transpose()?;
-    let is_new = data_dir.as_ref().is_none_or(DataDir::is_new);
-    let program = std::env::current_exe().map_err(|error| DevError::Io("find the quorate executable", error))?;
-    let scratch = Scratch::create(&program);
-    let scratch = scratch.map_err(|error| DevError::Scratch { parent: std::env::temp_dir(), error })?;
-    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch)?);
-
-    let banner = banner(&cluster, console.port, options.data_dir.is_some());
-    let routes = console::playground_router(routes::router(&cluster));
-    task::spawn(listener::serve(console.listener, Security::new(None, true, false), Tuning::default(), routes));
+    let (mut signals, mut child_exits) = listen_for_signals()?;
+    let Started { cluster, console_port, is_new } = start(options, None, print)?;
     tokio::select! {
-        ready = until_ready(&cluster, is_new) => ready?,
+        ready = until_ready(&cluster, is_new, print) => ready?,
         signal = signals.next() => return Ok(signal),
     }
-    print(&banner);
+    print(&banner(&cluster, console_port, options.data_dir.is_some()));
     loop {
         tokio::select! {
             signal = signals.next() => return Ok(signal),
@@ -137,11 +137,51 @@ async fn serve(options: &Options) -> Result<SignalKind, DevError> {
     }
 }
 
+/// Returns the receiver of SIGINT and SIGTERM, and the receiver of SIGCHLD.
+fn listen_for_signals() -> Result<(Signals, Signal), DevError> {
+    let no_handler = |error| DevError::Io("install signal handlers", error);
+    Ok((Signals::new().map_err(no_handler)?, signal(SignalKind::child()).map_err(no_handler)?))
+}
+
+/// A cluster whose members are running, but may not be ready yet.
+struct Started {
+    cluster: Arc<Cluster>,
+    console_port: u16,
+    /// Whether the members have started without data.
+    is_new: bool,
+}
+
+/// Starts the members and the console. If there is a `relay`, clients reach the members through it.
+fn start(options: &Options, relay: Option<&Arc<Relay>>, print: Printer) -> Result<Started, DevError> {
+    // Check the directory and the ports first, so that a refused start creates nothing.
+    let size = match &options.data_dir {
+        Some(path) => data_dir::cluster_size(path, options.members)?,
+        None => options.members.unwrap_or(options::MEMBERS_DEFAULT),
+    };
+    let Ports { mut members, console } = Ports::reserve(options, size)?;
+    if let Some(relay) = relay {
+        for (index, member) in members.iter_mut().enumerate() {
+            let listener = member.intercept().map_err(|error| DevError::Io("listen for clients", error))?;
+            task::spawn(Arc::clone(relay).serve(listener, index, member.port));
+        }
+    }
+    let data_dir = options.data_dir.as_deref().map(|path| DataDir::open(path, size)).transpose()?;
+    let is_new = data_dir.as_ref().is_none_or(DataDir::is_new);
+    let program = std::env::current_exe().map_err(|error| DevError::Io("find the quorate executable", error))?;
+    let scratch = Scratch::create(&program);
+    let scratch = scratch.map_err(|error| DevError::Scratch { parent: std::env::temp_dir(), error })?;
+    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch)?);
+
+    let routes = console::playground_router(routes::router(&cluster, print));
+    task::spawn(listener::serve(console.listener, Security::new(None, true, false), Tuning::default(), routes));
+    Ok(Started { cluster, console_port: console.port, is_new })
+}
+
 /// Waits until every running member serves clients, and knows the endpoints of the others.
 ///
 /// A new cluster needs all of its members, so it fails if one exits. An existing cluster continues without that member,
 /// which the user may have removed on purpose.
-async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
+async fn until_ready(cluster: &Cluster, is_new: bool, print: Printer) -> Result<(), DevError> {
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
     let began = Instant::now();
@@ -172,8 +212,7 @@ async fn until_ready(cluster: &Cluster, is_new: bool) -> Result<(), DevError> {
 fn banner(cluster: &Cluster, console_port: u16, keeps_data: bool) -> String {
     let members = cluster.members();
     let size = if members.len() == 1 { "1 member".to_owned() } else { format!("{} members", members.len()) };
-    let endpoints: Vec<String> = members.iter().map(|member| format!("127.0.0.1:{}", member.port())).collect();
-    let endpoints = endpoints.join(",");
+    let endpoints = cluster.endpoints();
     let export = match members[0].port() {
         options::PORT_DEFAULT => String::new(),
         _ => format!("  export ETCDCTL_ENDPOINTS={endpoints}\n"),

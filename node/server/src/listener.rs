@@ -5,9 +5,9 @@
 mod cork;
 pub(crate) mod deadline;
 pub(crate) mod fallback;
-mod frame;
+pub(crate) mod frame;
 mod gate;
-mod normalize;
+pub(crate) mod normalize;
 mod opening;
 mod ping_limit;
 mod refusals;

@@ -78,6 +78,11 @@ impl Dev {
         fs::read_to_string(self.folder.path().join("output")).unwrap()
     }
 
+    /// Waits until the output contains `text`.
+    pub(super) fn until_printed(&self, text: &str) {
+        eventually(&format!("{text:?} is printed"), || self.output().contains(text));
+    }
+
     /// Returns the word that follows `label` in the output.
     pub(super) fn field(&self, label: &str) -> String {
         self.output().split_whitespace().skip_while(|word| *word != label).nth(1).unwrap().to_owned()

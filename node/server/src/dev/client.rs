@@ -15,6 +15,8 @@ use crate::task;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `quorate dev ACTION` waits for the parent.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the parent waits for the reply to an API call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a response that is read into memory.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
@@ -47,12 +49,29 @@ pub(super) async fn send(port: u16, mut request: Request<Body>) -> io::Result<Re
 /// Sends a request without a body, and returns the status and the text of the response.
 async fn fetch(port: u16, method: Method, path: &str, timeout: Duration) -> io::Result<(StatusCode, String)> {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).map_err(io::Error::other)?;
+    exchange(port, request, timeout).await
+}
+
+/// Sends `request`, and returns the status and the text of the response.
+async fn exchange(port: u16, request: Request<Body>, timeout: Duration) -> io::Result<(StatusCode, String)> {
     let exchange = async {
         let (head, body) = send(port, request).await?.into_parts();
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(io::Error::other)?;
         Ok((head.status, String::from_utf8_lossy(&body).into_owned()))
     };
     tokio::time::timeout(timeout, exchange).await?
+}
+
+/// Calls `method`, such as `kv/put`, on the JSON gateway of the member on `port`.
+pub(super) async fn call(port: u16, method: &str, token: Option<&str>, body: &Value) -> io::Result<Value> {
+    let mut request = Request::post(format!("/v3/{method}"));
+    if let Some(token) = token {
+        request = request.header(header::AUTHORIZATION, token);
+    }
+    let request = request.body(Body::from(body.to_string())).map_err(io::Error::other)?;
+    let (status, text) = exchange(port, request, CALL_TIMEOUT).await?;
+    let reply: Value = serde_json::from_str(&text)?;
+    if status.is_success() { Ok(reply) } else { Err(io::Error::other(reply["message"].as_str().unwrap_or(&text))) }
 }
 
 /// Returns whether the member on `port` serves clients and can reach a quorum.

@@ -112,6 +112,16 @@ impl Cluster {
         &self.members
     }
 
+    /// Returns the addresses for clients, separated by commas.
+    pub(super) fn endpoints(&self) -> String {
+        self.members.iter().map(Member::endpoint).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the path of the `quorate` executable.
+    pub(super) fn program(&self) -> &Path {
+        &self.program
+    }
+
     /// Returns the directory that holds the members' data and logs.
     pub(super) fn data_path(&self) -> &Path {
         self.data_dir.as_ref().map_or(self.scratch.path(), DataDir::path)
@@ -203,7 +213,7 @@ impl Cluster {
     }
 
     /// Returns the index of the leader. If an election is in progress, waits for its result.
-    async fn leader(&self) -> Result<usize, ActionError> {
+    pub(super) async fn leader(&self) -> Result<usize, ActionError> {
         const TIMEOUT: Duration = Duration::from_secs(5);
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
         let deadline = Instant::now() + TIMEOUT;

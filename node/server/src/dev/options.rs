@@ -1,10 +1,14 @@
 //! The command line of `quorate dev`.
 
+mod fixture;
+
 use std::path::PathBuf;
 
 use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
 use quorate_system::argv::closest;
 
+pub(super) use self::fixture::{Chaos, Fixture};
+use super::chaos::Fault;
 use super::cluster::Action;
 
 pub(super) const MEMBERS_DEFAULT: usize = 3;
@@ -24,9 +28,21 @@ pub(crate) const FLAGS: &[Flag] = &[
     Flag::string("data-dir", "",
         "Keep the data in this directory, or reopen the cluster that it holds."),
     Flag::uint("port", "2379",
-        "The first member's port. The others follow in steps of 10. 0 picks free ports."),
+        "The first member's port. The others follow in steps of 10. 0 picks free ports, and is the default with a command."),
     Flag::uint("console-port", "",
         "The console's port. The default is one below --port. 0 picks a free port."),
+    Flag::duration("timeout", "0s",
+        "Stop the command after this time, and exit with code 124. 0 means no limit."),
+    Flag::bool("chaos",
+        "Inject faults while the command runs."),
+    Flag::uint("seed", "",
+        "The seed that determines the faults. The default is a random seed."),
+    Flag::string("seeds", "",
+        "Run the command for each seed in a range such as 0..20, until one fails."),
+    Flag::strings("faults", "all",
+        "The faults to inject, separated by commas."),
+    Flag::string("timeline", "",
+        "Write the timeline of the last run to this HTML file."),
 ];
 
 const HELP: Flag = Flag::bool("help", "Show this help.").or('h');
@@ -35,6 +51,8 @@ const HELP: Flag = Flag::bool("help", "Show this help.").or('h');
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Invocation {
     Start(Options),
+    /// Start a cluster for the duration of a command.
+    Run(Options, Fixture),
     /// Send a POST request for `path` to a running `quorate dev`.
     Command {
         console_port: u16,
@@ -64,8 +82,8 @@ pub(super) enum UsageError {
     Port,
     #[error("--console-port must be at most 65535")]
     ConsolePort,
-    #[error("--data-dir needs a path")]
-    EmptyDataDir,
+    #[error("--{0} needs a path")]
+    EmptyPath(&'static str),
     #[error("unknown action {0:?}")]
     UnknownAction(String),
     #[error("{0} needs one member: a name such as m1, or leader")]
@@ -76,15 +94,41 @@ pub(super) enum UsageError {
     StartFlag(&'static str),
     #[error("an action needs the port of the running console: pass it as --console-port")]
     NoConsolePort,
+    #[error("-- must be followed by a command")]
+    EmptyCommand,
+    #[error("unexpected argument {0:?} before --")]
+    BeforeCommand(String),
+    #[error("--{0} needs a command after --, as in: quorate dev --chaos -- go test ./...")]
+    NeedsCommand(&'static str),
+    #[error("--{0} needs --chaos")]
+    NeedsChaos(&'static str),
+    #[error("--timeout cannot be negative")]
+    NegativeTimeout,
+    #[error("--seeds must be a range A..B with A below B; for example, 0..20 runs the seeds 0 to 19")]
+    Seeds,
+    #[error("pass either --seed or --seeds")]
+    SeedAndSeeds,
+    #[error("--seeds starts a new cluster for each seed, so it cannot use --data-dir")]
+    SeedsAndDataDir,
+    #[error("unknown fault {0:?}: the faults are {all}", all = Fault::ALL.map(Fault::name).join(", "))]
+    UnknownFault(String),
+    #[error("the fault {0} needs at least 3 members")]
+    FaultNeedsMembers(String),
 }
 
 impl UsageError {
-    /// Suggests a correction for an unknown flag or action.
+    /// Suggests a correction for an unknown flag, fault or action.
     pub(super) fn hint(&self) -> Option<String> {
         match self {
             Self::Flag(ParseError::Unknown(typed) | ParseError::UnknownShorthand(_, typed)) => {
                 let names = FLAGS.iter().chain([&HELP]).map(|flag| flag.name);
                 closest(typed.split('=').next()?, names).map(|name| format!("Did you mean --{name}?"))
+            }
+            Self::UnknownFault(typed) => {
+                closest(typed, Fault::ALL.map(Fault::name)).map(|name| format!("Did you mean \"{name}\"?"))
+            }
+            Self::Flag(ParseError::InvalidValue { flag, value, .. }) if flag == "--seed" && value.contains("..") => {
+                Some(format!("Did you mean --seeds {value}?"))
             }
             Self::UnknownAction(typed) => Some(match typed.as_str() {
                 "start" | "up" => "To start a cluster, run \"quorate dev\" without an action.".to_owned(),
@@ -95,7 +139,12 @@ impl UsageError {
                 }
                 _ => {
                     let names = Action::NAMES.into_iter().map(|(name, _)| name).chain(["recover"]);
-                    format!("Did you mean \"{}\"?", closest(typed, names)?)
+                    match closest(typed, names) {
+                        Some(name) => format!("Did you mean \"{name}\"?"),
+                        None => {
+                            "To run a command, put -- before it. \"quorate help dev\" lists the actions.".to_owned()
+                        }
+                    }
                 }
             }),
             _ => None,
@@ -111,6 +160,9 @@ impl Invocation {
             return Ok(Self::Help);
         }
         let options = Options::from_flags(&args)?;
+        if let Some(fixture) = Fixture::from_flags(&args, &options)? {
+            return Ok(Self::Run(options, fixture));
+        }
         let Some((action, targets)) = args.positional().split_first() else { return Ok(Self::Start(options)) };
         let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let path = match (action.as_str(), targets) {
@@ -134,14 +186,15 @@ impl Options {
     fn from_flags(args: &Args) -> Result<Self, UsageError> {
         let members = SIZES.into_iter().find(|size| *size as u64 == args.uint("members")).ok_or(UsageError::Members)?;
         let port = u16::try_from(args.uint("port")).ok().filter(|port| *port != 1 && *port <= PORT_MAX);
-        let port = port.ok_or(UsageError::Port)?;
+        let has_command = fixture::has_command(args);
+        let port = if has_command && !args.is_given("port") { 0 } else { port.ok_or(UsageError::Port)? };
         let console_port = match args.is_given("console-port") {
             true => u16::try_from(args.uint("console-port")).map_err(|_| UsageError::ConsolePort)?,
             false => port.saturating_sub(1),
         };
         let data_dir = args.is_given("data-dir").then(|| args.string("data-dir"));
         if data_dir == Some("") {
-            return Err(UsageError::EmptyDataDir);
+            return Err(UsageError::EmptyPath("data-dir"));
         }
         let members = args.is_given("members").then_some(members);
         Ok(Self { members, data_dir: data_dir.map(PathBuf::from), port, console_port })
@@ -150,15 +203,20 @@ impl Options {
 
 /// Returns the text of `quorate dev --help`.
 pub(super) fn help() -> String {
+    let faults = Fault::ALL.map(|fault| format!("  {:<15}{}\n", fault.name(), fault.about())).concat();
     let flags = help_lines(FLAGS.iter().chain([&HELP]));
     format!(
         "\
-Run a cluster on this machine, for learning and development.
+Run a cluster on this machine, for learning, development and tests.
 
 Usage:
-  quorate dev [flags]            Start a cluster and its web console. Ctrl-C stops them.
-  quorate dev ACTION MEMBER      Inject a fault into the running cluster, or undo one.
-  quorate dev recover            Restart stopped members, resume paused ones, and heal partitions.
+  quorate dev [flags]              Start a cluster and its web console. Ctrl-C stops them.
+  quorate dev [flags] -- COMMAND   Run a command against a new cluster, and exit with its status.
+  quorate dev ACTION MEMBER        Inject a fault into the running cluster, or undo one.
+  quorate dev recover              Restart stopped members, resume paused ones, and heal partitions.
+
+COMMAND finds the cluster in ETCD_ENDPOINTS and ETCDCTL_ENDPOINTS. For example:
+  quorate dev --chaos --seed 7 -- go test -count=1 ./...
 
 MEMBER is a name such as m1, or 'leader'.
 
@@ -171,6 +229,8 @@ Actions:
   heal        End the member's partition.
   wipe        Kill the member, delete its data, and start it again.
 
+Faults of --chaos:
+{faults}
 Flags:
 {}",
         flags.trim_end()
@@ -199,6 +259,7 @@ mod tests {
     fn an_action_names_the_route_of_the_running_console() {
         let command = |console_port, path: &str| Invocation::Command { console_port, path: path.to_owned() };
         assert_eq!(parse("kill leader").unwrap(), command(2378, "/playground/members/leader/kill"));
+        assert_eq!(parse("-- kill m1").unwrap(), command(2378, "/playground/members/m1/kill"));
         assert_eq!(parse("recover --port 4000").unwrap(), command(3999, "/playground/recover"));
     }
 
@@ -212,7 +273,9 @@ mod tests {
             ("kil leader", Some("Did you mean \"kill\"?")),
             ("start", Some("To start a cluster, run \"quorate dev\" without an action.")),
             ("--name m1", None),
-            ("explode m1", None),
+            ("go test", Some("To run a command, put -- before it. \"quorate help dev\" lists the actions.")),
+            ("--chaos --faults lost-replies -- true", Some("Did you mean \"lost-reply\"?")),
+            ("--chaos --seed 0..9 -- true", Some("Did you mean --seeds 0..9?")),
         ] {
             assert_eq!(parse(line).unwrap_err().hint().as_deref(), hint, "{line}");
         }
@@ -228,6 +291,14 @@ mod tests {
             ("--console-port 65536", "--console-port must be at most 65535"),
             ("--data-dir=", "--data-dir needs a path"),
             ("--name m1", "unknown flag: --name"),
+            ("--chaos --", "-- must be followed by a command"),
+            ("--chaos 7 -- true", "unexpected argument \"7\" before --"),
+            ("--chaos go test", "--chaos needs a command after --, as in: quorate dev --chaos -- go test ./..."),
+            ("--seed 7 -- true", "--seed needs --chaos"),
+            ("--chaos --seed 1 --seeds 0..2 -- true", "pass either --seed or --seeds"),
+            ("--chaos --seeds 0..0 -- true", &UsageError::Seeds.to_string()),
+            ("--chaos --seeds 0..2 --data-dir d -- true", &UsageError::SeedsAndDataDir.to_string()),
+            ("--chaos --members 1 --faults partition -- true", "the fault partition needs at least 3 members"),
             ("start", "unknown action \"start\""),
             ("kill", "kill needs one member: a name such as m1, or leader"),
             ("kill m1 m2", "kill needs one member: a name such as m1, or leader"),

@@ -34,7 +34,17 @@ pub(super) struct Ports {
 /// does not assign it to an outgoing connection while the member is stopped.
 pub(super) struct Reservation {
     pub(super) port: u16,
+    /// The port that clients use.
+    pub(super) advertised: u16,
     socket: TcpSocket,
+}
+
+impl Reservation {
+    /// Moves the member to a free port, and returns a listener on the advertised port.
+    pub(super) fn intercept(&mut self) -> io::Result<TcpListener> {
+        let hidden = Self { advertised: self.advertised, ..bind(0)? };
+        std::mem::replace(self, hidden).socket.listen(BACKLOG)
+    }
 }
 
 /// The console's listener and its port.
@@ -55,7 +65,7 @@ impl Ports {
             }
             members.push(reservation);
         }
-        let listen = |Reservation { port, socket }| Ok(ConsolePort { port, listener: socket.listen(BACKLOG)? });
+        let listen = |Reservation { port, socket, .. }| Ok(ConsolePort { port, listener: socket.listen(BACKLOG)? });
         let console = bind(options.console_port).and_then(listen);
         let console =
             console.map_err(|error| explain(error, options.console_port, "the console".into(), "--console-port"));
@@ -67,7 +77,8 @@ fn bind(port: u16) -> io::Result<Reservation> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
-    Ok(Reservation { port: socket.local_addr()?.port(), socket })
+    let port = socket.local_addr()?.port();
+    Ok(Reservation { port, advertised: port, socket })
 }
 
 fn explain(error: io::Error, port: u16, user: String, flag: &'static str) -> PortError {

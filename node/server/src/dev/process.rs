@@ -80,12 +80,18 @@ impl Member {
         &self.name
     }
 
+    /// Returns the port on which the process listens.
     pub(super) fn port(&self) -> u16 {
         self.port.port
     }
 
+    /// Returns the address for clients. With `--chaos`, it belongs to the relay.
+    pub(super) fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.port.advertised)
+    }
+
     pub(super) fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.port())
+        format!("http://{}", self.endpoint())
     }
 
     pub(super) fn data_dir(&self) -> &Path {
@@ -114,11 +120,12 @@ impl Member {
         let log_offset = log.metadata()?.len();
         let peers: Vec<String> = (0..size).map(|it| format!("{}={}", member_name(it), network::peer_url(it))).collect();
         let (client_url, peer_url) = (self.client_url(), network::peer_url(self.index));
+        let listen_url = format!("http://127.0.0.1:{}", self.port());
         let mut command = Command::new(program);
         command
             .args(["--name", &self.name, "--data-dir"])
             .arg(&self.data_dir)
-            .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
+            .args(["--listen-client-urls", &listen_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &peers.join(","), "--election-timeout", ELECTION_TIMEOUT_MS])
             // This flag also makes the member refuse requests from other web sites.

@@ -5,25 +5,26 @@
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use quorate_member::status::Code;
 use serde_json::{Value, json};
 
 use super::cluster::{Action, ActionError, Cluster};
-use super::{client, print};
+use super::{Printer, client};
 
-/// Returns the routes that act on `cluster`.
-pub(super) fn router(cluster: &Arc<Cluster>) -> Router {
+/// Returns the routes that act on `cluster`, and report each action with `print`.
+pub(super) fn router(cluster: &Arc<Cluster>, print: Printer) -> Router {
     Router::new()
         .route("/playground", get(state))
         .route("/playground/recover", post(recover))
         .route("/playground/members/{name}/{action}", post(act))
         .route("/members/{name}/v3/{*path}", post(relay))
         .route("/members/{name}/metrics", get(relay))
+        .layer(Extension(print))
         .with_state(Arc::clone(cluster))
 }
 
@@ -50,18 +51,25 @@ async fn state(State(cluster): State<Arc<Cluster>>) -> Response {
     json_response(StatusCode::OK, &json!({ "members": members.collect::<Vec<_>>() }))
 }
 
-async fn act(State(cluster): State<Arc<Cluster>>, Path((name, action)): Path<(String, String)>) -> Response {
+async fn act(
+    State(cluster): State<Arc<Cluster>>,
+    Extension(print): Extension<Printer>,
+    Path((name, action)): Path<(String, String)>,
+) -> Response {
     let Some(action) = Action::named(&action) else { return ActionError::UnknownAction(action).into_response() };
-    complete(async move { cluster.act(action, &name).await }).await
+    complete(print, async move { cluster.act(action, &name).await }).await
 }
 
-async fn recover(State(cluster): State<Arc<Cluster>>) -> Response {
-    complete(async move { cluster.recover().await }).await
+async fn recover(State(cluster): State<Arc<Cluster>>, Extension(print): Extension<Printer>) -> Response {
+    complete(print, async move { cluster.recover().await }).await
 }
 
 /// Runs `action` in a task of its own, so that it is not left half done if the client disconnects.
-async fn complete(action: impl Future<Output = Result<String, ActionError>> + Send + 'static) -> Response {
-    let done = tokio::spawn(async { action.await.inspect(|report| print(report)) }).await;
+async fn complete(
+    print: Printer,
+    action: impl Future<Output = Result<String, ActionError>> + Send + 'static,
+) -> Response {
+    let done = tokio::spawn(async move { action.await.inspect(|report| print(report)) }).await;
     match done.unwrap_or_else(|error| Err(ActionError::Io(error.into()))) {
         Ok(report) => json_response(StatusCode::OK, &json!({ "message": report })),
         Err(error) => error.into_response(),

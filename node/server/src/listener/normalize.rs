@@ -5,7 +5,7 @@
 //! then drop the request. So hyper sees the end of such a connection only after it has begun to respond.
 
 mod frames;
-mod hpack;
+pub(crate) mod hpack;
 
 use std::io;
 use std::pin::Pin;

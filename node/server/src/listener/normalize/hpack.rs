@@ -14,7 +14,7 @@ use axum::http::uri::Authority;
 use httlib_huffman::DecoderSpeed;
 
 /// The largest header block, before and after rewriting. It is above h2's own limit, which has a more specific response.
-pub(super) const BLOCK_BYTES_MAX: usize = 1280 << 10;
+pub(crate) const BLOCK_BYTES_MAX: usize = 1280 << 10;
 /// The size of the dynamic table that clients may use.
 const TABLE_BYTES: usize = 4096;
 /// The index of the newest entry of the dynamic table. Lower indexes refer to the static table.
@@ -22,7 +22,7 @@ const FIRST_DYNAMIC: usize = 62;
 
 /// The header fields of one connection.
 #[derive(Default)]
-pub(super) struct Fields {
+pub(crate) struct Fields {
     /// The dynamic table, newest entry first. Sizes are underestimated, so it holds at least the entries that the client's does.
     table: VecDeque<Entry>,
     table_bytes: usize,
@@ -149,6 +149,25 @@ impl Fields {
             }
         }
         Some(rewritten.map_or(Cow::Borrowed(block), Cow::Owned))
+    }
+
+    /// Returns the `:path` in `block`. An observer of a connection calls this for each block, instead of [`Fields::filter`].
+    pub(crate) fn path(&mut self, mut block: &[u8]) -> Option<String> {
+        let mut path = None;
+        while !block.is_empty() {
+            let mut literal = Vec::new();
+            self.read_field(&mut block, Some(&mut literal))?;
+            let mut rest = &literal[..];
+            let is_path = match rest.split_off_first() {
+                Some(0) => *Text::read(&mut rest)?.decode()? == *b":path",
+                // The static table has this name twice.
+                index => matches!(index, Some(4 | 5)),
+            };
+            if is_path {
+                path = String::from_utf8(Text::read(&mut rest)?.decode()?.into_owned()).ok();
+            }
+        }
+        path
     }
 
     /// Reads one field, and appends it to `output` unless it must be removed. Returns whether it must be removed.

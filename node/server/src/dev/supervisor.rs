@@ -1,0 +1,171 @@
+//! Runs the user's command so that none of its processes outlives `quorate dev`.
+//!
+//! A *supervisor* process sits between the parent and the command. It is a subreaper, so it inherits every orphaned
+//! descendant of the command, including daemons in other sessions. It kills them all when the command or the parent
+//! exits. The command stays in the parent's process group, so it can read from the terminal and receives Ctrl-C.
+
+use std::io;
+use std::os::unix::process::{ExitStatusExt as _, parent_id};
+use std::path::Path;
+use std::process::{Child, Command, ExitCode};
+use std::time::{Duration, Instant};
+
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{DevError, block_on, note};
+
+/// The hidden subcommand that runs the supervisor. Its arguments are the parent's process ID and the command.
+pub(super) const COMMAND: &str = "__dev-supervise";
+
+/// The signal that makes the supervisor kill the command and its descendants.
+const KILL_ALL: Signal = Signal::USR1;
+
+// Positions in `/proc/PID/stat`, counted from the field after the program's name.
+const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
+const STAT_FOREGROUND_GROUP: usize = 5;
+
+/// The parent's handle to the supervisor. Dropping it kills the command and its descendants.
+pub(super) struct Supervisor {
+    child: Child,
+    child_exits: tokio::signal::unix::Signal,
+}
+
+impl Supervisor {
+    /// Starts `command` in `directory`, with `endpoints` in its environment. `program` is the `quorate` executable.
+    pub(super) fn start(program: &Path, command: &[String], directory: &Path, endpoints: &str) -> io::Result<Self> {
+        let child_exits = signal(SignalKind::child())?;
+        let child = Command::new(program)
+            .args([COMMAND, &std::process::id().to_string()])
+            .args(command)
+            .current_dir(directory)
+            .envs([("ETCDCTL_ENDPOINTS", endpoints), ("ETCD_ENDPOINTS", endpoints)])
+            .spawn()?;
+        Ok(Self { child, child_exits })
+    }
+
+    /// Waits until the command and its descendants are gone, and returns the command's status as a shell reports it.
+    pub(super) async fn wait(&mut self) -> io::Result<u8> {
+        loop {
+            if let Some(status) = self.child.try_wait()? {
+                return Ok(shell_status(status.code(), status.signal()));
+            }
+            self.child_exits.recv().await;
+        }
+    }
+
+    /// Passes SIGINT or SIGTERM to the command.
+    pub(super) fn forward(&mut self, signal: SignalKind) {
+        if signal == SignalKind::terminate() {
+            self.send(Signal::TERM);
+        } else if stat_field("self", STAT_GROUP) != stat_field("self", STAT_FOREGROUND_GROUP) {
+            // In the foreground, the terminal has already sent SIGINT. A second one would abort the command's cleanup.
+            self.send(Signal::INT);
+        }
+    }
+
+    fn send(&mut self, signal: Signal) {
+        // The ID of a reaped process may belong to another process by now.
+        if matches!(self.child.try_wait(), Ok(None)) {
+            let _ = process::kill_process(Pid::from_child(&self.child), signal);
+        }
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        self.send(KILL_ALL);
+        let _ = self.child.wait();
+    }
+}
+
+/// The main function of the supervisor.
+pub(super) fn run(parent: &str, program: &str, args: &[String]) -> Result<ExitCode, DevError> {
+    // With another name, this process survives `killall -9 quorate`.
+    let _ = rustix::thread::set_name(c"dev-supervisor");
+    // The command would inherit this setting of the server.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
+    let status = block_on(async {
+        supervise(parent, program, args).await.map_err(|error| DevError::Io("supervise the command", error))
+    });
+    kill_descendants().map_err(|error| DevError::Io("kill the processes that the command has started", error))?;
+    status.map(ExitCode::from)
+}
+
+/// Runs the command until it exits or [`KILL_ALL`] arrives, and returns its status.
+async fn supervise(parent: &str, program: &str, args: &[String]) -> io::Result<u8> {
+    let listen = |number: Signal| signal(SignalKind::from_raw(number.as_raw()));
+    let (mut child_exits, mut kill_all) = (listen(Signal::CHILD)?, listen(KILL_ALL)?);
+    let (mut interrupt, mut terminate) = (listen(Signal::INT)?, listen(Signal::TERM)?);
+    process::set_child_subreaper(Some(process::getpid()))?;
+    process::set_parent_process_death_signal(Some(KILL_ALL))?;
+    if parent != parent_id().to_string() {
+        return Err(io::Error::other("'quorate dev' has exited"));
+    }
+    let command = match Command::new(program).args(args).spawn() {
+        Ok(child) => Pid::from_child(&child),
+        Err(error) => {
+            note(&format!("Cannot run {program:?}: {error}"));
+            let is_missing = error.kind() == io::ErrorKind::NotFound;
+            if is_missing && program.contains([' ', '=']) {
+                note("The command does not run in a shell. For shell syntax, use: -- sh -c 'COMMAND'");
+            }
+            return Ok(if is_missing { 127 } else { 126 });
+        }
+    };
+    // In a group of its own, this process survives a SIGKILL to the parent's group.
+    process::setpgid(None, None)?;
+    loop {
+        tokio::select! {
+            _ = child_exits.recv() => {}
+            _ = interrupt.recv() => process::kill_process(command, Signal::INT)?,
+            _ = terminate.recv() => process::kill_process(command, Signal::TERM)?,
+            _ = kill_all.recv() => return Ok(shell_status(None, Some(Signal::KILL.as_raw()))),
+        }
+        while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
+            if pid == command {
+                return Ok(shell_status(status.exit_status(), status.terminating_signal()));
+            }
+        }
+    }
+}
+
+/// Kills the children of this process until it has none. The children of a killed process become its own.
+///
+/// Only direct children are signalled, because their IDs cannot be reused until this process has reaped them.
+fn kill_descendants() -> io::Result<()> {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    let (began, own_id) = (Instant::now(), process::getpid().as_raw_nonzero().get());
+    while began.elapsed() < TIMEOUT {
+        match process::wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => continue,
+            Ok(None) => {}
+            Err(rustix::io::Errno::CHILD) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+        for name in std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
+            if let Some(pid) = name.parse().ok().and_then(Pid::from_raw)
+                && stat_field(&name, STAT_PARENT) == Some(own_id)
+            {
+                // This fails for another user's process, which the timeout then reports.
+                let _ = process::kill_process(pid, Signal::KILL);
+            }
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(io::Error::other(format!("some are still running after {TIMEOUT:?}")))
+}
+
+/// Returns a numeric field of `/proc/PROCESS/stat`.
+fn stat_field(process: &str, position: usize) -> Option<i32> {
+    let stat = std::fs::read(format!("/proc/{process}/stat")).ok()?;
+    // The program's name is in parentheses, and may contain any bytes.
+    String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(position)?.parse().ok()
+}
+
+/// Returns the exit code, or else 128 plus the number of the fatal signal.
+fn shell_status(code: Option<i32>, signal: Option<i32>) -> u8 {
+    u8::try_from(code.unwrap_or(128 + signal.unwrap_or_default())).unwrap_or(u8::MAX)
+}
