@@ -31,7 +31,7 @@ need() {
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
-      go-load | go-lifecycle) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
+      go-cache | go-load | go-lifecycle) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       rust-smoke)
         from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt
         PROTOC=$(command -v protoc) cargo build --quiet --locked --target-dir "$target/clients/rust" \
