@@ -222,6 +222,10 @@ oracles! {
     WayBack = "way-back" in ["migration/operator.rs"],
     /// In the v2 API, writes and quorum reads are linearizable, watches are complete, and nodes expire, but not early.
     V2 = "v2" in ["oracles/v2.rs"],
+    /// A member's backup holds the state that follows from the log, and restores to that state.
+    Backup = "backup" in ["final_phase/rehearsal.rs"],
+    /// Without consensus or faults, the store, the request handlers and the memory budget agree with sequential models.
+    Standalone = "standalone" in ["final_phase/rehearsal.rs"],
 }
 
 impl Oracle {

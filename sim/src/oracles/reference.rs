@@ -193,6 +193,11 @@ impl Reference {
         &self.state(at).monitor
     }
 
+    /// Returns the keys and leases after the last committed entry.
+    pub(crate) fn model(&self) -> &Model {
+        &self.model
+    }
+
     /// Returns the v2 keys after the entry.
     pub(crate) fn v2_model(&self, at: LogIndex) -> Arc<v2::Model> {
         Arc::clone(&self.state(at).v2)

@@ -1,0 +1,85 @@
+//! The rehearsal of a restore, which follows the last step of some runs.
+//!
+//! - `backup`: a member's backup holds exactly the state that follows from the log, and restores to that state.
+//! - `standalone`: the store and the request handlers agree with a sequential model on one *exercise*.
+//!
+//! An exercise runs without consensus or faults, so each request has one right answer and takes microseconds. That pays
+//! for stores with thousands of keys, and for requests that would lock the other clients out of a cluster.
+
+use std::fmt::{Debug, Display};
+
+use quorate_core::rng::Rng;
+
+use self::standalone::Standalone;
+use crate::env::Env;
+use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::plan::swarm::{Stream, pick};
+
+mod backup;
+mod budget;
+mod integrity;
+mod keys;
+mod maintenance;
+mod members;
+mod replies;
+mod standalone;
+mod users;
+mod v2_history;
+mod v2_requests;
+mod v2_users;
+
+/// The result of a check. The error describes the violation.
+type Checked<T = ()> = Result<T, String>;
+
+type Exercise = fn(Standalone, &mut Rng) -> Checked;
+
+/// The exercises that begin with an empty store, each with its weight and its name.
+const EXERCISES: [(u64, (&str, Exercise)); 10] = [
+    (3, ("keys", keys::exercise)),
+    (1, ("namespace", keys::exercise_namespace)),
+    (1, ("integrity", integrity::exercise)),
+    (2, ("users", users::exercise)),
+    (2, ("members", members::exercise)),
+    (1, ("maintenance", maintenance::exercise)),
+    (2, ("v2 users", v2_users::exercise)),
+    (1, ("v2 requests", v2_requests::exercise)),
+    (1, ("v2 history", v2_history::exercise)),
+    (2, ("budget", budget::exercise)),
+];
+
+/// Performs the rehearsal, if the seed has one.
+pub(super) fn rehearse(env: &Env, oracles: &Oracles) -> Verdict {
+    let rng = &mut env.setup.stream(Stream::Drill, 1_000);
+    let leader = env.leader().filter(|leader| !env.is_diverged(*leader) && !env.is_state_lost(*leader));
+    let process = leader.and_then(|leader| env.machines[leader].process.as_ref());
+    let Some(process) = process.filter(|_| !env.is_embedded && rng.chance(1, 2)) else { return Ok(()) };
+    let (mut member, published) = (Standalone::like(&process.server_state()), process.published());
+    let (mut name, mut exercise) = pick(rng, &EXERCISES);
+    let reference = oracles.reference.as_ref().filter(|reference| reference.last_committed() == published.applied);
+    if let Some(reference) = reference.filter(|_| rng.chance(1, 8)) {
+        member.model = reference.model().clone();
+        let restored = backup::round_trip(&published.view, &published.rows, &member.model, rng);
+        (member.store, member.rows) = restored.map_err(|text| Oracle::Backup.violation(text))?;
+        (name, exercise) = ("keys after a restore", keys::exercise_restored);
+    }
+    exercise(member, rng).map_err(|text| Oracle::Standalone.violation(format!("in the exercise \"{name}\", {text}")))
+}
+
+/// Requires that `found` equals `expected`. Long values are shown from shortly before their first difference.
+fn same<T: PartialEq + Debug>(what: impl Display, found: T, expected: T) -> Checked {
+    if found == expected {
+        return Ok(());
+    }
+    let (found, expected) = (format!("{found:?}"), format!("{expected:?}"));
+    let skipped = found.chars().zip(expected.chars()).take_while(|(a, b)| a == b).count().saturating_sub(200);
+    let excerpt = |text: &str| text.chars().skip(skipped).take(600).collect::<String>();
+    Err(format!("{:.2000}: found {}, expected {}", what.to_string(), excerpt(&found), excerpt(&expected)))
+}
+
+fn require(holds: bool, otherwise: impl Display) -> Checked {
+    if holds { Ok(()) } else { Err(otherwise.to_string()) }
+}
+
+fn succeeds<T>(what: &str, result: Result<T, impl Debug>) -> Checked<T> {
+    result.map_err(|error| format!("{what} fails: {error:?}"))
+}
