@@ -30,6 +30,7 @@ mod disaster;
 mod log;
 mod log_model;
 mod rebuild;
+mod refusals;
 mod rows;
 mod space;
 
@@ -68,6 +69,7 @@ fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict
         5 => ("restore", on_cluster(rebuild::from_backup)),
         6 => return on_cluster(space::run).map_err(|error| Oracle::Space.violation(format!("space trial: {error}"))),
         7 => ("rows", process.map_or(Ok(()), |process| rows::run(process, rng))),
+        8 => ("refusal", on_cluster(refusals::run)),
         _ => ("backup", process.map_or(Ok(()), |process| backup::run(process, rng))),
     };
     outcome.map_err(|error| Oracle::Recovery.violation(format!("{name} trial: {error}")))

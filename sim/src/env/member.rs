@@ -12,7 +12,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::{self, Replica};
 use quorate_core::rng::Rng;
-use quorate_core::store::Store;
+use quorate_core::store::{ReplyLimits, Store};
 use quorate_core::{BootId, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
 use quorate_member::applier::{self, Applier, OpenError};
 use quorate_member::boot;
@@ -144,6 +144,12 @@ impl Process {
     /// Returns the published state for a long reader, such as a backup.
     pub(crate) fn pin(&self) -> Arc<applier::Published<SimSnapshot>> {
         Arc::clone(&self.published)
+    }
+
+    /// Limits the size of the replies to writes.
+    pub(crate) fn limiting_replies(mut self, limits: ReplyLimits) -> Self {
+        self.applier = self.applier.limiting_replies(move || limits);
+        self
     }
 
     /// Turns `--strict-reconfig-check` off.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
-use quorate_core::{Instant, NodeId};
+use quorate_core::{FeatureLevel, Instant, NodeId};
 use quorate_member::boot::BootError;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::Method;
 use quorate_member::status::Status;
 use quorate_member::wal;
@@ -19,7 +20,6 @@ use crate::devices::disk::SimDisk;
 use crate::env::member::{Actions, CallId, CallProgress, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
 use crate::plan::addresses::{initial_member_id, peer_url};
-use crate::plan::call::Rpc;
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Knobs, Setup};
 use crate::plan::workload::caller::one_of;
@@ -63,6 +63,8 @@ pub(super) struct TrialCluster {
     pub(super) steps: Vec<String>,
     /// Members start with `--force-new-cluster`.
     pub(super) forces_new_cluster: bool,
+    /// The highest feature level of the build that members start with.
+    pub(super) level: FeatureLevel,
     policies: Policies,
     rng: Rng,
     /// The answer to the one call in progress.
@@ -90,6 +92,7 @@ impl TrialCluster {
             acknowledged: BTreeMap::new(),
             steps: Vec::new(),
             forces_new_cluster: false,
+            level: FEATURE_LEVEL,
             policies: Policies { quota_bytes: None, auto_compaction: None, ..setup.policies },
             rng: Rng::new(rng.next_u64()),
             answer: None,
@@ -174,7 +177,7 @@ impl TrialCluster {
             churn: None,
             is_excluded: std::mem::take(&mut node.is_excluded),
             begins_with_majority: false,
-            level: FEATURE_LEVEL,
+            level: self.level,
             knobs: &self.knobs,
             policies: &self.policies,
             now: Instant(self.now),
@@ -269,7 +272,7 @@ impl TrialCluster {
     ) -> Outcome<Result<M::Reply, Status>> {
         let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: 0 }, Actions::default());
         let process = self.process(member);
-        process.call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
+        process.begin_call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
         self.answer = finish_call(process, now, &mut actions);
         self.run_until(TIMEOUT, |cluster| cluster.answer.is_some())?;
         let answer = self.answer.take().ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?;

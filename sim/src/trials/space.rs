@@ -7,12 +7,12 @@ use quorate_core::error::Error;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rng::Rng;
 use quorate_core::rows::DiskUsage;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::disk::Monitor;
 use quorate_member::space::BackupLimit;
 
 use super::Outcome;
 use super::cluster::TrialCluster;
-use crate::plan::call::Rpc;
 use crate::time::{MILLI, SECOND};
 
 const MIB: u64 = 1 << 20;
