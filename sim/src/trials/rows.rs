@@ -5,10 +5,11 @@
 
 use std::ops::ControlFlow;
 
-use quorate_core::Blob;
+use quorate_core::parallel::Sequential;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, RowWrite, Rows as _};
 use quorate_core::store::Store;
+use quorate_core::{Blob, NodeId};
 
 use super::{Outcome, below};
 use crate::env::member::Process;
@@ -27,11 +28,13 @@ pub(super) fn run(process: &Process, rng: &mut Rng) -> Outcome {
         ControlFlow::Continue(())
     });
     rows.write(&all);
-    Store::load_offline(&rows)?;
+    // A simulated upgrade may have raised the feature level beyond this build's.
+    let load = |rows: &MemRows| Store::load_as(NodeId(0), view.feature_level(), rows, &Sequential);
+    load(&rows)?;
     let check = |how: &str, key: &[u8], value: Option<Blob>| -> Outcome {
         let mut damaged = rows.clone();
         damaged.write(&[RowWrite { key: Blob::copy(key), value }]);
-        require!(Store::load_offline(&damaged).is_err(), "a store loads although row {key:02x?} is {how}");
+        require!(load(&damaged).is_err(), "a store loads although row {key:02x?} is {how}");
         Ok(())
     };
     check("missing", &[TOTALS], None)?;
