@@ -24,6 +24,8 @@ pub mod budget;
 #[doc(hidden)]
 pub mod client;
 mod compat;
+#[doc(hidden)]
+pub mod concurrency;
 pub mod disk;
 pub mod driver;
 pub mod lifecycle;

@@ -6,16 +6,13 @@ mod awaited;
 mod caller;
 mod calls;
 mod catch_up;
-mod election;
-mod election_observer;
+mod concurrency;
 pub mod exchange;
 mod format;
 mod health;
-mod lock;
 mod measured;
 mod message;
 mod pieces;
-mod queue;
 mod reflection;
 mod resources;
 mod status;
@@ -122,8 +119,7 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router
 fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let mut router = stream::routes(Router::new(), server);
     router = watch::route(router, server);
-    router = lock::routes(router, server);
-    router = election::routes(router, server);
+    router = concurrency::routes(router, server);
     health::routes(router, server)
 }
 

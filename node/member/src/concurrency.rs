@@ -1,0 +1,85 @@
+//! The Lock and Election services. This module is internal to Quorate's packages. (etcd: `v3lockpb`, `v3electionpb`)
+//!
+//! Each method is a [`Recipe`]: a state machine that makes ordinary calls and watches keys on behalf of its client. The
+//! server and the simulator perform each [`Step`], and pass its result to [`Recipe::advance`].
+
+mod election;
+mod lock;
+mod observe;
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
+
+pub use self::election::Campaign;
+pub use self::lock::Lock;
+pub use self::observe::Observe;
+use crate::lifecycle::Gate;
+use crate::status::{Code, Status};
+
+/// A call that a recipe makes with its client's credentials.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    Range(pb::RangeRequest),
+    Delete(pb::DeleteRangeRequest),
+    Txn(pb::TxnRequest),
+    Grant(pb::LeaseGrantRequest),
+}
+
+/// The next action of a recipe whose replies have the type `R`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step<R> {
+    /// Make this call, and pass on its reply.
+    Call(Request),
+    /// Replace the recipe's watcher, and continue as for [`Step::AwaitChanges`].
+    Watch(pb::WatchCreateRequest),
+    /// Wait until the watcher has events or is canceled; then [`Event::Watched`]. A stopping member ends the wait.
+    AwaitChanges,
+    /// Check that the client may read the watcher's keys; then [`Event::Ready`].
+    Authorize,
+    /// Send this reply of a stream; then [`Event::Ready`].
+    Send(R),
+    /// End the call with this reply.
+    Reply(R),
+}
+
+/// The result of the last [`Step`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// The call has arrived, or a step without a result has succeeded.
+    Ready,
+    Range(pb::RangeResponse),
+    Deleted(pb::DeleteRangeResponse),
+    Txn(pb::TxnResponse),
+    Granted(pb::LeaseGrantResponse),
+    Watched(pb::WatchResponse),
+}
+
+/// A call of the Lock or Election service.
+pub trait Recipe {
+    type Reply: prost::Message;
+
+    /// Handles the result of the last step, and returns the next step or the status for the client.
+    fn advance(&mut self, result: Result<Event, Status>) -> Result<Step<Self::Reply>, Status>;
+
+    /// Returns the transaction to run if the call ends now, because it failed or its client left.
+    fn cleanup(&self, _: Gate) -> Option<pb::TxnRequest> {
+        None
+    }
+}
+
+/// Replaces the code of an internal call's error with `Unknown`. etcd makes these calls through its client library,
+/// which keeps only the message. Errors caused by a stop keep their code, because clients fail over only after
+/// `Unavailable`.
+fn without_code(status: Status) -> Status {
+    let keeps_code =
+        [Error::TimeoutWaitApplied, Error::Stopped].iter().any(|error| status.message == error.to_string());
+    let known = status.message.starts_with("etcdserver: ") && !keeps_code;
+    if known { Status::new(Code::Unknown, status.message) } else { status }
+}
+
+fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}

@@ -1,0 +1,193 @@
+//! Connects the Lock and Election services of `quorate_member::concurrency` to tonic.
+
+use std::sync::Arc;
+
+use axum::Router;
+use quorate_api::mvccpb::event::EventType;
+use quorate_api::v3electionpb::election_server::{Election, ElectionServer};
+use quorate_api::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest,
+    ResignResponse,
+};
+use quorate_api::v3lockpb::lock_server::{Lock, LockServer};
+use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use quorate_api::{etcdserverpb as pb, mvccpb};
+use quorate_core::error::Error;
+use quorate_core::request::KeyRange;
+use quorate_core::rows::Rows;
+use quorate_core::store::Need;
+use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
+use quorate_member::lifecycle::StreamKind;
+use quorate_member::service::{Access, watch};
+use quorate_member::status::Status;
+use quorate_member::wire::response::key_value;
+use tonic::{Request, Response};
+
+use super::stream::Replies;
+use super::{Caller, Server, add_service, wants_leader};
+use crate::runtime::WatchStream;
+use crate::task;
+
+pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+    let (services, bytes_max) = (Arc::new(Services(Arc::clone(server))), server.message_bytes_max());
+    let router = add_service(router, &LockServer::from_arc(Arc::clone(&services)).max_decoding_message_size(bytes_max));
+    add_service(router, &ElectionServer::from_arc(services).max_decoding_message_size(bytes_max))
+}
+
+struct Services<S>(Arc<Server<S>>);
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+impl<S: Rows + Send + Sync + 'static> Services<S> {
+    async fn unary<R: Recipe>(&self, request: Request<R>) -> Answer<R::Reply> {
+        Ok(Response::new(Call::new(&self.0, request).next_reply().await?))
+    }
+}
+
+#[tonic::async_trait]
+impl<S: Rows + Send + Sync + 'static> Lock for Services<S> {
+    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
+        self.unary(request.map(concurrency::Lock::from)).await
+    }
+
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
+        self.unary(request).await
+    }
+}
+
+#[tonic::async_trait]
+impl<S: Rows + Send + Sync + 'static> Election for Services<S> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
+        self.unary(request.map(Campaign::from)).await
+    }
+
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answer<ProclaimResponse> {
+        self.unary(request).await
+    }
+
+    async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
+        self.unary(request).await
+    }
+
+    type ObserveStream = Replies<LeaderResponse>;
+
+    async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Self::ObserveStream> {
+        let wanted = wants_leader(request.metadata().as_ref());
+        let mut call = Call::new(&self.0, request.map(Observe::from));
+        Ok(Arc::clone(&self.0).run_stream(wanted, 1, |_, sender| async move {
+            loop {
+                let reply = tokio::select! {
+                    biased;
+                    reply = call.next_reply() => reply?,
+                    () = sender.closed() => return Ok(()),
+                };
+                if sender.send(Ok(reply)).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }))
+    }
+
+    async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
+        self.unary(request).await
+    }
+}
+
+/// A running recipe. Dropping it runs the recipe's cleanup.
+struct Call<S: Rows + Send + Sync + 'static, R: Recipe> {
+    server: Arc<Server<S>>,
+    caller: Caller,
+    recipe: R,
+    watcher: Option<Watcher<S>>,
+}
+
+impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
+    fn new(server: &Arc<Server<S>>, request: Request<R>) -> Self {
+        Self { server: Arc::clone(server), caller: Caller::from(&request), recipe: request.into_inner(), watcher: None }
+    }
+
+    /// Performs the recipe's steps until it has a reply for the client.
+    async fn next_reply(&mut self) -> Result<R::Reply, Status> {
+        let Self { server, caller, recipe, watcher } = self;
+        let mut result = Ok(Event::Ready);
+        loop {
+            result = match recipe.advance(result)? {
+                Step::Call(request) => call(server, caller, request).await,
+                Step::Watch(create) => watcher.insert(Watcher::new(server, create)).changes(server).await,
+                Step::AwaitChanges => watcher.as_mut().expect("the recipe has a watcher").changes(server).await,
+                Step::Authorize => {
+                    let keys = &watcher.as_ref().expect("the recipe has a watcher").keys;
+                    server.authorize(caller, Access::State(Need::Read(keys))).await.map(|()| Event::Ready)
+                }
+                Step::Send(reply) | Step::Reply(reply) => return Ok(reply),
+            };
+        }
+    }
+}
+
+impl<S: Rows + Send + Sync + 'static, R: Recipe> Drop for Call<S, R> {
+    fn drop(&mut self) {
+        let Some(cleanup) = self.recipe.cleanup(self.server.catch_up.gate()) else { return };
+        let (server, caller) = (Arc::clone(&self.server), self.caller.clone());
+        task::spawn(async move {
+            // If this fails, the key expires with its lease.
+            let _ = server.call(&caller, cleanup).await;
+        });
+    }
+}
+
+async fn call<S: Rows + Send + Sync + 'static>(
+    server: &Server<S>,
+    caller: &Caller,
+    request: concurrency::Request,
+) -> Result<Event, Status> {
+    match request {
+        concurrency::Request::Range(request) => server.call(caller, request).await.map(Event::Range),
+        concurrency::Request::Delete(request) => server.call(caller, request).await.map(Event::Deleted),
+        concurrency::Request::Txn(request) => server.call(caller, request).await.map(Event::Txn),
+        concurrency::Request::Grant(request) => server.call(caller, request).await.map(Event::Granted),
+    }
+}
+
+/// A watch stream with the one watcher of a recipe.
+struct Watcher<S: Send + Sync + 'static> {
+    stream: WatchStream<S>,
+    keys: KeyRange,
+    /// The size of the response that the recipe is handling.
+    unread: u64,
+}
+
+impl<S: Rows + Send + Sync + 'static> Watcher<S> {
+    fn new(server: &Server<S>, create: pb::WatchCreateRequest) -> Self {
+        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let (stream, keys) = (server.member.watch(), watch::keys(&request).expect("the request creates a watcher"));
+        stream.send(watch::input(stream.id, request).expect("the request creates a watcher"));
+        Self { stream, keys, unread: 0 }
+    }
+
+    /// Waits until the watcher has events or is canceled.
+    async fn changes(&mut self, server: &Server<S>) -> Result<Event, Status> {
+        let response = loop {
+            self.stream.taken(std::mem::take(&mut self.unread));
+            let response = tokio::select! {
+                why = server.interrupted(StreamKind::Endless, false) => return Err(why.into()),
+                response = self.stream.next() => response.ok_or(Error::Stopped)?,
+            };
+            self.unread = response.bytes();
+            if response.canceled || !response.events.is_empty() {
+                break response;
+            }
+        };
+        let events = response.events.iter().map(|delivered| mvccpb::Event {
+            r#type: if delivered.event.deleted { EventType::Delete } else { EventType::Put }.into(),
+            kv: Some(key_value(delivered.event.kv.clone())),
+            prev_kv: None,
+        });
+        Ok(Event::Watched(pb::WatchResponse {
+            header: Some(server.snapshot().state().header_now()),
+            canceled: response.canceled,
+            events: events.collect(),
+            ..Default::default()
+        }))
+    }
+}
