@@ -12,10 +12,12 @@ use quorate_jepsen::watch::Truth;
 use self::admins::Admins;
 use self::control_plane::ControlPlane;
 use self::external_watches::ExternalWatches;
+use self::grpc_calls::GrpcCalls;
 use self::key_clients::KeyClients;
 use self::lock_clients::LockClients;
 use self::operators::Operators;
 use self::proxy::Proxy;
+use self::service_clients::ServiceClients;
 use self::v2_clients::V2Clients;
 use self::watch_clients::WatchClients;
 use crate::env::Env;
@@ -29,12 +31,14 @@ use crate::time::Nanos;
 mod admins;
 mod control_plane;
 pub(crate) mod external_watches;
+pub(crate) mod grpc_calls;
 mod key_clients;
 mod lock_clients;
 mod operators;
 pub(crate) mod provisioning;
 pub(crate) mod proxy;
 mod script;
+mod service_clients;
 pub(crate) mod v2_clients;
 mod watch_clients;
 
@@ -149,6 +153,8 @@ actors! {
     admins: Admins,
     control_plane: ControlPlane,
     external_watches: ExternalWatches,
+    grpc_calls: GrpcCalls,
+    service_clients: ServiceClients,
     lock_clients: LockClients,
     v2_clients: V2Clients,
 }
@@ -169,6 +175,8 @@ impl Actors {
             admins: Admins::new(env),
             lock_clients: LockClients::new(env),
             control_plane: ControlPlane::new(env),
+            grpc_calls: GrpcCalls::new(env),
+            service_clients: ServiceClients::new(env),
             external_watches: ExternalWatches::default(),
             proxy: None,
             v2_clients: V2Clients::default(),

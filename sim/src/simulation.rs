@@ -91,7 +91,7 @@ impl World {
     pub(crate) fn run(&mut self) -> Verdict {
         #[cfg(madsim)]
         let (time, mut reached) = (madsim::time::TimeHandle::try_current(), 0);
-        self.actors.proxy = Proxy::start(&mut self.env);
+        self.actors.proxy = Proxy::start(&mut self.env, self.actors.grpc_calls.link());
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         while let Some((now, event)) = self.env.events.pop() {
             #[cfg(madsim)]
@@ -232,6 +232,7 @@ impl World {
             Event::WatchRead { subscription } => actors.watch_clients.watch_read(env, oracles, now, subscription)?,
             Event::V2Reply { call, received } => actors.v2_clients.receive(env, now, call, &received),
             Event::RenewLease { link, lease } => actors.lock_clients.renew_lease(env, oracles, now, link, lease),
+            Event::ServiceClientsTick => actors.service_clients.tick(env, oracles, &mut actors.grpc_calls, now)?,
             Event::Proxy(timer) => {
                 let proxy = actors.proxy.as_mut().expect("only a proxy sets this timer");
                 proxy.handle_timer(env, oracles, now, timer)?;

@@ -103,9 +103,11 @@ impl Actor for Option<Box<Proxy>> {
 }
 
 impl Proxy {
-    /// Starts a proxy if the seed has one. The clients of an embedding program never use a proxy.
-    pub(crate) fn start(env: &mut Env) -> Option<Box<Self>> {
-        let setup = env.setup.proxy().filter(|_| !env.is_embedded)?;
+    /// Starts a proxy if the seed has one. The clients of an embedding program never use a proxy, and neither
+    /// does the client on `direct_link`.
+    pub(crate) fn start(env: &mut Env, direct_link: usize) -> Option<Box<Self>> {
+        let mut setup = env.setup.proxy().filter(|_| !env.is_embedded)?;
+        setup.clients &= !(1 << (direct_link % 64));
         let links = env.client_links.len()..env.client_links.len() + LINKS;
         env.client_links.extend((1..=LINKS).map(|n| ClientLink::new(env.setup.stream(Stream::Proxy, n))));
         env.events.push(0, queue::client(links.start, 2), Event::Proxy(ProxyTimer::Tick));

@@ -85,6 +85,8 @@ pub(crate) enum Event {
 
     /// A contender renews its lease.
     RenewLease { link: usize, lease: LeaseId },
+    /// The clients of the Lock and Election services take their next steps.
+    ServiceClientsTick,
 
     /// A timer of the gRPC proxy fires.
     Proxy(ProxyTimer),

@@ -181,6 +181,6 @@ pub(crate) fn decoder(rpc: rpc::Rpc) -> Decode {
 ///
 /// # Errors
 /// Returns gRPC's status for a malformed message.
-fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
+pub(crate) fn decode<M: prost::Message + Default>(request: Bytes) -> Result<M, Status> {
     M::decode(request).map_err(|error| Status::new(Code::Internal, error.to_string()))
 }
