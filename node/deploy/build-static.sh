@@ -7,22 +7,25 @@ out=$(realpath --canonicalize-missing "$1")
 shift
 cd "$(dirname "$0")/../.."
 
+triple=$(rustc -vV | sed -n 's/^host: //p')
+# The variable replaces the compiler flags in .cargo/config.toml.
+# node/system/build.rs keeps static programs from loading glibc's NSS plugins. ci/deploy/nss.sh checks that.
+export CARGO_ENCODED_RUSTFLAGS=$'-Ctarget-feature=+crt-static\x1f--cfg=madsim'
+options=(--release --locked --target "$triple" --config 'profile.release.strip="symbols"')
+
 selection=()
 for program in "$@"; do
   case $program in
-    quorate) package=quorate-node ;;
-    quoratectl) package=quorate-cli ;;
-    *) package=$program ;;
+    quorate) selection+=(--package quorate-node --bin quorate) ;;
+    quoratectl) selection+=(--package quorate-cli --bin quoratectl) ;;
+    quorate-sim)
+      cargo rustc "${options[@]}" --package quorate-sim --bin quorate-sim -- \
+        -Clink-args='node/deploy/static_madsim.c -Wl,--wrap=dlsym -lc'
+      ;;
+    *) selection+=(--package "$program" --bin "$program") ;;
   esac
-  selection+=(--package "$package" --bin "$program")
 done
-
-triple=$(rustc -vV | sed -n 's/^host: //p')
-# The variable replaces all other compiler flags, including `--cfg madsim`. madsim looks up functions in the shared C
-# library, which a static program does not have.
-# node/system/build.rs keeps static programs from loading glibc's NSS plugins. ci/nss.sh checks that.
-CARGO_ENCODED_RUSTFLAGS=-Ctarget-feature=+crt-static \
-  cargo build --release --locked --target "$triple" --config 'profile.release.strip="symbols"' "${selection[@]}"
+[ ${#selection[@]} -eq 0 ] || cargo build "${options[@]}" "${selection[@]}"
 
 for program in "$@"; do
   install -D -m 755 "${CARGO_TARGET_DIR:-target}/$triple/release/$program" "$out/$program"
