@@ -32,11 +32,7 @@ need() {
       release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-cache | go-load | go-lifecycle) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
-      rust-smoke)
-        from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt
-        PROTOC=$(command -v protoc) cargo build --quiet --locked --target-dir "$target/clients/rust" \
-          --manifest-path jepsen/clients/rust/Cargo.toml
-        ;;
+      rust-smoke) rust_clients build --quiet ;;
 
       etcd-3.[4-7]) ci/lib/etcd.sh "${name#etcd-}" >/dev/null ;;
       etcd-suites)
@@ -201,6 +197,14 @@ from_npm() {
     cp "$2/package-lock.json" "$copy/node_modules/.installed"
   fi
   PATH=$copy/node_modules/.bin:$PATH
+}
+
+# rust_clients COMMAND ARGUMENT...: runs Cargo on the programs that use the etcd-client crate. All commands select the same
+# targets, so that the dependencies have the same features and are compiled once.
+rust_clients() {
+  from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt
+  PROTOC=$(command -v protoc) cargo "$1" --locked --workspace --all-targets --target-dir "$target/clients/rust" \
+    --manifest-path jepsen/clients/rust/Cargo.toml "${@:2}"
 }
 
 # from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.

@@ -13,7 +13,7 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 step "format"
 cargo fmt --all --check
 (cd fuzz && cargo fmt --check)
-(cd jepsen/clients/rust && cargo fmt --check)
+(cd jepsen/clients/rust && cargo fmt --check -p rust-smoke -p fencing)
 
 step "lock files"
 # These separate workspaces depend on our packages, so their lock files can go out of date.
@@ -22,7 +22,7 @@ for workspace in fuzz jepsen/clients/rust; do
 done
 
 step "lints"
-cargo clippy --workspace --all-targets --locked -- -D warnings
+cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
 cargo clippy -p quorate-sim --features marks,mutants --all-targets --locked -- -D warnings
 cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
 
@@ -47,7 +47,7 @@ for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
 done
 
 step "documentation"
-RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --no-deps --locked
+RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --features quorate-sim/grpc --no-deps --locked
 
 step "links and paths in the manual"
 ci/docs/links.py

@@ -20,9 +20,11 @@
 //! All responses to clients are checked, as in the simulator's own runs; [`Cluster::finish`] returns the result. The
 //! cluster advances in steps of a millisecond, which is madsim's own resolution.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
+use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
@@ -30,6 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use madsim::runtime::Runtime;
+use madsim::task::JoinHandle;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::request::{KeyRange, KeyValue, PutRequest, RangeRequest, TxnRequest, TxnResult};
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
@@ -50,12 +53,18 @@ use crate::simulation::World;
 use crate::simulation::embedding::{DURATION_MAX, embedded_setup};
 use crate::time::Nanos;
 
+#[cfg(feature = "grpc")]
+mod channel;
+#[cfg(feature = "grpc")]
+pub(crate) mod gateway;
 mod watch;
 
+#[cfg(feature = "grpc")]
+pub use channel::Channel;
 pub use watch::{Change, Ended, Watch};
 
 /// Maximum number of calls in flight. Further calls wait.
-const CALLS_MAX: usize = 64;
+pub(crate) const CALLS_MAX: usize = 64;
 /// The simulated time by which the cluster advances in one step.
 const STEP: Duration = Duration::from_millis(1);
 
@@ -118,6 +127,8 @@ struct Exchange {
     wakers: BTreeMap<u64, Waker>,
     /// Faults to inject.
     faults: Vec<Fault>,
+    #[cfg(feature = "grpc")]
+    gateway: gateway::Gateway,
     leader: Option<usize>,
     /// [`Cluster::finish`] was called.
     is_finishing: bool,
@@ -148,11 +159,25 @@ impl Cluster {
     /// Returns a message if the number of members is not between 1 and 7, or if a scheduled fault is invalid for this
     /// cluster.
     pub fn start(config: Config) -> Result<Self, String> {
-        let members = config.members;
-        let setup = embedded_setup(config.seed, members, CALLS_MAX, config.schedule)?;
-        let exchange = Shared::default();
-        madsim::task::spawn_local(run_cluster(World::new(Arc::new(setup), Recording::default()), exchange.clone()));
-        Ok(Self { exchange, members, clients: AtomicUsize::new(0) })
+        let setup = embedded_setup(config.seed, config.members, CALLS_MAX, config.schedule)?;
+        let world = Rc::new(RefCell::new(World::new(Arc::new(setup), Recording::default())));
+        let (cluster, task) = Self::drive(&world);
+        madsim::task::spawn_local(async move { task.await.map(|()| drop(world)) });
+        Ok(cluster)
+    }
+
+    /// Starts the task that advances `world`. The caller keeps the world alive, and can still read it after a panic.
+    pub(crate) fn drive(world: &Rc<RefCell<World>>) -> (Self, JoinHandle<()>) {
+        world.borrow_mut().env.is_embedded = true;
+        let (exchange, members) = (Shared::default(), world.borrow().env.setup.members);
+        let task = madsim::task::spawn_local(run_cluster(Rc::downgrade(world), exchange.clone()));
+        (Self { exchange, members, clients: AtomicUsize::new(0) }, task)
+    }
+
+    /// Returns the violation that has stopped the cluster, if any.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn violation(&self) -> Option<Violation> {
+        lock(&self.exchange).result.clone()?.err()
     }
 
     /// Creates a client. New clients are assigned to members in round-robin order.
@@ -182,6 +207,9 @@ impl Cluster {
 
     /// Ends the run and returns its counters. This ends all faults, checks that every member makes progress before and
     /// after a power cut of the whole cluster, and checks all responses that clients received.
+    ///
+    /// If a gRPC channel was used, only the responses are checked, because the application may have enabled
+    /// authentication.
     ///
     /// # Errors
     /// Returns the violation if an oracle found one. A violation indicates a bug in Quorate, not in your service.
@@ -338,7 +366,8 @@ impl Exchange {
 }
 
 /// The task that advances the cluster and exchanges calls with the user's tasks.
-async fn run_cluster(mut world: World, exchange: Shared) {
+async fn run_cluster(world: Weak<RefCell<World>>, exchange: Shared) {
+    let world = || world.upgrade().expect("the world outlives its task");
     #[expect(clippy::disallowed_types, reason = "madsim's instants advance with simulated time")]
     let began = madsim::time::Instant::now();
     // Each call in flight occupies one simulated client. `ids` maps clients to their calls, and `free` lists the idle
@@ -348,6 +377,8 @@ async fn run_cluster(mut world: World, exchange: Shared) {
     let result = loop {
         madsim::time::sleep(STEP).await;
         let now = Nanos::try_from(began.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
+        let world = world();
+        let world = &mut *world.borrow_mut();
         if let Err(violation) = world.advance(now) {
             break Err(violation);
         }
@@ -380,12 +411,21 @@ async fn run_cluster(mut world: World, exchange: Shared) {
             world.send_external_request(now, client, member, request, patience);
         }
         exchange.leader = world.env.leader();
+        #[cfg(feature = "grpc")]
+        if exchange.gateway.is_used() {
+            exchange.gateway.step(world, now);
+            if exchange.is_finishing {
+                break world.check_whole_run().map(|()| world.env.totals);
+            }
+        }
         if exchange.is_finishing {
             break world.end_run(now).map(|()| world.env.totals);
         }
     };
     let exchange = &mut *lock(&exchange);
-    for (listener, notification) in world.take_notifications() {
+    #[cfg(feature = "grpc")]
+    exchange.gateway.close();
+    for (listener, notification) in world().borrow_mut().take_notifications() {
         exchange.notify(watches[listener], notification);
     }
     (exchange.result, exchange.is_finished) = (Some(result), true);
@@ -398,7 +438,12 @@ async fn run_cluster(mut world: World, exchange: Shared) {
 /// # Panics
 /// Panics if `body` panics.
 pub fn simulate<T: Send + 'static, F: Future<Output = T>>(seed: u64, body: impl FnOnce() -> F + Send + 'static) -> T {
-    let run = move || Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(body());
+    let main = async move || {
+        #[cfg(feature = "grpc")]
+        gateway::connect_main_node();
+        body().await
+    };
+    let run = move || Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(main());
     let thread = std::thread::Builder::new().name("simulation".into()).spawn(run).expect("a thread can be started");
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -430,7 +475,7 @@ impl Fault {
     }
 }
 
-fn nanos(span: Duration) -> Nanos {
+pub(crate) fn nanos(span: Duration) -> Nanos {
     Nanos::try_from(span.as_nanos()).unwrap_or(DURATION_MAX).min(DURATION_MAX)
 }
 

@@ -7,6 +7,9 @@
 //! [`cluster::Client`], and you inject a [`Fault`] whenever you like. [`Cluster::finish`] returns the [`Totals`] of the
 //! run, or a [`Violation`] if the cluster broke the promise of an [`Oracle`]. The [`cluster`] module has an example.
 //!
+//! With the feature `grpc`, an application can use its usual client, such as the etcd-client crate. `Chaos` then runs
+//! copies of the application over many seeds, with faults in both the cluster and the copies.
+//!
 //! # Build with `--cfg madsim`
 //!
 //! madsim simulates time and tasks only if it is compiled with `--cfg madsim`, so [`Cluster`] exists only with that
@@ -44,6 +47,7 @@
 //   cluster, run the two ways to start a simulation
 //   liveness     drives a simulation in which faults stay
 //   explain      shrinks and displays failed runs
+//   chaos        tests an application in front of a `Cluster`
 //   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
 //   migration    a second simulation on the same devices: the migration from a running etcd
 //
@@ -70,6 +74,9 @@ compile_error!(
 #[cfg(madsim)] // To use this module, run: RUSTFLAGS="--cfg madsim" cargo test
 pub mod cluster;
 
+#[cfg(all(madsim, feature = "grpc"))] // This needs the feature "grpc", and RUSTFLAGS="--cfg madsim"
+pub mod chaos;
+
 mod actors;
 mod devices;
 mod env;
@@ -88,11 +95,15 @@ mod simulation;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
+#[cfg(all(madsim, feature = "grpc"))] // This needs the feature "grpc", and RUSTFLAGS="--cfg madsim"
+pub use chaos::Chaos;
 #[cfg(madsim)] // To use this type, run: RUSTFLAGS="--cfg madsim" cargo test
 pub use cluster::Cluster;
 pub use devices::disk::DiskOperation;
 pub use devices::network::LinkSelector;
 pub use env::totals::Totals;
+#[cfg(madsim)]
+pub use madsim;
 pub use oracles::{Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 

@@ -1,8 +1,8 @@
 //! Runs a simulation on its own thread.
 //!
 //! With `--cfg madsim`, the thread has its own madsim runtime, which also makes the standard library's clocks and
-//! random numbers deterministic. A simulation must not depend on that, because `cargo install --git` and the release
-//! script build the program without the flag. A test below runs seeds outside the runtime, and `ci/install.sh` compares
+//! random numbers deterministic. A simulation must not depend on that, because `cargo install --git` builds the program
+//! without the flag by default. A test below runs seeds outside the runtime, and `ci/install.sh` compares
 //! the trace hashes of the two builds.
 
 use std::cell::RefCell;
@@ -113,11 +113,16 @@ fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, Firs
 use simulate as simulate_in_runtime;
 
 fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
-    let seed = setup.seed;
     let mut world = World::new(setup, recording);
     let verdict = catch_panic(|| world.run());
-    let now = world.now();
-    let report = Report {
+    let first_hits = std::mem::take(&mut world.first_hits);
+    (report(world, verdict), first_hits)
+}
+
+/// Returns the report of a simulation that has ended with `verdict`.
+pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
+    let (seed, now) = (world.env.setup.seed, world.now());
+    Report {
         seed,
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),
@@ -127,8 +132,7 @@ fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
         timeline: world.env.recorder.timeline.take(),
         violation: verdict.err().map(|violation| (violation, now)),
         log: world.env.trace.into_log(),
-    };
-    (report, world.first_hits)
+    }
 }
 
 /// CPU time that this process has used, in seconds.

@@ -20,6 +20,8 @@ use crate::plan::swarm::{Classes, Setup};
 use crate::plan::workload::members::{Task, encode};
 use crate::plan::workload::watcher::Notification;
 use crate::time::{MILLI, Nanos, SECOND};
+#[cfg(all(madsim, feature = "grpc"))]
+use crate::{actors::grpc_calls::GrpcCalls, env::Env, oracles::Oracles};
 
 /// Maximum duration of an embedded simulation.
 pub(crate) const DURATION_MAX: Nanos = 86_400 * SECOND;
@@ -103,6 +105,12 @@ impl World {
 
     pub(crate) fn close_external_watch(&mut self, now: Nanos, number: usize) {
         self.actors.external_watches.close(&mut self.env, now, number);
+    }
+
+    /// Returns the open gRPC calls, together with the parts of the simulation that they act on.
+    #[cfg(all(madsim, feature = "grpc"))]
+    pub(crate) fn grpc_calls(&mut self) -> (&mut GrpcCalls, &mut Env, &mut Oracles) {
+        (&mut self.actors.grpc_calls, &mut self.env, &mut self.oracles)
     }
 
     /// Asks `member` to change the membership, and ignores the answer.

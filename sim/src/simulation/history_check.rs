@@ -29,7 +29,7 @@ impl World {
     }
 
     /// Completes the totals, and runs the checks that need the end of the history.
-    pub(super) fn check_whole_run(&mut self) -> Verdict {
+    pub(crate) fn check_whole_run(&mut self) -> Verdict {
         self.oracles.collect_totals(&mut self.env);
         let Some(witness) = self.oracles.checked.check_history(&self.oracles.history)? else {
             self.env.totals.undecided += 1;

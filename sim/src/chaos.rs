@@ -1,0 +1,190 @@
+//! Tests an application under seeded faults. Several copies of it run as madsim nodes, and reach a simulated cluster
+//! through a gRPC [`Channel`](crate::cluster::Channel).
+//!
+//! ```no_run
+//! # async fn worker(_: quorate_sim::cluster::Channel) -> Result<(), String> { Ok(()) }
+//! # async fn check_results(_: quorate_sim::cluster::Channel) {}
+//! quorate_sim::Chaos::new().seeds(0..20).test(|run| async move {
+//!     run.copies(|node| worker(node.channel())).await;
+//!     check_results(run.channel()).await;
+//! });
+//! ```
+//!
+//! Any panic fails the test, which then prints the seed, a shrunk list of faults and the path of an HTML timeline.
+
+mod copies;
+mod failure;
+mod faults;
+mod trial;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::copies::{Node, Run};
+pub use self::failure::Failure;
+pub use self::faults::FaultKind;
+use self::trial::{Body, Trial};
+use crate::Totals;
+
+/// The environment variable that replaces a test's seeds.
+const SEEDS_VARIABLE: &str = "QUORATE_SIM_SEEDS";
+
+/// The settings of a test.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Chaos {
+    seeds: Range<u64>,
+    members: usize,
+    copies: usize,
+    duration: Duration,
+    longest_fault: Duration,
+    recovery: Duration,
+    faults: Vec<FaultKind>,
+    report_directory: PathBuf,
+}
+
+/// The result of a seed that has passed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Passed {
+    /// The seed.
+    pub seed: u64,
+    /// A hash over all events in the cluster, including the application's calls. Equal runs have equal hashes.
+    pub hash: u64,
+    /// The cluster's counters.
+    pub totals: Totals,
+}
+
+impl Default for Chaos {
+    fn default() -> Self {
+        let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
+        Self {
+            seeds: 0..20,
+            members: 3,
+            copies: 3,
+            duration: Duration::from_secs(30),
+            longest_fault: Duration::from_secs(8),
+            recovery: Duration::from_secs(10),
+            faults: FaultKind::ALL.to_vec(),
+            report_directory: target.join("quorate-sim"),
+        }
+    }
+}
+
+impl Chaos {
+    /// Returns the default settings.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the seeds. The default is `0..20`. The variable `QUORATE_SIM_SEEDS`, such as `7` or `0..500`, overrides them.
+    pub fn seeds(self, seeds: Range<u64>) -> Self {
+        Self { seeds, ..self }
+    }
+
+    /// Sets the number of the cluster's members, from 1 to 7. The default is 3.
+    pub fn members(self, members: usize) -> Self {
+        Self { members, ..self }
+    }
+
+    /// Sets the number of the application's copies, from 1 to 64. The default is 3.
+    pub fn copies(self, copies: usize) -> Self {
+        Self { copies, ..self }
+    }
+
+    /// Sets the simulated time during which faults are active. The default is 30 s.
+    pub fn duration(self, duration: Duration) -> Self {
+        Self { duration, ..self }
+    }
+
+    /// Sets the maximum length of one fault. The default is 8 s. A fault must outlast a lease's TTL to make it expire.
+    pub fn longest_fault(self, longest_fault: Duration) -> Self {
+        Self { longest_fault, ..self }
+    }
+
+    /// Sets how long the copies keep running after the faults have ended. The default is 10 s.
+    pub fn recovery(self, recovery: Duration) -> Self {
+        Self { recovery, ..self }
+    }
+
+    /// Sets the kinds of faults that seeds choose from. The default is [`FaultKind::ALL`].
+    pub fn faults(self, faults: &[FaultKind]) -> Self {
+        Self { faults: faults.to_vec(), ..self }
+    }
+
+    /// Sets the directory for the timelines of failed seeds. The default is `target/quorate-sim`.
+    pub fn report_directory(self, directory: impl Into<PathBuf>) -> Self {
+        Self { report_directory: directory.into(), ..self }
+    }
+
+    /// Runs `body` once for each seed, on a new and healthy cluster. The body must call [`Run::copies`].
+    ///
+    /// # Panics
+    /// Panics with the [`Failure`] of the first seed that fails, or if a setting is invalid.
+    #[track_caller]
+    pub fn test<F: Future<Output = ()> + 'static>(&self, body: impl Fn(Run) -> F + Send + Sync + 'static) {
+        if let Err(failure) = self.try_test(body) {
+            panic!("{failure}");
+        }
+    }
+
+    /// Runs `body` as [`Chaos::test`] does, and returns the result of each seed.
+    ///
+    /// # Errors
+    /// Returns the first seed that fails, after shrinking its faults and writing its timeline.
+    ///
+    /// # Panics
+    /// Panics if a setting is invalid.
+    #[track_caller]
+    pub fn try_test<F: Future<Output = ()> + 'static>(
+        &self,
+        body: impl Fn(Run) -> F + Send + Sync + 'static,
+    ) -> Result<Vec<Passed>, Failure> {
+        let seeds = match self.check().and_then(|()| self.chosen_seeds()) {
+            Ok(seeds) => seeds,
+            Err(text) => panic!("{text}"),
+        };
+        let body: Body = Arc::new(move |run| Box::pin(body(run)));
+        let run_seed = |seed| {
+            let trial = Trial::new(self, seed, &body);
+            let outcome = trial.run(false);
+            match outcome.report.violation {
+                None => Ok(Passed { seed, hash: outcome.report.hash, totals: outcome.report.totals }),
+                Some(_) => Err(failure::explain(trial, outcome)),
+            }
+        };
+        seeds.map(run_seed).collect()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for (name, count, max) in [("members", self.members, 7), ("copies", self.copies, 64)] {
+            if !(1..=max).contains(&count) {
+                return Err(format!("a test must have 1 to {max} {name}, not {count}"));
+            }
+        }
+        let spans = [("duration", self.duration), ("longest_fault", self.longest_fault), ("recovery", self.recovery)];
+        match spans.into_iter().find(|(_, span)| *span > Duration::from_secs(3_600)) {
+            Some((name, span)) => Err(format!("{name} must be at most an hour, not {span:?}")),
+            None => Ok(()),
+        }
+    }
+
+    fn chosen_seeds(&self) -> Result<Range<u64>, String> {
+        let text = std::env::var_os(SEEDS_VARIABLE).unwrap_or_default();
+        let seeds = if text.is_empty() { Some(self.seeds.clone()) } else { text.to_str().and_then(parse_seeds) };
+        match seeds {
+            None => Err(format!("{SEEDS_VARIABLE} must be a seed such as 7 or a range such as 0..100, not {text:?}")),
+            Some(seeds) if seeds.is_empty() => Err(format!("the range {seeds:?} contains no seed")),
+            Some(seeds) => Ok(seeds),
+        }
+    }
+}
+
+fn parse_seeds(text: &str) -> Option<Range<u64>> {
+    match text.split_once("..") {
+        Some((from, to)) => Some(from.parse().ok()?..to.parse().ok()?),
+        None => text.parse().ok().and_then(|seed: u64| Some(seed..seed.checked_add(1)?)),
+    }
+}
