@@ -29,7 +29,7 @@ const FIRST_CLIENT: usize = 100;
 /// On a healed and recovered cluster, the lock passes on within this time.
 const TURN_TIME_MAX: Nanos = 60 * SECOND;
 
-/// The clients of the services. Half of the runs with contenders have them.
+/// The clients of the services. A third of the runs with contenders have them.
 pub(crate) struct ServiceClients {
     rng: Rng,
     contenders: Vec<Contender>,
@@ -58,7 +58,7 @@ struct OpenCall {
 
 impl ServiceClients {
     pub(super) fn new(env: &Env) -> Self {
-        let is_drawn = stream(env.setup.seed, Stream::Contender, 1_001).chance(1, 2);
+        let is_drawn = stream(env.setup.seed, Stream::Contender, 1_001).chance(1, 3);
         let contest = env.setup.contest.filter(|contest| is_drawn && contest.contenders > 0);
         let contenders = contest.map(|contest| [1, 2].map(|n| Contender::new(FIRST_CLIENT + n, contest.is_election)));
         Self {
@@ -82,7 +82,7 @@ impl ServiceClients {
             self.contenders.iter_mut().try_for_each(|contender| contender.receive(context, id, &answer))?;
             self.observer.iter_mut().try_for_each(|observer| observer.receive(context, id, &answer))?;
         }
-        if context.env.stage != RunStage::Quiet {
+        if context.env.stage != RunStage::Quiet && context.env.setup.silent_until(now).is_none() {
             self.contenders.iter_mut().for_each(|contender| contender.step(context));
             let is_over = self.contenders.iter().all(Contender::is_done);
             self.observer.iter_mut().for_each(|observer| observer.step(context, is_over));
@@ -93,7 +93,11 @@ impl ServiceClients {
 
     fn schedule_tick(&mut self, env: &mut Env, after: Nanos) {
         if !self.is_idle() {
-            env.events.push(after + MILLI + self.rng.below(30 * MILLI), queue::NEMESIS, Event::ServiceClientsTick);
+            env.events.push(
+                after + MILLI + self.rng.below(30 * MILLI),
+                queue::client(FIRST_CLIENT, 2),
+                Event::ServiceClientsTick,
+            );
         }
     }
 
