@@ -66,7 +66,8 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
     let (seed, faults_drawn, again) = (trial.seed, trial.faults.len(), trial.run(false).report);
     let is_deterministic = again.hash == outcome.report.hash && again.violation.is_some();
     let mut search = Search { trial, outcome, runs_left: if is_deterministic { RUNS_MAX } else { 0 } };
-    search.shrink();
+    search.shrink(1);
+    search.shrink(VARIATIONS);
     let violation = &search.violation().0;
     let message = match violation.kind() {
         None | Some(Oracle::Assertion) => violation.text.clone(),
@@ -92,8 +93,8 @@ impl Search {
         self.outcome.report.violation.as_ref().expect("the trial has failed")
     }
 
-    /// Removes ever smaller groups of faults.
-    fn shrink(&mut self) {
+    /// Removes ever smaller groups of faults. Each shorter list is tried with this many timings.
+    fn shrink(&mut self, variations: u64) {
         self.drop_later_faults();
         let mut size = self.trial.faults.len();
         while size > 0 {
@@ -101,7 +102,7 @@ impl Search {
             while from < self.trial.faults.len() {
                 let mut faults = self.trial.faults.clone();
                 faults.drain(from..faults.len().min(from + size));
-                if !self.adopt(&faults) {
+                if !self.adopt(&faults, variations) {
                     from += size;
                 }
             }
@@ -111,9 +112,9 @@ impl Search {
     }
 
     /// Continues with `faults` if they cause the same failure. Returns whether they do.
-    fn adopt(&mut self, faults: &[Planned]) -> bool {
+    fn adopt(&mut self, faults: &[Planned], variations: u64) -> bool {
         let (expected, at) = (signature(&self.violation().0), self.violation().1);
-        for variation in (self.trial.variation..self.trial.variation + VARIATIONS).take(self.runs_left) {
+        for variation in (self.trial.variation..self.trial.variation + variations).take(self.runs_left) {
             self.runs_left -= 1;
             let mut trial = self.trial.clone();
             (trial.faults, trial.variation, trial.passes_at) = (faults.to_vec(), variation, at + DELAY_MAX);

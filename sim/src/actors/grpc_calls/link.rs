@@ -57,10 +57,13 @@ impl Link {
         (call, head): (u64, &Head),
         (rpc, bytes): (Rpc, Bytes),
     ) {
-        let op = wire::operation(rpc.path(), &bytes);
-        if let Some(Op::LeaseGrant { id: Some(id), .. }) = op {
+        let mut op = wire::operation(rpc.path(), &bytes);
+        match &mut op {
             // An application may grant any ID again.
-            oracles.leases.allow_early_end(id);
+            Some(Op::LeaseGrant { id: Some(id), .. }) => oracles.leases.allow_early_end(*id),
+            // Outside a txn, a negative revision means the latest one.
+            Some(Op::Range(range)) => range.revision = range.revision.filter(|revision| revision.0 > 0),
+            _ => {}
         }
         env.totals.operations += 1;
         self.last += 1;

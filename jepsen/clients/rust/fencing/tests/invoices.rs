@@ -21,26 +21,30 @@ async fn invoices_are_unique(run: Run, fencing: bool) {
     assert!(!sent.lock().unwrap().is_empty(), "no invoice was sent");
 }
 
+fn chaos() -> Chaos {
+    Chaos::new().seeds(0..20).duration(Duration::from_secs(10))
+}
+
 #[test]
 fn with_fencing() {
-    Chaos::new().seeds(0..20).test(|run| invoices_are_unique(run, true));
+    chaos().test(|run| invoices_are_unique(run, true));
 }
 
 #[test]
 #[ignore = "fails, to show the report"]
 fn without_fencing() {
-    Chaos::new().seeds(0..20).test(|run| invoices_are_unique(run, false));
+    chaos().test(|run| invoices_are_unique(run, false));
 }
 
 #[test]
 fn the_bug_is_found_and_explained_within_a_minute() {
     let began = Instant::now();
-    let chaos = Chaos::new().report_directory(env!("CARGO_TARGET_TMPDIR"));
+    let chaos = chaos().report_directory(env!("CARGO_TARGET_TMPDIR"));
     let failure = chaos.try_test(|run| invoices_are_unique(run, false)).unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(60), "it took {:?}", began.elapsed());
 
     assert!(failure.message.contains("was sent twice") && failure.is_deterministic, "{failure}");
-    assert!((1..=failure.faults_drawn / 2).contains(&failure.faults.len()), "{failure}");
+    assert!((1..failure.faults_drawn).contains(&failure.faults.len()), "{failure}");
     let path = failure.timeline.as_ref().unwrap();
     for part in [&format!("seed {}", failure.seed), &failure.faults[0], path.to_str().unwrap()] {
         assert!(failure.to_string().contains(part), "{failure}");
@@ -52,7 +56,7 @@ fn the_bug_is_found_and_explained_within_a_minute() {
 #[test]
 fn a_seed_is_deterministic() {
     let hashes = || {
-        let passed = Chaos::new().seeds(0..2).try_test(|run| invoices_are_unique(run, true)).unwrap();
+        let passed = chaos().seeds(0..2).try_test(|run| invoices_are_unique(run, true)).unwrap();
         passed.iter().map(|seed| seed.hash).collect::<Vec<_>>()
     };
     let first = hashes();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use etcd_client::{Client, Error, GetOptions};
+use etcd_client::{Channel, Client, ConnectOptions, Error, GetOptions, LeaseGrantOptions};
 use quorate_sim::chaos::{FaultKind, Node, Run};
 use tokio::time::{sleep, timeout};
 
@@ -105,4 +105,35 @@ fn the_cluster_serves_once_the_copies_have_ended() {
             connect(run.channel()).await.put("a", "", None).await.unwrap();
         });
     }
+}
+
+/// Takes turns as the leader, and follows the election and a key.
+async fn use_all_services(node: Node, options: Option<ConnectOptions>) -> Result<(), Error> {
+    let mut client = Client::from_channel(Channel::Custom(node.channel()), options).await?;
+    let (mut changes, mut leaders) = (client.watch("a", None).await?, client.observe("e").await?);
+    let lease = 5_000 + node.index() as i64;
+    loop {
+        client.lease_grant(2, Some(LeaseGrantOptions::new().with_id(lease))).await?;
+        client.campaign("e", "", lease).await?;
+        client.lease_keep_alive(lease).await?;
+        client.put("a", "", None).await?;
+        changes.message().await?;
+        leaders.message().await?;
+        sleep(SECOND / 2).await;
+        client.lease_revoke(lease).await?;
+    }
+}
+
+#[test]
+fn the_oracles_accept_all_services_under_faults() {
+    short().seeds(0..2).copies(2).duration(10 * SECOND).test(|run| async move {
+        let options = (run.seed() % 2 == 1).then(|| ConnectOptions::new().with_user("root", "secret"));
+        if options.is_some() {
+            let mut client = connect(run.channel()).await;
+            client.user_add("root", "secret", None).await.unwrap();
+            client.user_grant_role("root", "root").await.unwrap();
+            client.auth_enable().await.unwrap();
+        }
+        run.copies(move |node| use_all_services(node, options.clone())).await;
+    });
 }
