@@ -5,7 +5,7 @@
 //! exits. The command stays in the parent's process group, so it can read from the terminal and receives Ctrl-C.
 
 use std::io;
-use std::os::unix::process::{ExitStatusExt as _, parent_id};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _, parent_id};
 use std::path::Path;
 use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
@@ -103,7 +103,7 @@ async fn supervise(parent: &str, program: &str, args: &[String]) -> io::Result<u
     if parent != parent_id().to_string() {
         return Err(io::Error::other("'quorate dev' has exited"));
     }
-    let command = match Command::new(program).args(args).spawn() {
+    let command = match spawn_and_leave_group(Command::new(program).args(args)) {
         Ok(child) => Pid::from_child(&child),
         Err(error) => {
             note(&format!("Cannot run {program:?}: {error}"));
@@ -114,8 +114,6 @@ async fn supervise(parent: &str, program: &str, args: &[String]) -> io::Result<u
             return Ok(if is_missing { 127 } else { 126 });
         }
     };
-    // In a group of its own, this process survives a SIGKILL to the parent's group.
-    process::setpgid(None, None)?;
     loop {
         tokio::select! {
             _ = child_exits.recv() => {}
@@ -128,6 +126,25 @@ async fn supervise(parent: &str, program: &str, args: &[String]) -> io::Result<u
                 return Ok(shell_status(status.exit_status(), status.terminating_signal()));
             }
         }
+    }
+}
+
+/// Starts `command` in the parent's process group. This process leaves that group first, to survive a SIGKILL to it.
+fn spawn_and_leave_group(command: &mut Command) -> io::Result<Child> {
+    // A group from outside this PID namespace has no ID, so the command can only inherit it.
+    let Some(group) = stat_field("self", STAT_GROUP).filter(|group| *group > 0 && check_proc().is_ok()) else {
+        return command.spawn();
+    };
+    process::setpgid(None, None)?;
+    // Return to the group to report an error, because a terminal may stop a background process that prints.
+    command.process_group(group).spawn().inspect_err(|_| _ = process::setpgid(None, Pid::from_raw(group)))
+}
+
+/// Checks that the process IDs in `/proc` are those of this PID namespace.
+fn check_proc() -> io::Result<()> {
+    match std::fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&std::process::id().to_string())) {
+        true => Ok(()),
+        false => Err(io::Error::other("/proc is not mounted for this PID namespace")),
     }
 }
 
@@ -145,6 +162,7 @@ fn kill_descendants() -> io::Result<()> {
             Err(rustix::io::Errno::CHILD) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
+        check_proc()?;
         for name in std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
             if let Some(pid) = name.parse().ok().and_then(Pid::from_raw)
                 && stat_field(&name, STAT_PARENT) == Some(own_id)
