@@ -122,7 +122,10 @@ impl UsageError {
         match self {
             Self::Flag(ParseError::Unknown(typed) | ParseError::UnknownShorthand(_, typed)) => {
                 let names = FLAGS.iter().chain([&HELP]).map(|flag| flag.name);
-                closest(typed.split('=').next()?, names).map(|name| format!("Did you mean --{name}?"))
+                let similar = closest(typed.split('=').next()?, names).map(|name| format!("Did you mean --{name}?"));
+                let is_short = matches!(self, Self::Flag(ParseError::UnknownShorthand(..)));
+                similar
+                    .or(is_short.then(|| "If the flag belongs to your command, put -- before the command.".to_owned()))
             }
             Self::UnknownFault(typed) => {
                 closest(typed, Fault::ALL.map(Fault::name)).map(|name| format!("Did you mean \"{name}\"?"))
@@ -273,8 +276,9 @@ mod tests {
             ("kil leader", Some("Did you mean \"kill\"?")),
             ("start", Some("To start a cluster, run \"quorate dev\" without an action.")),
             ("--name m1", None),
+            ("--chaos go test -v", Some("If the flag belongs to your command, put -- before the command.")),
             ("go test", Some("To run a command, put -- before it. \"quorate help dev\" lists the actions.")),
-            ("--chaos --faults lost-replies -- true", Some("Did you mean \"lost-reply\"?")),
+            ("--chaos --faults lost_reply -- true", Some("Did you mean \"lost-reply\"?")),
             ("--chaos --seed 0..9 -- true", Some("Did you mean --seeds 0..9?")),
         ] {
             assert_eq!(parse(line).unwrap_err().hint().as_deref(), hint, "{line}");
