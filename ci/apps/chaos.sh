@@ -2,8 +2,8 @@
 # Runs the Go and Python examples of docs/guides/chaos.md under `quorate dev --chaos`.
 #   ci/apps/chaos.sh [A..B]    With all faults, each bug must be found within a minute, and each corrected program must
 #                              pass these seeds (default: 0..20).
-#   ci/apps/chaos.sh --short   Each program runs once, with only the fault that exposes its bug. The result does not
-#                              depend on the machine's speed.
+#   ci/apps/chaos.sh --short   Each program gets only the fault that exposes its bug, and must pass one seed. Finding a
+#                              bug may take longer than a minute, so this form also works on a busy machine.
 #   QUORATE_BIN: the server to test (default: a release build)
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
