@@ -151,3 +151,7 @@ pub use self::{
     migration as moving,
     plan::{call, schedule, script, swarm, workload},
 };
+
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub use oracles::rules::ignore_rules;

@@ -38,6 +38,7 @@ pub mod reload;
 pub mod replication;
 mod requests;
 pub mod restart;
+pub(crate) mod rules;
 pub mod sequence;
 pub mod space;
 pub mod starvation;

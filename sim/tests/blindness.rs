@@ -1,4 +1,5 @@
 //! A mutant in an oracle makes the oracle miss a bug that it otherwise detects, and that no other oracle detects.
+//! The `rules` oracle is switched off, because it detects the causes of most of these bugs.
 
 use quorate_core::mutant::{Mutant, plant, plant_in_checker};
 use quorate_sim::run::run;
@@ -39,6 +40,7 @@ fn noticed_by(seed: u64, seconds: u64) -> Option<&'static str> {
 
 #[test]
 fn a_blind_oracle_misses_a_bug_that_it_notices_otherwise() {
+    quorate_sim::ignore_rules();
     let mut unnoticed = Vec::new();
     for (blindness, bug, seconds, first) in CASES {
         let is_missed = |seed: &u64| {

@@ -25,6 +25,7 @@ use quorate_member::status::Status;
 
 use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
+use crate::oracles::rules::BrokenRule;
 use crate::plan::workload::Token;
 
 mod actions;
@@ -71,6 +72,8 @@ pub struct Subscription {
 pub struct Process {
     driver: Driver,
     boot_id: BootId,
+    /// The first protocol rule that a step of the replica has broken.
+    pub(crate) broken_rule: BrokenRule,
     events: Vec<driver::io::Event>,
     effects: driver::io::Effects,
     log: LogWriter<SimDisk>,

@@ -11,7 +11,7 @@ use crate::env::member::{Actions, Process};
 use crate::nemesis::state_damage::{may_send_snapshot, stop_diverged_sender};
 use crate::nemesis::traffic::send_frame;
 use crate::oracles::divergence::check_divergence;
-use crate::oracles::{Oracle, Verdict, Violation, transfer};
+use crate::oracles::{Oracle, Verdict, Violation, rules, transfer};
 use crate::time::{Nanos, long_tail};
 use crate::trace::Kind;
 
@@ -191,6 +191,7 @@ impl Host<'_> {
                 self.env.machines[member].id.inspect(|id| self.oracles.restarts.observe_restore(now, *id));
                 if let Some(process) = &self.env.machines[member].process {
                     self.oracles.starvation.observe_restore(member, process.last_request());
+                    rules::check_restored(member, process, index)?;
                 }
                 self.oracles.divergence.check_installed_snapshot(
                     self.env,

@@ -18,6 +18,7 @@ use super::reads::Reads;
 use super::reference::Reference;
 use super::replication::Replication;
 use super::restart::Restarts;
+use super::rules::Rules;
 use super::space::Space;
 use super::starvation::Starvation;
 use super::storage::DeepChecks;
@@ -48,6 +49,7 @@ pub(crate) struct Oracles {
     pub(crate) reference: Option<Reference>,
     pub(crate) replication: Replication,
     pub(crate) restarts: Restarts,
+    pub(crate) rules: Rules,
     pub(crate) space: Space,
     pub(crate) starvation: Starvation,
     pub(crate) stateless_leader: StatelessLeader,
@@ -74,6 +76,7 @@ impl Oracles {
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),
             restarts: Restarts::default(),
+            rules: Rules::default(),
             space: Space::new(policies.quota_bytes),
             starvation: Starvation::new(knobs.heartbeat),
             stateless_leader: StatelessLeader::default(),
@@ -95,6 +98,7 @@ impl Oracles {
         self.leadership.observe_start(member);
         self.starvation.observe_start(member);
         self.terms.observe_start(member);
+        self.rules.observe_start(member);
         self.leases.observe_start(now, member);
         if let Some(reference) = &self.reference {
             self.space.observe_start(member, reference.last_committed());

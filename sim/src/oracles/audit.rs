@@ -311,7 +311,7 @@ impl Audit {
 }
 
 /// The bytes that an operation may add, as the quota counts them. (etcd: quota.Cost)
-fn cost(op: &Op) -> u64 {
+pub(super) fn cost(op: &Op) -> u64 {
     fn branch(ops: &[RequestOp]) -> u64 {
         ops.iter().map(one).sum()
     }

@@ -106,6 +106,7 @@ impl Oracles {
         let Some(process) = &env.machines[member].process else { return Ok(()) };
         let raft = process.replica().raft();
         let id = raft.identity().member;
+        self.rules.check_turn(member, env.machines[member].clock.read(now), process)?;
         self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
         if raft.status().role == Role::Leader {
             let machines = env.machines.iter().enumerate().filter(|(other, _)| !env.machines[*other].is_rolled_back);
@@ -204,7 +205,12 @@ impl Oracles {
             self.audit.observe_published(reference, member, published.applied, time);
             reference.check_published(member, published.applied, &published.view)?;
         }
-        if process.can_apply() || !self.deep_checks.are_rows_due(member, published.applied) {
+        self.rules.check_published(member, process, self.reference.as_ref())?;
+        if process.can_apply() {
+            return Ok(());
+        }
+        memory::check_versions(member, process, env.machines[member].backends.versions_read(), env.machines.len())?;
+        if !self.deep_checks.are_rows_due(member, published.applied, published.view.compacted()) {
             return Ok(());
         }
         self.check_rows(env, member)

@@ -226,6 +226,8 @@ oracles! {
     Backup = "backup" in ["final_phase/rehearsal.rs"],
     /// Without consensus or faults, the store, the request handlers and the memory budget agree with sequential models.
     Standalone = "standalone" in ["final_phase/rehearsal.rs"],
+    /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
+    Rules = "rules" in ["oracles/rules.rs"],
 }
 
 impl Oracle {

@@ -1,7 +1,7 @@
 //! Checks of a member's storage: how it starts on its disks, and what survives a power cut.
 
 use quorate_core::entry::RecoveryState;
-use quorate_core::{Generation, LogIndex};
+use quorate_core::{Generation, LogIndex, Revision};
 use quorate_member::boot::BootResult;
 
 use super::{Oracle, Verdict};
@@ -19,11 +19,17 @@ pub(crate) struct DeepChecks {
     has_restored: Vec<bool>,
     /// For each machine, the applied index at which its rows were last checked.
     rows_checked: Vec<LogIndex>,
+    /// The highest revision up to which a member has finished a physical compaction, and the number of such revisions.
+    compactions: (Revision, u64),
 }
 
 impl DeepChecks {
     pub(crate) fn new(machines: usize) -> Self {
-        Self { has_restored: vec![false; machines], rows_checked: vec![LogIndex(0); machines] }
+        Self {
+            has_restored: vec![false; machines],
+            rows_checked: vec![LogIndex(0); machines],
+            compactions: (Revision(0), 0),
+        }
     }
 
     pub(crate) fn observe_start(&mut self, member: usize) {
@@ -45,8 +51,14 @@ impl DeepChecks {
     }
 
     /// Returns whether the member's rows are to be checked now. That happens at most once per index, because an applier
-    /// has many turns without a new entry.
-    pub(crate) fn are_rows_due(&mut self, member: usize, applied: LogIndex) -> bool {
+    /// has many turns without a new entry. The first compactions of a run are checked too, and a sample of the later ones.
+    pub(crate) fn are_rows_due(&mut self, member: usize, applied: LogIndex, compacted: Revision) -> bool {
+        if compacted > self.compactions.0 {
+            self.compactions = (compacted, self.compactions.1 + 1);
+            if self.compactions.1 < 16 || self.compactions.1.is_multiple_of(16) {
+                return true;
+            }
+        }
         applied.0.is_multiple_of(ROWS_CHECKED_EVERY)
             && std::mem::replace(&mut self.rows_checked[member], applied) != applied
     }

@@ -23,6 +23,7 @@ use super::calls::CompactionWaiters;
 use super::{Process, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::oracles::rules::BrokenRule;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
@@ -138,7 +139,7 @@ impl Process {
         };
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
-        let Started { wal, applier, replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
+        let Started { wal, applier, mut replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
             responder,
@@ -158,6 +159,7 @@ impl Process {
             is_diverged: replica.is_diverged(),
         };
         Ok(Self {
+            broken_rule: BrokenRule::attach(&mut replica, &applier.leases()),
             driver: Driver::new(replica),
             boot_id,
             events: Vec::new(),

@@ -1,0 +1,162 @@
+//! `rules`: each step of a member follows the protocol. `docs/internals/rules.md` lists the rules.
+//!
+//! A broken rule often harms clients only after a rare coincidence, or only delays them. This oracle needs neither,
+//! because it compares the outputs of each step with the member's earlier inputs and outputs. All times are on the
+//! member's own clock, so the rules hold under every fault.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use quorate_core::entry::Configuration;
+use quorate_core::raft::Output;
+use quorate_core::raft::restored::is_placeholder;
+use quorate_core::replica::Replica;
+use quorate_core::replica::observer::{Observation, Observer};
+use quorate_core::rng::Rng;
+use quorate_core::store::LeaseRecord;
+use quorate_core::{Instant, LogIndex};
+
+use super::reference::Reference;
+use super::{Oracle, Verdict};
+use crate::env::member::Process;
+
+mod calls;
+mod lifecycle;
+mod raft;
+mod replica;
+
+/// The most characters of an input or of a list of outputs that a violation shows.
+const SHOWN_MAX: usize = 600;
+
+/// A member's decisions about calls are checked after this many entries.
+const CALLS_CHECKED_EVERY: u64 = 64;
+
+static IS_IGNORED: AtomicBool = AtomicBool::new(false);
+
+/// Switches this oracle off for the whole process, so that a test can show what the other oracles detect.
+#[cfg(feature = "mutants")]
+pub fn ignore_rules() {
+    IS_IGNORED.store(true, Ordering::Relaxed);
+}
+
+/// The result of checking a step. The error is the rule that the step breaks.
+type Check = Result<(), &'static str>;
+
+fn require(holds: bool, rule: &'static str) -> Check {
+    if holds { Ok(()) } else { Err(rule) }
+}
+
+fn abridged(value: &impl Debug) -> String {
+    format!("{value:?}").chars().take(SHOWN_MAX).collect()
+}
+
+fn verdict(member: usize, check: Result<(), &str>) -> Verdict {
+    match check {
+        Err(rule) if !IS_IGNORED.load(Ordering::Relaxed) => {
+            Err(Oracle::Rules.violation(format!("member {member} breaks the rule that {rule}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks the rules that apply between turns, and reports those that a step has broken.
+#[derive(Debug, Default)]
+pub(crate) struct Rules {
+    lifecycles: BTreeMap<usize, lifecycle::Lifecycle>,
+    /// The first member that publishes this index has its decisions about calls checked.
+    next_calls: LogIndex,
+}
+
+impl Rules {
+    pub(crate) fn observe_start(&mut self, member: usize) {
+        self.lifecycles.remove(&member);
+    }
+
+    /// Checks a turn of the driver that ran at time `now` of the member's clock.
+    pub(crate) fn check_turn(&mut self, member: usize, now: Instant, process: &Process) -> Verdict {
+        verdict(member, process.broken_rule.0.get().map_or(Ok(()), |rule| Err(rule.as_str())))?;
+        verdict(member, self.lifecycles.entry(member).or_default().check(now, process))
+    }
+
+    /// Checks the decisions that follow from a published state that has not diverged.
+    pub(crate) fn check_published(
+        &mut self,
+        member: usize,
+        process: &Process,
+        reference: Option<&Reference>,
+    ) -> Verdict {
+        let (state, applied) = (process.server_state(), process.published().applied);
+        if applied < self.next_calls || process.is_learner() || state.status.is_diverged {
+            return Ok(());
+        }
+        self.next_calls = LogIndex(applied.0 + CALLS_CHECKED_EVERY);
+        let rng = &mut Rng::new(process.published().hash);
+        let check = if state.view.auth().is_enabled() {
+            reference.map_or(Ok(()), |reference| calls::check_permissions(state.view, reference, applied, rng))
+        } else {
+            calls::check_admission(&state, rng)
+        };
+        verdict(member, check)
+    }
+}
+
+/// Checks a process whose applier has just installed the snapshot at `index`, and may have applied later entries.
+pub(crate) fn check_restored(member: usize, process: &Process, index: LogIndex) -> Verdict {
+    let published = process.published();
+    let sessions = published.sessions.lock().expect("no holder panics").len() as u64;
+    verdict(member, require(index.0 + sessions <= published.applied.0, "a snapshot closes all sessions"))
+}
+
+/// The first rule that one process has broken, if any.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BrokenRule(Arc<OnceLock<String>>);
+
+impl BrokenRule {
+    /// Starts to check a replica that has taken no step yet. `leases` are those of its applied state.
+    pub(crate) fn attach(replica: &mut Replica, leases: &[LeaseRecord]) -> Self {
+        let broken = Self::default();
+        let raft = raft::RaftRules::new(replica.raft(), replica.config().raft.clone(), replica.applied_index());
+        let rules = Some((raft, replica::ReplicaRules::new(replica, leases)));
+        let is_restored = replica.raft().config_at(replica.raft().log_start()).is_some_and(|it| has_placeholder(&it));
+        if !is_restored && !has_placeholder(&replica.status().config) && !IS_IGNORED.load(Ordering::Relaxed) {
+            replica.set_observer(Box::new(Checker { rules, broken: broken.clone() }));
+        }
+        broken
+    }
+}
+
+/// Returns whether `config` awaits a restored member. The rules do not cover the elections of such a cluster.
+fn has_placeholder(config: &Configuration) -> bool {
+    config.members().any(|(_, named)| is_placeholder(named))
+}
+
+#[derive(Debug)]
+struct Checker {
+    /// `None` after a violation, and once the process has followed etcd or seen a placeholder.
+    rules: Option<(raft::RaftRules, replica::ReplicaRules)>,
+    broken: BrokenRule,
+}
+
+impl Observer for Checker {
+    fn observe(&mut self, now: Instant, member: &Replica, observation: Observation<'_>) {
+        let is_restored =
+            matches!(observation, Observation::RaftOutputs([.., Output::Changed(it)]) if has_placeholder(&it.config));
+        self.rules.take_if(|_| is_restored || member.follows_etcd());
+        let Some((raft, replica)) = &mut self.rules else { return };
+        let result = match observation {
+            Observation::Input(input) => return replica.begin(now, member, input),
+            Observation::LeaderStreamOpened => return replica.observe_reconnection(),
+            Observation::RaftInput(input) => return raft.begin(now, member.raft(), input, replica.may_be_slow()),
+            Observation::RaftOutputs(outputs) => raft
+                .finish(member.raft(), outputs, |step| replica.check_raft_step(member, step))
+                .and_then(|()| raft.try_rare_inputs(now, member.raft())),
+            Observation::Outputs(outputs) => replica.finish(now, member, outputs),
+        };
+        if let Err(text) = result {
+            self.broken.0.get_or_init(|| text);
+            self.rules = None;
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The rules for the phases of a process. (`docs/internals/members.md`)
+
+use std::time::Duration;
+
+use quorate_core::Instant;
+use quorate_core::error::Error;
+use quorate_core::raft::Role;
+use quorate_member::lifecycle::{Admission, Phase, StreamKind, handover_timeout};
+
+use super::{Check, require};
+use crate::env::member::Process;
+
+/// The time between GOAWAY and the end of the streams.
+const DRAIN_TIME: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(super) struct Lifecycle {
+    /// The phase after the previous turn, and the time at which it began.
+    phase: Option<(Phase, Instant)>,
+    /// Whether the member knew a leader after the previous turn.
+    had_leader: bool,
+    /// When the member lost its leader, unless it knows one or has never known one.
+    leader_lost: Option<Instant>,
+}
+
+impl Lifecycle {
+    /// Checks a process after a turn of its driver.
+    pub(super) fn check(&mut self, now: Instant, process: &Process) -> Check {
+        let (replica, phase) = (process.replica(), process.gate().phase());
+        self.check_gate(now, process)?;
+        let ended = self.phase.take_if(|(earlier, _)| *earlier != phase);
+        let (_, since) = *self.phase.get_or_insert((phase, now));
+        let has_successor = replica.status().role != Role::Leader && replica.status().leader.is_some();
+        let handover = handover_timeout(replica.config().raft.election_timeout);
+        if let Some((Phase::HandingOver | Phase::Leaving, began)) = ended {
+            require(has_successor || now >= began + handover, "a stopping leader waits for its successor")?;
+        }
+        let limit = match phase {
+            Phase::HandingOver | Phase::Leaving if has_successor => Duration::ZERO,
+            Phase::HandingOver | Phase::Leaving => handover,
+            Phase::Draining => DRAIN_TIME,
+            Phase::Closing => replica.config().request_timeout,
+            _ => return Ok(()),
+        };
+        require(now < since + limit && process.deadline() <= since + limit, "each phase of a stop ends in time")
+    }
+
+    fn check_gate(&mut self, now: Instant, process: &Process) -> Check {
+        let (replica, gate) = (process.replica(), process.gate());
+        let (has_leader, timeout) = (replica.status().leader.is_some(), replica.config().raft.election_timeout);
+        if std::mem::replace(&mut self.had_leader, has_leader) != has_leader {
+            self.leader_lost = (!has_leader).then_some(now);
+        }
+        let ending = gate.interruption(StreamKind::Endless, true);
+        if replica.is_diverged() || gate.phase() >= Phase::Closing {
+            return require(
+                !gate.is_healthy() && ending == Some(Error::Stopped),
+                "a diverged or closing member ends its streams",
+            );
+        }
+        if gate.phase() != Phase::Serving {
+            return require(!gate.is_healthy(), "a starting or stopping member is not healthy");
+        }
+        let expected = match self.leader_lost {
+            _ if has_leader => Admission::Serve,
+            Some(lost) if now < lost + timeout => Admission::Wait,
+            _ => Admission::Refuse(Error::NoLeader),
+        };
+        require(
+            gate.admit(true) == expected && gate.admit(false) == Admission::Serve,
+            "a call that requires a leader waits for one election timeout",
+        )?;
+        let may_end = !has_leader && self.leader_lost.is_none_or(|lost| now >= lost + 3 * timeout);
+        require(
+            may_end || ending != Some(Error::NoLeader),
+            "a stream that requires a leader survives three election timeouts without one",
+        )
+    }
+}

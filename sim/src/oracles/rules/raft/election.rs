@@ -1,0 +1,287 @@
+//! The rules for terms, votes, pre-votes and the election timer. (Raft thesis §3.3, §3.4, §3.6.1, §4.2, §9.6)
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::entry::{Configuration, RecoveryState};
+use quorate_core::raft::{Body, Input, Message, Role};
+use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
+
+use super::durability::Durability;
+use super::step::{Step, is_quorum};
+use crate::oracles::rules::{Check, require};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Election {
+    pub(super) may_be_slow: bool,
+    /// Raft reports its real deadline only after its first step.
+    is_started: bool,
+    /// When the member last heard from the leader that it follows.
+    heard: Option<Instant>,
+    /// The voters that have granted the current vote or pre-vote.
+    grants: BTreeMap<NodeId, Incarnation>,
+    /// The elections that the member has started since it last knew a leader.
+    campaigns: u32,
+    /// The timeouts that the member has let pass since it last knew a leader.
+    skipped: u32,
+    /// The highest committed index that the member has acknowledged, and then lost in a rollback.
+    lost: LogIndex,
+    /// The leaders that a configuration has named, or that have answered the question about their cluster.
+    identified: BTreeSet<Incarnation>,
+}
+
+impl Election {
+    pub(super) fn check(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
+        let Step { before, after, .. } = step;
+        let is_started = std::mem::replace(&mut self.is_started, true);
+        if before.recovery_state == RecoveryState::Bootstrapping {
+            return require(
+                (after.term, after.last) == (before.term, before.last),
+                "a bootstrapping member ignores leaders and candidates",
+            );
+        }
+        let campaigns = after.role == Role::Candidate && after.term > before.term;
+        self.campaigns += u32::from(campaigns);
+        self.check_identification(step)?;
+        self.check_tally(step, campaigns, owed)?;
+        // If a timer and a message share a step, the state in which the message was handled is unknown.
+        if !step.is_timer_due() {
+            let has_voted =
+                step.received().map_or(Ok(false), |(from, message)| self.check_message(step, from, message, owed))?;
+            self.check_timer(step, campaigns, has_voted)?;
+        } else if is_started && before.role != Role::Leader && matches!(step.input, Input::Wake) {
+            self.check_timeout(step, owed)?;
+            self.check_timer(step, campaigns, false)?;
+        }
+        if let Some((_, body)) = step.leaders_message() {
+            self.heard = Some(step.now);
+            if let Body::Heartbeat { commit, .. } = *body
+                && commit > after.last
+                && step.is_normal()
+            {
+                self.lost = self.lost.max(commit);
+            }
+        }
+        match after.leader {
+            Some(_) => (self.campaigns, self.skipped) = (0, 0),
+            None => self.heard = None,
+        }
+        Ok(())
+    }
+
+    fn check_identification(&mut self, step: &Step<'_>) -> Check {
+        let Some((from, message)) = step.received().filter(|_| step.is_normal()) else { return Ok(()) };
+        let is_named = || step.config.members().any(|named| named == (from, message.incarnation));
+        if !self.identified.contains(&message.incarnation) {
+            if is_named() || matches!(message.body, Body::BootstrapReply { .. }) {
+                self.identified.insert(message.incarnation);
+            } else {
+                require(
+                    step.leaders_message().is_none(),
+                    "a member asks an unknown leader about its cluster before it follows",
+                )?;
+            }
+        }
+        require(!step.queries(from) || !is_named(), "a member trusts a leader that its log names")
+    }
+
+    fn may_lead(&self, step: &Step<'_>) -> bool {
+        let (id, incarnation) = step.own();
+        let votes_in = |config: &Configuration| {
+            [&config.voters, &config.outgoing].iter().any(|set| set.get(&id) == Some(&incarnation))
+        };
+        let is_voter =
+            votes_in(&step.after.config) || step.raft.config_at(step.after.commit).is_some_and(|it| votes_in(&it));
+        step.is_normal() && is_voter && step.after.last >= self.lost
+    }
+
+    fn check_timeout(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
+        require(step.after.leader.is_none(), "a member forgets a silent leader")?;
+        if step.after.role != Role::Follower {
+            require(self.may_lead(step), "only a voter with an intact log campaigns")?;
+        } else if self.may_lead(step) {
+            self.skipped += 1;
+            require(
+                self.may_be_slow && self.skipped <= 3,
+                "a voter campaigns after its timeout, or after four if it is slow",
+            )?;
+        }
+        if step.after.role == Role::PreCandidate {
+            let (last_term, last_index) = step.log_end();
+            ask_voters(step, &Body::PreVote { last_index, last_term }, owed);
+        }
+        Ok(())
+    }
+
+    fn check_tally(&mut self, step: &Step<'_>, campaigns: bool, owed: &mut Durability) -> Check {
+        let Step { before, after, .. } = step;
+        if after.role == Role::Follower || (before.role, after.role) == (Role::Leader, Role::Leader) {
+            return Ok(());
+        }
+        let role = if step.is_timer_due() {
+            self.grants.clear();
+            Role::PreCandidate
+        } else {
+            before.role
+        };
+        let mut transfer = false;
+        if let Some((from, message)) = step.received().filter(|(_, message)| message.is_normal) {
+            let answer = match (role, &message.body) {
+                (Role::PreCandidate, Body::PreVoteReply { campaign, granted }) if *campaign == before.term.next() => {
+                    Some(*granted)
+                }
+                (Role::Candidate, Body::VoteReply { to, granted })
+                    if (message.term, *to) == (before.term, step.own().1) =>
+                {
+                    Some(*granted)
+                }
+                _ => None,
+            };
+            match answer {
+                Some(true) => _ = self.grants.insert(from, message.incarnation),
+                Some(false) => _ = self.grants.remove(&from),
+                None => transfer = message.body == Body::TimeoutNow && message.term.next() == after.term,
+            }
+        }
+        let has_own = role == Role::PreCandidate || owed.is_vote_durable();
+        let has_won = is_quorum(step.config, |voter| {
+            (has_own && voter == step.own()) || self.grants.get(&voter.0) == Some(&voter.1)
+        });
+        if campaigns {
+            require(
+                transfer || (role == Role::PreCandidate && has_won),
+                "an election needs a quorum of pre-votes, or a transfer",
+            )?;
+            require(
+                step.raft.vote() == Some(step.own().0) && after.leader.is_none(),
+                "a candidate votes for itself, and follows no leader",
+            )?;
+            self.grants.clear();
+            let (last_term, last_index) = step.log_end();
+            ask_voters(step, &Body::Vote { last_index, last_term, transfer }, owed);
+            Ok(())
+        } else if after.role == Role::Leader {
+            require(
+                role == Role::Candidate && has_won,
+                "a leader has the durable votes of a quorum of named incarnations",
+            )
+        } else {
+            require(
+                !has_won && after.role == role,
+                "a campaign advances when a quorum agrees, and otherwise waits for its timeout",
+            )
+        }
+    }
+
+    /// Returns whether the member grants its vote.
+    fn check_message(
+        &self,
+        step: &Step<'_>,
+        from: NodeId,
+        message: &Message,
+        owed: &mut Durability,
+    ) -> Result<bool, &'static str> {
+        let Step { before, after, .. } = step;
+        let has_leader =
+            before.role == Role::Leader || self.heard.is_some_and(|at| step.now < at + step.settings.election_timeout);
+        let is_recent = |term: Term, index: LogIndex| (term, index) >= step.log_end() && index >= self.lost;
+        let (is_later, is_stale) = (message.term > before.term, message.term < before.term);
+        let (mut term, mut has_voted) = (before.term.max(message.term), false);
+        match message.body {
+            _ if step.queries(from) => term = before.term,
+            Body::BootstrapQuery | Body::BootstrapReply { .. } => term = before.term,
+            Body::PreVote { .. } | Body::Vote { .. } if !step.is_normal() => {
+                term = before.term;
+                require(
+                    step.sent_to(from).next().is_none() && step.raft.vote() == before.vote,
+                    "a recovering member does not vote",
+                )?;
+            }
+            Body::PreVote { last_index, last_term } => {
+                term = before.term;
+                let granted = !is_stale && !has_leader && is_recent(last_term, last_index);
+                let reply = Body::PreVoteReply { campaign: message.term.next(), granted };
+                owed.expect(
+                    step,
+                    from,
+                    reply,
+                    "a pre-vote is granted if, and only if, no leader is heard and the log is up to date",
+                );
+            }
+            Body::Vote { transfer: false, .. } if is_later && has_leader => term = before.term,
+            Body::Vote { last_index, last_term, .. } => {
+                let is_free = is_later || before.vote.map_or(before.leader.is_none(), |vote| vote == from);
+                has_voted = !is_stale && is_free && is_recent(last_term, last_index);
+                let reply = Body::VoteReply { to: message.incarnation, granted: has_voted };
+                owed.expect(
+                    step,
+                    from,
+                    reply,
+                    "a vote is granted if, and only if, it is free and the log is up to date",
+                );
+            }
+            Body::PreVoteReply { .. } if !is_later => return Ok(false),
+            Body::Append { .. } | Body::Heartbeat { .. } if is_stale => {
+                owed.expect(step, from, Body::Stale, "a stale leader is told the later term")
+            }
+            Body::Append { .. } | Body::Heartbeat { .. } | Body::Commit { .. }
+                if is_later || (!is_stale && before.leader.is_none()) =>
+            {
+                require(
+                    (after.role, after.leader) == (Role::Follower, Some(from)),
+                    "a member follows the leader of its term",
+                )?;
+            }
+            Body::TimeoutNow if !is_stale && self.may_lead(step) && (!self.may_be_slow || after.term > term) => {
+                return require(
+                    (after.role, after.term) == (Role::Candidate, term.next()),
+                    "the target of a transfer campaigns at once",
+                )
+                .map(|()| false);
+            }
+            _ => {}
+        }
+        require(after.term == term, "a member adopts a later term, except from a pre-vote or a disruptive candidate")?;
+        let has_left_term =
+            after.role == Role::Follower && (after.leader.is_none() || step.leaders_message().is_some());
+        require(term == before.term || has_left_term, "a later term ends a member's role, and its leader's")?;
+        Ok(has_voted)
+    }
+
+    fn check_timer(&self, step: &Step<'_>, campaigns: bool, has_voted: bool) -> Check {
+        let Step { before, after, settings, .. } = step;
+        if after.role == Role::Leader || after.recovery_state != before.recovery_state {
+            return Ok(());
+        }
+        let (timeout, left) = (settings.election_timeout, step.raft.deadline().since(step.now));
+        if campaigns {
+            let timeout = timeout * (1 << self.campaigns.saturating_sub(2).min(2));
+            // A sole voter can begin and end an election within one step, which is not counted.
+            let is_in_time = left < 2 * timeout || after.config.voters.len() == 1;
+            require(left >= timeout && is_in_time, "a candidate's timeout doubles in its third and fourth elections")
+        } else if step.is_timer_due() && after.role == Role::PreCandidate {
+            require(
+                (settings.heartbeat..=settings.heartbeat + timeout / 2).contains(&left),
+                "a pre-vote is retried soon, but not at once",
+            )
+        } else if has_voted || step.is_timer_due() || after.role != before.role || step.leaders_message().is_some() {
+            require(
+                (timeout..2 * timeout).contains(&left),
+                "the election timer restarts with one to two election timeouts",
+            )
+        } else {
+            require(step.raft.deadline() == before.deadline, "only the leader or a granted vote postpones an election")
+        }
+    }
+}
+
+fn ask_voters(step: &Step<'_>, request: &Body, owed: &mut Durability) {
+    let config = &step.after.config;
+    for voter in config.voters.keys().chain(config.outgoing.keys()).filter(|id| **id != step.own().0) {
+        owed.expect(
+            step,
+            *voter,
+            request.clone(),
+            "a campaign sends the end of its log to all incoming and outgoing voters",
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! The rules by which a leader confirms reads. (Raft thesis §6.4)
+
+use std::collections::VecDeque;
+
+use quorate_core::LogIndex;
+use quorate_core::raft::{Body, Input, Output};
+
+use super::peers::Peers;
+use super::step::{Step, is_quorum, term_at};
+use crate::oracles::rules::{Check, require};
+
+#[derive(Clone, Debug)]
+struct Read {
+    id: u64,
+    /// The commit index when the read arrived.
+    commit: LogIndex,
+    /// The first heartbeat round that began after both the read's arrival and the first commit of the term.
+    round: Option<u64>,
+}
+
+/// The unconfirmed reads, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reads(VecDeque<Read>);
+
+impl Reads {
+    pub(super) fn observe_round(&mut self, round: u64, has_committed: bool) {
+        for read in self.0.iter_mut().rev().take_while(|read| has_committed && read.round.is_none()) {
+            read.round = Some(round);
+        }
+    }
+
+    /// Checks the reads that a step confirms. Returns whether the step must start the round after `round`.
+    pub(super) fn check(
+        &mut self,
+        step: &Step<'_>,
+        peers: &Peers,
+        round: u64,
+        is_reply: bool,
+        has_committed: bool,
+    ) -> Result<bool, &'static str> {
+        let mut immediate = None;
+        if let Input::FollowersReadIndex { read, follower } = *step.input {
+            let asker = (follower.member, follower.incarnation);
+            let agrees = |voter| voter == step.own() || (voter == asker && peers.counted(voter).is_some());
+            if has_committed && follower.term == step.after.term && is_quorum(step.config, agrees) {
+                let is_ready = step.outputs.contains(&Output::ReadReady { read, index: step.after.commit });
+                require(is_ready, "a follower that forms a quorum with the leader gets its read index at once")?;
+                immediate = Some(read);
+            }
+        }
+        if let (Input::ReadIndex { read } | Input::FollowersReadIndex { read, .. }, None) = (step.input, immediate) {
+            self.0.push_back(Read { id: *read, commit: step.before.commit, round: None });
+        }
+        let is_answered = |round| {
+            let agrees = |voter| voter == step.own() || peers.counted(voter).is_some_and(|peer| peer.round >= round);
+            [step.config, &step.after.config].map(|config| is_quorum(config, agrees))
+        };
+        let mut starts_round = false;
+        for output in step.outputs {
+            let Output::ReadReady { read: id, index } = *output else { continue };
+            if Some(id) != immediate {
+                let read =
+                    self.0.pop_front().filter(|read| read.id == id).ok_or("reads are confirmed once, and in order")?;
+                // A sole voter starts and completes a round in one step.
+                starts_round |= read.round.is_none();
+                require(
+                    is_answered(read.round.unwrap_or(round + 1)).contains(&true),
+                    "a read waits until a quorum has answered a later round",
+                )?;
+                let is_own = has_committed && term_at(step.raft, index).is_none_or(|term| term == step.after.term);
+                require(
+                    is_own && (read.commit..=step.after.commit).contains(&index),
+                    "a read index is a commit index of the leader's term, from after the read's arrival",
+                )?;
+            }
+        }
+        match self.0.front().map(|read| read.round) {
+            Some(Some(oldest))
+                if is_reply
+                    && step.received().is_some_and(|(_, it)| matches!(it.body, Body::HeartbeatReply { .. })) =>
+            {
+                require(!is_answered(oldest)[0], "a read is confirmed as soon as a quorum has answered")?;
+            }
+            Some(None) if has_committed => {
+                self.observe_round(round + 1, true);
+                starts_round = true;
+            }
+            _ => {}
+        }
+        Ok(starts_round)
+    }
+
+    pub(super) fn check_step_down(self, step: &Step<'_>) -> Check {
+        let ended = step.outputs.iter().filter(|it| matches!(it, Output::ReadLost { .. } | Output::ReadReady { .. }));
+        require(ended.count() >= self.0.len(), "a leader that steps down returns its unconfirmed reads")
+    }
+}

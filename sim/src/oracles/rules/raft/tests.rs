@@ -1,0 +1,75 @@
+use std::time::Duration;
+
+use quorate_core::entry::{HardState, Identity, Recovered, RecoveryState};
+use quorate_core::raft::{Body, Message};
+use quorate_core::{ClusterId, FeatureLevel, Generation, Incarnation, NodeId, Term, WriteId};
+
+use super::*;
+
+fn first_of_three() -> (Raft, RaftRules) {
+    let settings = Config {
+        heartbeat: Duration::from_millis(100),
+        election_timeout: Duration::from_secs(1),
+        seed: 1,
+        append_bytes_max: 1000,
+        inflight_messages_max: 4,
+        inflight_bytes_max: 4000,
+        catchup_entries: 100,
+        catchup_bytes: 10_000,
+        feature_level_max: FeatureLevel(0),
+    };
+    let recovered = Recovered {
+        identity: Identity {
+            cluster: ClusterId(1),
+            member: NodeId(1),
+            incarnation: Incarnation(1),
+            recovery_state: RecoveryState::Normal,
+        },
+        hard_state: HardState::default(),
+        start_index: LogIndex(0),
+        start_term: Term(0),
+        config: Configuration {
+            voters: (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect(),
+            ..Configuration::default()
+        },
+        entries: Vec::new(),
+        generation: Generation(0),
+    };
+    let raft = Raft::new(settings.clone(), recovered, LogIndex(0), Instant(0));
+    let rules = RaftRules::new(&raft, settings, LogIndex(0));
+    (raft, rules)
+}
+
+#[test]
+fn an_election_and_a_read_pass_but_not_if_a_step_loses_its_outputs() {
+    let from_second = |term, body| Input::Receive {
+        from: NodeId(2),
+        message: Message { term: Term(term), incarnation: Incarnation(2), is_normal: true, body },
+    };
+    let first = LogIndex(1);
+    let inputs = [
+        Input::Wake,
+        Input::Wake,
+        from_second(0, Body::PreVoteReply { campaign: Term(1), granted: true }),
+        Input::Persisted { write: WriteId(1) },
+        from_second(1, Body::VoteReply { to: Incarnation(1), granted: true }),
+        Input::Persisted { write: WriteId(2) },
+        from_second(1, Body::Accepted { matched: first }),
+        Input::ReadIndex { read: 7 },
+        from_second(1, Body::HeartbeatReply { round: 2, received: first, matched: first, level: FeatureLevel(0) }),
+        Input::Wake,
+        from_second(0, Body::Heartbeat { round: 1, commit: first }),
+        Input::Transfer { to: Some(NodeId(2)) },
+    ];
+    let ((mut raft, mut rules), mut now) = (first_of_three(), Instant(0));
+    for input in inputs {
+        now = if input == Input::Wake { raft.deadline() } else { now };
+        let mut outputs = Vec::new();
+        rules.begin(now, &raft, &input, false);
+        raft.step(now, input, &mut outputs);
+        assert_eq!(rules.clone().finish(&raft, &[], |_| Ok(())).is_ok(), outputs.is_empty(), "without {outputs:?}");
+        rules.finish(&raft, &outputs, |_| Ok(())).unwrap();
+        rules.try_rare_inputs(now, &raft).unwrap();
+    }
+    assert_eq!((raft.status().role, raft.status().commit), (Role::Leader, first));
+}

@@ -1,0 +1,161 @@
+//! Passes each step of a replica to the rules for requests, leases, snapshots and the health of the state.
+
+use std::time::Duration;
+
+use quorate_core::command::Command;
+use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
+use quorate_core::raft::{self, Role};
+use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::store::LeaseRecord;
+use quorate_core::{Blob, Instant, LogIndex, NodeId, Term};
+
+use super::raft::Step as RaftStep;
+use super::{Check, abridged, require};
+
+mod health;
+mod leases;
+mod proposals;
+mod reads;
+mod removals;
+mod requests;
+mod snapshots;
+
+/// A member does not count as slow until its log writer or its applier has been behind for this long.
+const LAG_MIN: Duration = Duration::from_secs(5);
+
+/// A finished step of a replica. The rules have already seen its input.
+struct Step<'a> {
+    now: Instant,
+    replica: &'a Replica,
+    outputs: &'a [Output],
+    /// The time at which the replica asks to be woken.
+    deadline: Instant,
+    /// Whether the term or the leader has changed, or the stream to the leader has reopened.
+    is_leader_new: bool,
+}
+
+impl Step<'_> {
+    fn sent(&self) -> impl Iterator<Item = (NodeId, &PeerMessage)> {
+        self.outputs
+            .iter()
+            .filter_map(|it| if let Output::Send { to, message } = it { Some((*to, message)) } else { None })
+    }
+
+    /// Checks that work that is due `at` that time is not overdue, and that the replica will wake for it.
+    fn require_by(&self, at: Instant, rule: &'static str) -> Check {
+        require(self.now < at && self.deadline <= at, rule)
+    }
+}
+
+fn leads(replica: &Replica) -> bool {
+    replica.status().role == Role::Leader
+}
+
+fn remote_leader(replica: &Replica) -> Option<NodeId> {
+    replica.status().leader.filter(|_| !leads(replica))
+}
+
+fn command(proposal: &Blob) -> Option<Command> {
+    match codec::decode::<Proposal>(proposal.0.clone()).ok()?.operation {
+        Operation::V3(command) => Some(command),
+        _ => None,
+    }
+}
+
+/// The history of one replica, as far as the rules depend on it.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaRules {
+    leader: (Term, Option<NodeId>),
+    is_leader_new: bool,
+    /// The last time at which all entries were synced, and the last time at which all committed ones were applied.
+    up_to_date: Option<[Instant; 2]>,
+    may_be_slow: bool,
+    health: health::Health,
+    leases: leases::Leases,
+    proposals: proposals::Proposals,
+    reads: reads::Reads,
+    removals: removals::Removals,
+    requests: requests::Requests,
+    snapshots: snapshots::Snapshots,
+}
+
+impl ReplicaRules {
+    pub(super) fn new(replica: &Replica, leases: &[LeaseRecord]) -> Self {
+        Self { leader: (replica.status().term, None), leases: leases::Leases::new(leases), ..Self::default() }
+    }
+
+    /// Returns whether the member may have a reason to leave elections to the others.
+    pub(super) fn may_be_slow(&self) -> bool {
+        self.may_be_slow
+    }
+
+    pub(super) fn observe_reconnection(&mut self) {
+        self.is_leader_new = true;
+        self.reads.observe_new_leader();
+    }
+
+    pub(super) fn begin(&mut self, now: Instant, replica: &Replica, input: &Input) {
+        self.requests.observe(now, replica, input);
+        self.proposals.observe(replica, input);
+        self.reads.observe(replica, input);
+        self.leases.observe(now, replica, input);
+        self.snapshots.observe(replica, input);
+        self.removals.observe(input);
+        self.health.observe(replica, input);
+    }
+
+    pub(super) fn check_raft_step(&mut self, replica: &Replica, step: &RaftStep<'_>) -> Check {
+        let leader = (step.after.term, step.after.leader);
+        if std::mem::replace(&mut self.leader, leader) != leader {
+            self.observe_reconnection();
+        }
+        self.requests.observe_raft(step);
+        self.proposals.observe_raft(replica, step);
+        self.snapshots.observe_raft(step);
+        self.health.check_raft(step)?;
+        if let raft::Input::Propose { commands } = step.input {
+            let is_appended = step.after.last > step.before.last;
+            for command in commands.iter().filter_map(command) {
+                self.leases.check_proposal(step.now, &command, is_appended)?;
+                self.health.check_proposal(step, &command)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self, now: Instant, replica: &Replica, outputs: &[Output]) -> Result<(), String> {
+        let is_leader_new = std::mem::take(&mut self.is_leader_new);
+        let step = Step { now, replica, outputs, deadline: replica.deadline(), is_leader_new };
+        self.check(&step).map_err(|rule| {
+            format!("{rule}: at {now:?}, in {:?}, with {}", replica.raft().status(), abridged(&outputs))
+        })
+    }
+
+    fn check(&mut self, step: &Step<'_>) -> Check {
+        let Step { now, replica, .. } = *step;
+        self.requests.check_answers(step)?;
+        if step.outputs.iter().any(|output| matches!(output, Output::Excluded | Output::OtherCluster { .. })) {
+            return Ok(());
+        }
+        require(step.deadline <= replica.raft().deadline(), "a member wakes for Raft's timers")?;
+        self.requests.check_forwarding(step)?;
+        self.proposals.check(step)?;
+        self.reads.check(step)?;
+        self.leases.check(step)?;
+        self.snapshots.check(step)?;
+        self.removals.check(step)?;
+        self.health.check(step)?;
+
+        let status = replica.raft().status();
+        let stages: [(LogIndex, LogIndex); 2] =
+            [(replica.raft().durable(), status.last), (replica.applied_index(), status.commit)];
+        self.may_be_slow = replica.last_handover().is_some();
+        for (since, (done, goal)) in self.up_to_date.get_or_insert([now; 2]).iter_mut().zip(stages) {
+            *since = if done >= goal { now } else { *since };
+            self.may_be_slow |= now >= *since + LAG_MIN;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! The rules for forwarding, batching and resubmitting proposals. (`docs/internals/requests.md`)
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_core::command::Command;
+use quorate_core::operation::Operation;
+use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::{Instant, NodeId, RequestId, raft};
+
+use super::{RaftStep, Step, command, leads, remote_leader};
+use crate::oracles::rules::{Check, require};
+
+/// The longest time for which a leader collects a batch.
+const BATCH_TIME: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    /// The unanswered writes.
+    waiting: BTreeSet<RequestId>,
+    /// The writes that the member has not passed to the current leader's Raft instance, or sent to that leader.
+    unsent: BTreeSet<RequestId>,
+    /// The writes of this step that arrived while too many committed entries were not applied.
+    excess: Vec<RequestId>,
+    /// Whether this step has proposed to the member's own Raft instance.
+    has_proposed: bool,
+    collecting_since: Option<Instant>,
+    /// The end of the pause after Raft has rejected a batch.
+    blocked_until: Instant,
+    /// The sender and the hop count of the proposals that this step has received.
+    received: Option<(NodeId, u8)>,
+    /// When the member last sent its name and URLs to the leader.
+    published: Option<Instant>,
+}
+
+/// Returns whether only clients send this command, and a member proposes it without further steps.
+fn is_write(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseGrant(_) | Command::LeaseRevoke(_)
+    )
+}
+
+impl Proposals {
+    pub(super) fn observe(&mut self, replica: &Replica, input: &Input) {
+        match input {
+            Input::Requests(requests) => {
+                let lag = replica.raft().status().commit.0.saturating_sub(replica.applied_index().0);
+                for (id, request) in requests {
+                    if matches!(request, Request::Command(Operation::V3(it)) | Request::CommandBy(_, Operation::V3(it)) if is_write(it))
+                    {
+                        self.waiting.insert(*id);
+                        self.unsent.insert(*id);
+                        self.excess.extend((lag > replica.config().apply_lag_max).then_some(*id));
+                    }
+                }
+            }
+            Input::Receive { from, message: PeerMessage::Forward { hops, .. } }
+                if !replica.members().is_removed(*from) =>
+            {
+                self.received = Some((*from, *hops))
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn observe_raft(&mut self, replica: &Replica, step: &RaftStep<'_>) {
+        if let raft::Input::Propose { .. } = step.input {
+            self.collecting_since = None;
+            if step.after.last > step.before.last {
+                self.has_proposed = true;
+            } else {
+                self.blocked_until = step.now + replica.config().read_retry;
+            }
+        }
+    }
+
+    pub(super) fn check(&mut self, step: &Step<'_>) -> Check {
+        for output in step.outputs {
+            if let Output::Respond { id, .. } = output {
+                self.waiting.remove(id);
+                self.unsent.remove(id);
+            }
+        }
+        require(
+            self.excess.drain(..).all(|id| !self.waiting.contains(&id)),
+            "writes are rejected while the applier is too far behind",
+        )?;
+        if step.is_leader_new {
+            (self.unsent, self.blocked_until, self.collecting_since) = (self.waiting.clone(), Instant(0), None);
+        }
+        if std::mem::take(&mut self.has_proposed) {
+            self.unsent.clear();
+        }
+        let received = self.received.take();
+        if let Some(leader) = remote_leader(step.replica) {
+            return self.check_forwarded(step, leader, received);
+        }
+        if !leads(step.replica) || self.unsent.is_empty() {
+            self.collecting_since = None;
+            return Ok(());
+        }
+        if step.now < self.blocked_until {
+            return step.require_by(self.blocked_until, "a rejected batch is retried");
+        }
+        let status = step.replica.raft().status();
+        require(status.commit < status.last, "an idle leader proposes at once")?;
+        step.require_by(
+            *self.collecting_since.get_or_insert(step.now) + BATCH_TIME,
+            "a leader delays a batch by at most 5 ms",
+        )
+    }
+
+    fn check_forwarded(&mut self, step: &Step<'_>, leader: NodeId, received: Option<(NodeId, u8)>) -> Check {
+        let (mut writes, mut relayed) = (0, None);
+        self.published.take_if(|_| step.is_leader_new);
+        for (_, message) in step.sent().filter(|(to, _)| *to == leader) {
+            match message {
+                PeerMessage::Forward { commands, hops: 0 } => {
+                    for command in commands.iter().filter_map(command) {
+                        writes += usize::from(is_write(&command));
+                        if let Command::Publish(_) = command {
+                            require(
+                                !step.replica.is_published(),
+                                "a member publishes its name and URLs only if its record differs",
+                            )?;
+                            self.published = Some(step.now);
+                        }
+                    }
+                }
+                PeerMessage::Forward { hops, .. } => relayed = Some(*hops),
+                _ => {}
+            }
+        }
+        // A reconnection queues its writes before the next step, which may still answer some of them.
+        let answered = if step.is_leader_new {
+            step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count()
+        } else {
+            0
+        };
+        let unsent = std::mem::take(&mut self.unsent).len();
+        require(
+            (unsent..=unsent + answered).contains(&writes),
+            "a follower sends each waiting write to each leader once, without delay",
+        )?;
+        if let Some((from, hops)) = received.filter(|_| !step.is_leader_new) {
+            require(
+                relayed == (from != leader && hops < 2).then_some(hops + 1),
+                "proposals are relayed to the leader, at most twice",
+            )?;
+        }
+        if step.replica.is_published() || !step.replica.has_record() {
+            return Ok(());
+        }
+        let rule = "a member publishes its name and URLs until its record has them";
+        step.require_by(self.published.ok_or(rule)? + 16 * step.replica.config().read_retry, rule)
+    }
+}
