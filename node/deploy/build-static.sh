@@ -20,7 +20,7 @@ for program in "$@"; do
     quoratectl) selection+=(--package quorate-cli --bin quoratectl) ;;
     quorate-sim)
       cargo rustc "${options[@]}" --package quorate-sim --bin quorate-sim -- \
-        -Clink-args='node/deploy/static_madsim.c -Wl,--wrap=dlsym -lc'
+        -Clink-args='node/deploy/static_madsim.c -Wl,--wrap=dlsym -l:libc.a'
       ;;
     *) selection+=(--package "$program" --bin "$program") ;;
   esac
