@@ -232,9 +232,10 @@ impl Adapter {
         self.report_status(turn);
     }
 
-    /// Notes an event for the driver. Returns false if it is a request that the adapter has answered instead.
+    /// Notes an event for the driver. Returns false if the adapter has answered it instead, or drops it.
     fn admit(&mut self, event: &Event, turn: &mut Turn<'_>) -> bool {
         match event {
+            Event::Frame(_, bytes) if unrelated::is_removal_notice(bytes) => return false,
             Event::Frame(from, _) | Event::Input(replica::io::Input::PeerConnected { from }) => {
                 self.peers.heard_quorate(*from, turn.now);
             }

@@ -194,3 +194,14 @@ fn a_rejected_transfer_starts_again_at_the_hint() {
     let reply = Message::new(Kind::AppendReply, CANDIDATE, OWN, 4);
     assert_eq!(member.receive(Message { reject: true, index: 5, reject_hint: 4, log_term: 2, ..reply }), [5, LAST]);
 }
+
+#[test]
+fn a_forced_member_cannot_remove_a_member_that_follows_etcd() {
+    let Member { mut adapter, mut driver, now } = Member::following(2);
+    let notice = || vec![Event::Frame(NodeId(4), quorate_core::format::codec::encode(&PeerMessage::Removed).0)];
+    let mut effects = super::Effects::default();
+    adapter.run_turn(now, &mut driver, (&mut notice(), &mut Vec::new()), (&mut effects, &mut Vec::new()));
+    assert!(!effects.is_removed);
+    driver.run_turn(now, &mut notice(), &mut effects);
+    assert!(effects.is_removed, "the driver alone accepts the notice");
+}

@@ -1,8 +1,12 @@
 //! Keeps a member from harming an etcd cluster that has the same IDs, but no longer the same history. That happens after
 //! `--force-new-cluster` or a restore, on either side.
 
-use quorate_core::NodeId;
+use std::sync::LazyLock;
+
+use quorate_core::format::codec;
 use quorate_core::raft::{self, Raft};
+use quorate_core::replica::PeerMessage;
+use quorate_core::{Blob, NodeId};
 
 use crate::peer::{Kind, Message};
 
@@ -26,6 +30,13 @@ pub fn is_left_behind(etcd: NodeId, status: &raft::Status) -> bool {
 /// Returns whether the log makes this member a cluster of its own. Its new term would then depose etcd's leader.
 pub(super) fn is_forced(raft: &Raft) -> bool {
     !raft.has_etcds_config() && raft.status().config.members().count() == 1
+}
+
+/// Returns whether `frame` tells its receiver that it was removed. A forced member sends that to all former peers, so a
+/// member accepts its removal only from etcd until the switch.
+pub(super) fn is_removal_notice(frame: &[u8]) -> bool {
+    static NOTICE: LazyLock<Blob> = LazyLock::new(|| codec::encode(&PeerMessage::Removed));
+    *frame == NOTICE[..]
 }
 
 /// Returns whether `message` suggests that its sender was restored from a backup. A restored log has the same positions as
